@@ -53,9 +53,10 @@ COMPILED = {
     "frontend/v3": "audit authorization availability calls headers key_validation "
     "key_responses keys lease_batcher lease_clock lease_deadlines leases quota "
     "unapplied_leases v2_auth_guard wait_queue watch_responses watches",
-    "net/http": "address_shares admission channel chunked_body common_responses "
+    "net/admission": "*",
+    "net/http": "connection_limit channel chunked_body common_responses "
     "exchange headers json_text long_forms long_responses query request_line "
-    "request_parser response_framing slices stalled_clients write_buffer",
+    "request_parser response_framing write_buffer",
     "net/http2": "*",
     "net/listeners": "poll_set",
     "net/tls": "records",

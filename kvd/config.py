@@ -181,7 +181,7 @@ class Config:
     body_timeout: int = 300_000  # ms from the end of the headers
     idle_timeout: int = 0  # ms between requests, 0: no timeout (as in etcd)
     connections_max: int = 10_000
-    pipelined_max: int = 64  # pipelined requests per connection
+    client_memory_bytes: int = 256 << 20
     watchers_max: int = 100_000
     event_history: int = 1_000  # v2 events kept for watches
     stream_backlog_max: int = 1000  # unsent events per streaming watch

@@ -22,6 +22,7 @@ from kvd.frontend.admin.served_member import ServedMember
 from kvd.frontend.client_port import ClientPort
 from kvd.frontend.v2.audit import Audit
 from kvd.frontend.v3.calls import Rpcs
+from kvd.net.admission.control import AdmissionControl
 from kvd.raft.messages import ConfigChange, Configuration, Role
 from kvd.raft.status import ProgressStatus, RaftStatus
 from kvd.replica.node.interfaces import AppliedResult, MemberStatus
@@ -389,7 +390,11 @@ class Port:
         self.tokens = 0
         self.ui = None
         self.diagnostics = FakeDiagnostics()
+        self.cost_seconds = self.clock.seconds
         config = Config(**{"bcrypt_cost": 4, "cors": ("*",), **options})
+        self.admission = AdmissionControl(
+            self.clock, AfterReading(self.clock), config, self._read_cost_clock
+        )
         self.site = ClientPort(
             ServedMember(
                 config=config,
@@ -400,6 +405,7 @@ class Port:
                 cluster=self.cluster,
                 diagnostics=self.diagnostics,
                 late_imports=(imports or FakeImports(())).late_imports,
+                admission=self.admission,
                 clock=self.clock,
                 wall_time_ns=self.wall_time_ns,
             ),
@@ -413,10 +419,12 @@ class Port:
             rpcs=rpcs or {},
             names_of=lambda _transport: (),
             audit=audit,
-            after_reading=AfterReading(self.clock),
         )
         if is_open:
             self.site.start_serving()
+
+    def _read_cost_clock(self) -> float:
+        return self.cost_seconds()
 
     def make_root(self, site: ClientPort):
         return HttpApi(site, self.ui, self.randbelow).app.resource()

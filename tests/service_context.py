@@ -7,6 +7,7 @@ from typing import Any
 from kvd.base.after_reading import AfterReading
 from kvd.config import Config
 from kvd.frontend.v3.context import ServiceContext
+from kvd.net.admission.control import AdmissionControl
 
 
 def service_context(
@@ -17,12 +18,14 @@ def service_context(
 
     :param parts: replacements for the default components, by name.
     """
+    config = Config(**{"quota_backend_bytes": -1, **options})
+    after_reading = (parts or {}).get("after_reading") or AfterReading(clock)
     usual = {
-        "after_reading": AfterReading(clock),
+        "after_reading": after_reading,
+        "admission": AdmissionControl(clock, after_reading, config),
         "wall_time_ns": lambda: 0,
         "randbelow": lambda limit: limit // 2,
     }
-    config = Config(**{"quota_backend_bytes": -1, **options})
     return ServiceContext(
         config=config, member=member, store=store, clock=clock, **usual | (parts or {})
     )

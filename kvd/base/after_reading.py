@@ -30,6 +30,7 @@ class AfterReading:
         self._waiting: deque[Callable[[], None]] = deque()
         self._is_reading = False
         self._is_scheduled = False
+        self.read_count = 0
 
     def call(self, function: Callable[[], None]) -> None:
         """
@@ -42,6 +43,7 @@ class AfterReading:
 
     def read(self, read: Callable[[], None]) -> None:
         """Call ``read``, and then the functions that it queued with :meth:`call`."""
+        self.read_count += 1
         self._waiting.appendleft(read)
         self._call_all()
 

@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Final
 
 from twisted.internet.defer import Deferred
 
-from kvd.base.after_reading import AfterReading
 from kvd.frontend.admin.password_checks import PasswordChecks
 from kvd.frontend.admin.request_counts import RequestCounts
 from kvd.frontend.admin.served_member import ServedMember
@@ -27,16 +26,13 @@ from kvd.frontend.v2.watches import Watches
 from kvd.frontend.v3.calls import Rpcs
 from kvd.frontend.v3.gateway import PREFIXES as GATEWAY_PREFIXES
 from kvd.frontend.v3.gateway import Gateway
-from kvd.net.http.client_shares import ClientShares
 from kvd.net.http.common_responses import NOT_FOUND
 from kvd.net.http.exchange import AnyResponse, Client, Handler, Request
 from kvd.net.http.headers import HeaderBlock
 from kvd.net.http.port import HttpPort, empty, not_found, reject_cross_origin_write
 from kvd.net.http.port_connection import PortConnection
 from kvd.net.http.request_line import RequestLine
-from kvd.net.http2.answer_memory import AnswerMemory
-from kvd.net.http2.connection import Http2Connection, Http2SharedResources
-from kvd.net.http2.places import ALL_COUNT
+from kvd.net.http2.connection import Http2Connection
 
 if TYPE_CHECKING:
     from twisted.web import server
@@ -87,7 +83,6 @@ class ClientPort(HttpPort):
     :param rpcs: the v3 RPC table. Calls to other methods are rejected.
     :param names_of: returns the names in a connection's verified client certificate.
     :param audit: records v2 writes, or None if auditing is disabled.
-    :param after_reading: runs work after the reads of a reactor iteration.
     """
 
     def __init__(
@@ -100,10 +95,14 @@ class ClientPort(HttpPort):
         rpcs: Rpcs,
         names_of: Callable[[object], tuple[str, ...]],
         audit: Audit | None,
-        after_reading: AfterReading,
     ) -> None:
         config, clock, wall_time_ns = member.config, member.clock, member.wall_time_ns
-        super().__init__(config=config, clock=clock, wall_time_ns=wall_time_ns)
+        super().__init__(
+            config=config,
+            clock=clock,
+            wall_time_ns=wall_time_ns,
+            admission=member.admission,
+        )
         self.member: Final = member
         self._names_of = names_of
         self._has_v2 = config.enable_v2
@@ -111,9 +110,6 @@ class ClientPort(HttpPort):
         self._make_root = make_root
         self.started_ns: Final = wall_time_ns()
         self.services = Services(rpcs, self)
-        self._http2_shares = Http2SharedResources(
-            ClientShares(ALL_COUNT), AnswerMemory(), after_reading
-        )
         self.gateway: Gateway | None = None
         if rpcs and config.enable_grpc_gateway:
             self.gateway = Gateway(rpcs, self)
@@ -127,13 +123,13 @@ class ClientPort(HttpPort):
             member, self.roots, self.authentication, member.v2.stats
         )
         self.counts = RequestCounts()
-        self.watches = Watches(member, self.slices)
+        self.watches = Watches(member, self.scheduler)
         self._keys = Keys(
             member,
             authorization=self.authorization,
             watches=self.watches,
             counts=self.counts,
-            slices=self.slices,
+            scheduler=self.scheduler,
         )
         # The audit log, if there is one, wraps all handlers that may change something.
         self._audited = _unaudited if audit is None else audit.wrap
@@ -145,11 +141,14 @@ class ClientPort(HttpPort):
         """Return the client with the names from its TLS certificate added."""
         return Client(client.address, self._names_of(transport))
 
+    @property
+    def needs_user(self) -> bool:
+        """Whether either API has authentication enabled."""
+        return self.authorization.protects_writes
+
     def http2_connection(self, client: Client) -> PortConnection:
         """See ``HttpPort.http2_connection``."""
-        return Http2Connection(
-            self, client, self.services.receiver_for, self._http2_shares
-        )
+        return Http2Connection(self, client, self.services.receiver_for)
 
     def route(self, line: RequestLine, fields: HeaderBlock) -> tuple[str, Handler, int]:
         """
@@ -224,8 +223,8 @@ class ClientPort(HttpPort):
             return NOT_FOUND
         await self.member.late_imports.wait()
         size = len(request.path) + len(request.body)
-        if not self.slices.has_time(size):
-            await self.slices.turn_for(size)
+        if not self.scheduler.has_time(size):
+            await self.scheduler.wait()
         return await self._bridge.render(request, web_request)
 
     @cached_property

@@ -24,6 +24,7 @@ from kvd.frontend.v2.audit import Audit as AuditOfV2
 from kvd.frontend.v3.audit import Audit as AuditOfV3
 from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.quota import undelivered_bytes_max
+from kvd.net.admission.control import AdmissionControl
 from kvd.raft.core import Raft
 from kvd.raft.messages import RaftConfig
 from kvd.replica.apply.applier import Applier
@@ -179,7 +180,13 @@ class Components:
         """
         _ = self.threads, self.metrics  # these depend on all the others
 
-    # -- state machines -------------------------------------------------------------
+    @cached_property
+    def admission(self) -> AdmissionControl:
+        """The scheduler and memory ledger that all client requests go through."""
+        world = self.world
+        return AdmissionControl(world.reactor, world.after_reading, self.config)
+
+    # -- State machines -------------------------------------------------------------
 
     @cached_property
     def auth(self) -> Auth:
@@ -284,6 +291,7 @@ class Components:
             transport=self.transport,
             clock=world.reactor,
             after_reading=world.after_reading,
+            admission=self.admission,
             wall_time_ns=world.wall_time_ns,
         )
         node = Node(
@@ -339,6 +347,7 @@ class Components:
             store=self.v3,
             clock=world.reactor,
             after_reading=world.after_reading,
+            admission=self.admission,
             wall_time_ns=world.wall_time_ns,
             randbelow=world.randbelow,
         )
@@ -373,6 +382,7 @@ class Components:
                 pauses=self.process.gc_pauses,
             ),
             late_imports=self.late_imports,
+            admission=self.admission,
             clock=self.world.reactor,
             wall_time_ns=self.world.wall_time_ns,
         )
@@ -392,7 +402,6 @@ class Components:
             rpcs=self.v3_api.rpcs,
             names_of=self.world.names_of,
             audit=audit,
-            after_reading=self.world.after_reading,
         )
         if self.page is not None:
             site.early = EARLY_REQUEST_PREFIXES

@@ -57,10 +57,10 @@ class HttpApi:
         self._status = StatusEndpoints(member, port.counts)
         self._members = MembersApi(member, port.authorization)
         self._auth = AuthApi(
-            member, port.authorization, port.authentication, port.slices
+            member, port.authorization, port.authentication, port.scheduler
         )
         self._stats = StatsApi(member, port.started_ns)
-        self._imports = Imports(member, port.authorization, port.slices)
+        self._imports = Imports(member, port.authorization, port.scheduler)
         self._tokens = DiscoveryTokens(
             keys=port.keys,
             client_urls=member.config.advertise_client_urls,

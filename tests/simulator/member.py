@@ -267,6 +267,7 @@ class CheckedRun(Run):
             store=self.v3,
             clock=self.process,
             after_reading=self.after_reading,
+            admission=self.admission,
             wall_time_ns=self.machine.clock.wall_time_ns,
             randbelow=self.machine.random.randrange,
         )

@@ -15,6 +15,7 @@ from twisted.python.failure import Failure
 
 from kvd.base.after_reading import AfterReading
 from kvd.config import Config
+from kvd.net.admission.control import AdmissionControl
 from kvd.raft.core import Raft
 from kvd.raft.messages import RaftConfig
 from kvd.replica.apply.applier import Applier
@@ -41,6 +42,7 @@ from kvd.store.v2.auth import Auth
 from kvd.store.v2.machine import V2
 from kvd.testing.clock import SimulatedProcess
 from kvd.testing.worker import SimulatedWorker
+from tests.admission import ticking_clock
 from tests.simulator.clocks import DriftingClock
 from tests.simulator.disks import FaultyDisk
 from tests.simulator.network import SimulatedTransport
@@ -181,6 +183,10 @@ class Run:
             after_iteration=self.after_iteration,
         )
         self.after_reading = AfterReading(self.process)
+        # Work takes no simulated time, so the scheduler needs a clock of its own.
+        self.admission = AdmissionControl(
+            self.process, self.after_reading, Config(), ticking_clock()
+        )
 
     def after_iteration(self) -> None:
         """Run after each reactor iteration. Subclasses check invariants here."""
@@ -305,6 +311,7 @@ class Run:
             transport=self.transport,
             clock=self.process,
             after_reading=self.after_reading,
+            admission=self.admission,
             wall_time_ns=machine.clock.wall_time_ns,
         )
         self.node = parts.node(

@@ -10,6 +10,7 @@ from twisted.internet.interfaces import IReactorTime
 from kvd.base.process.late_imports import LateImports
 from kvd.config import Config
 from kvd.frontend.admin.process_diagnostics import ProcessDiagnostics
+from kvd.net.admission.control import AdmissionControl
 from kvd.replica.node.node import Node
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.mvcc.machine import V3
@@ -35,6 +36,7 @@ class ServedMember:
     cluster: ClusterMachine
     diagnostics: ProcessDiagnostics
     late_imports: LateImports
+    admission: AdmissionControl
     clock: IReactorTime
     wall_time_ns: Callable[[], int]
 

@@ -77,10 +77,6 @@ class MessageReader:
         self._at = begin + size
         return bytes(self._data[begin : self._at])
 
-    def put_back(self, message: bytes) -> None:
-        """Undo the last :meth:`next`, so that the same message is returned again."""
-        self._at -= PREFIX_BYTES + len(message)
-
     def _size(self) -> int:
         at = self._at
         return int.from_bytes(self._data[at + 1 : at + PREFIX_BYTES])

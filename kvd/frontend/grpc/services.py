@@ -35,7 +35,6 @@ class Services:
     """
     Dispatches gRPC calls to their handlers.
 
-    :ivar slices: the time-slice queue for calls with many requests.
     :ivar counts: the call counters of each method.
     :ivar bytes_max: maximum size of a message.
     :ivar deadlines: the deadlines of all calls.
@@ -45,7 +44,6 @@ class Services:
         self.bytes_max = port.settings.max_request_bytes + MESSAGE_OVERHEAD_BYTES
         self._origins = port.origins
         self.deadlines = Deadlines(port.clock)
-        self.slices = port.slices
         self.counts = [CallCounts(rpc.method) for rpc in rpcs.values()]
         self._names = {path.split("/")[1] for path in rpcs}
         self._methods = {
@@ -55,7 +53,7 @@ class Services:
 
     def _method(self, rpc: Rpc, counts: CallCounts) -> StreamReceiver:
         if rpc.unary is not None:
-            return UnaryMethod(rpc.unary, self, counts)
+            return UnaryMethod(rpc, self, counts)
         if rpc.open is None:
             raise ValueError(f"no handler is registered for {rpc.method.path}")
         return StreamingMethod(rpc.open, self, counts)
@@ -76,10 +74,12 @@ class Services:
         method = self._methods.get(head.path)
         if method is None:
             return _RejectingReceiver(self._unknown_method_error(head.path))
+        traits = METHODS[head.path.decode("ascii")].traits
+        head.is_read_only = bool(traits & READ_ONLY_TRAITS)
         if (
             (origin := fields.get(b"origin"))
             and self._origins.is_cross_origin(origin, head.authority, head.fields)
-            and not METHODS[head.path.decode("ascii")].traits & READ_ONLY_TRAITS
+            and not head.is_read_only
         ):
             return _RejectingReceiver(_CROSS_ORIGIN)
         encoding = fields.get(b"grpc-encoding")

@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, cast
 
 from twisted.python.failure import Failure
 
@@ -32,6 +32,7 @@ from kvd.frontend.v3.calls import (
     parse_grpc_timeout,
 )
 from kvd.frontend.v3.failures import translate_failure
+from kvd.frontend.v3.long_responses import SHED_ERROR
 from kvd.net.http2.frames import WINDOW_BYTES
 from kvd.net.http2.stream import Stream, StreamReceiver
 from kvd.store.mvcc import rpc_errors
@@ -39,8 +40,6 @@ from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected, Status
 
 if TYPE_CHECKING:
     from kvd.frontend.grpc.services import Services
-
-_REQUESTS_MAX: Final = 64  # handled per call in one reactor iteration
 
 
 class StreamingMethod(StreamReceiver):
@@ -60,7 +59,6 @@ class StreamingMethod(StreamReceiver):
         self.bytes_max = services.bytes_max
         self.deadlines = services.deadlines
         self.counts = counts
-        self.slices = services.slices
         self.is_client_streaming = counts.method.client_streams
 
     def opened(self, stream: Stream) -> None:
@@ -123,14 +121,16 @@ class StreamingCall(StreamReceiver):
 
     # -- StreamReceiver ----------------------------------------------------------------
 
-    def received(self, stream: Stream, data: bytes, ended: bool) -> None:  # noqa: ARG002
+    def received(self, stream: Stream, data: bytes, ended: bool) -> None:
         """See ``StreamReceiver``."""
         self._reader.feed(data)
         self._input_ended = ended
         self._read()
         if self._reader.unread and not self._has_ended:
             missing = 0 if self._is_waiting else self._reader.missing
-            self._stream.layer.arrivals.came(self._stream, len(data), missing)
+            stream.layer.bodies.received(
+                stream, size=len(data), buffered=self._reader.unread, missing=missing
+            )
 
     def time_out(self, stream: Stream) -> None:  # noqa: ARG002
         """
@@ -138,6 +138,10 @@ class StreamingCall(StreamReceiver):
         """
         if not self._is_waiting:
             self.expire()
+
+    def shed(self, stream: Stream) -> None:  # noqa: ARG002
+        """See ``StreamReceiver``."""
+        self._abort(SHED_ERROR)
 
     def drain(self, stream: Stream) -> None:  # noqa: ARG002
         """
@@ -178,18 +182,13 @@ class StreamingCall(StreamReceiver):
 
     def _read_all(self) -> None:
         reader = self._reader
-        left = _REQUESTS_MAX
+        stream = self._stream
+        scheduler, flow = stream.layer.scheduler, stream.layer.flow
         while self._requests is not None and not self._is_waiting:
             body = reader.next()
             if body is None:
                 break
-            if not left:
-                # Yield to other calls. This request is read again later.
-                reader.put_back(body)
-                self._is_waiting = True
-                self._method.slices.later(self._resume_reading)
-                break
-            left -= 1
+            flow.requests += 1
             if self._has_request and not self._method.is_client_streaming:
                 raise RequestRejected(MULTIPLE_REQUESTS)
             self._has_request = True
@@ -200,11 +199,15 @@ class StreamingCall(StreamReceiver):
             if ready is not None:
                 self._is_waiting = True
                 ready.addCallbacks(self._resume_reading, self._on_failure)
+            elif not (
+                reader.missing or (scheduler.current is flow and scheduler.has_time())
+            ):
+                self._is_waiting = True
+                scheduler.later(self._resume_reading, flow)
         if self._requests is None:
             return
-        stream = self._stream
-        if not (reader.unread or stream.layer.arrivals.is_empty):
-            stream.layer.arrivals.leave(stream)
+        if not reader.unread:
+            stream.layer.bodies.release(stream)
         if not self._input_ended:
             window = stream.receive_window + stream.credit + reader.unread
             if window < WINDOW_BYTES:

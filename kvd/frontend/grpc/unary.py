@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, Any, Final, cast
 
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.logger import Logger
@@ -30,10 +30,14 @@ from kvd.frontend.v3.calls import (
     ChunkedMessage,
     Encoded,
     PendingResponse,
+    Rpc,
     UnaryHandler,
+    UnaryResult,
+    chainable,
     parse_grpc_timeout,
 )
 from kvd.frontend.v3.failures import translate_failure
+from kvd.frontend.v3.long_responses import SHED_ERROR
 from kvd.net.http2 import frames
 from kvd.net.http2.stream import Stream, StreamReceiver
 from kvd.store.mvcc import rpc_errors
@@ -52,10 +56,9 @@ class UnaryMethod(StreamReceiver):
     :ivar bytes_max: maximum size of a request.
     """
 
-    def __init__(
-        self, handler: UnaryHandler, services: Services, counts: CallCounts
-    ) -> None:
-        self._handler = handler
+    def __init__(self, rpc: Rpc, services: Services, counts: CallCounts) -> None:
+        self._rpc = rpc
+        self._handler = cast(UnaryHandler, rpc.unary)
         self._parse = RequestParser(counts.method).parse
         self.bytes_max = services.bytes_max
         self.deadlines = services.deadlines
@@ -75,6 +78,7 @@ class UnaryMethod(StreamReceiver):
             and size <= self.bytes_max
             and data.startswith(prefix(size))
         ):
+            stream.layer.retain(stream, size)
             self.call(stream, data[PREFIX_BYTES:])
         else:
             stream.receiver = _MultiFrameRequest(self)
@@ -89,11 +93,16 @@ class UnaryMethod(StreamReceiver):
         """
         Parse a complete request, call the handler, and arrange to send its response.
         """
+        layer, caller = stream.layer, cast(Caller, stream.head.context)
+        layer.flow.requests += 1
         try:
-            request = self._parse(body)
-            self.counts.received += 1
-            self.counts.received_bytes += len(body)
-            response = self._handler(cast(Caller, stream.head.context), request)
+            ready: Deferred[Any] | None = self._rpc.check_credentials(caller, len(body))
+            if ready is None and layer.flow.is_full:
+                ready = layer.scheduler.wait()
+            if ready is None:
+                response = self._invoke(caller, body)
+            else:
+                response = self._invoke_after(ready, caller, body)
         except RequestRejected as rejected:
             self.reject(stream, rejected.rejection)
             return
@@ -112,6 +121,17 @@ class UnaryMethod(StreamReceiver):
             response.listener = pending.on_response, pending.on_failure
         else:
             response.addCallbacks(pending.on_response, pending.on_failure)
+
+    def _invoke(self, caller: Caller, body: bytes) -> UnaryResult:
+        request = self._parse(body)
+        self.counts.received += 1
+        self.counts.received_bytes += len(body)
+        return self._handler(caller, request)
+
+    def _invoke_after(
+        self, ready: Deferred[Any], caller: Caller, body: bytes
+    ) -> Deferred[Encoded]:
+        return ready.addCallback(lambda _: chainable(self._invoke(caller, body)))
 
     def respond(self, stream: Stream, response: Encoded) -> None:
         """Send a call's response, followed by OK trailers."""
@@ -163,18 +183,27 @@ class _MultiFrameRequest(StreamReceiver):
         if self._body is not None and reader.unread:
             self._method.reject(stream, TRUNCATED_MESSAGE)
         elif not ended:
-            stream.layer.arrivals.came(stream, len(data), reader.missing)
+            stream.layer.bodies.received(
+                stream,
+                size=len(data),
+                buffered=reader.unread + len(self._body or b""),
+                missing=reader.missing,
+            )
         elif self._body is None:
             self._method.reject(
                 stream, TRUNCATED_MESSAGE if reader.unread else MISSING_REQUEST
             )
         else:
-            stream.layer.arrivals.complete(stream)
+            stream.layer.bodies.complete(stream, len(self._body))
             self._method.call(stream, self._body)
 
     def time_out(self, stream: Stream) -> None:
         """See ``StreamReceiver``."""
         self._method.reject(stream, rpc_errors.DEADLINE_EXCEEDED)
+
+    def shed(self, stream: Stream) -> None:
+        """See ``StreamReceiver``."""
+        self._method.reject(stream, SHED_ERROR)
 
     def closed(self, stream: Stream) -> None:
         """See ``StreamReceiver``."""
@@ -236,6 +265,13 @@ class _PendingCall(StreamReceiver):
         """See ``StreamReceiver``."""
         if self.is_idle:
             self._abort(rpc_errors.STOPPED)
+
+    def shed(self, stream: Stream) -> None:
+        """See ``StreamReceiver``. A write may already be in the Raft log."""
+        if stream.head.is_read_only:
+            self._abort(SHED_ERROR)
+        else:
+            super().shed(stream)
 
     def expire(self) -> None:
         """See ``Expiring``."""

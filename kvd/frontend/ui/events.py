@@ -18,7 +18,7 @@ from kvd.frontend.ui.folding import Line, fold_changes, line_json, path_of
 from kvd.frontend.ui.readable_keys import ReadableKeys
 from kvd.frontend.ui.values import count_names_that_fit
 from kvd.frontend.ui.viewer import ReadableTree
-from kvd.net.http.slices import SliceQueue, run_in_slices
+from kvd.net.admission.scheduler import Scheduler
 
 LINES_PER_SECOND: Final = 10
 """Maximum number of lines that one second's changes are folded into."""
@@ -86,12 +86,12 @@ class EventsEndpoint:
     """Serves the recorded changes for the Events screen, one page at a time."""
 
     memory: ChangeHistory
-    slices: SliceQueue
+    scheduler: Scheduler
     wall_time_ns: Callable[[], int]
 
     def handle(self, query: Query) -> EndpointResult | Deferred[EndpointResult]:
         """Handle an ``events`` request, yielding to the reactor between batches."""
-        return run_in_slices(self.slices, self._build_result(query, parse_scope(query)))
+        return self.scheduler.run_later(self._build_result(query, parse_scope(query)))
 
     def _build_result(
         self, query: Query, scope: Scope

@@ -11,7 +11,6 @@ from twisted.logger import Logger
 
 from kvd.frontend.admin.served_member import ServedMember
 from kvd.frontend.ui.readable_keys import prefix_interval
-from kvd.net.http.slices import SliceQueue, run_soon
 from kvd.store.v2.tree import Directory, expand_node
 
 CACHE_SECONDS: Final = 60.0
@@ -26,7 +25,7 @@ class KeyCounter:
 
     A v2 directory knows only its direct children, so counting walks the whole tree. A
     few thousand keys are counted on every call. Larger trees are counted in time
-    slices, at most once a minute.
+    scheduler, at most once a minute.
     """
 
     _log = Logger()
@@ -35,7 +34,7 @@ class KeyCounter:
         self._v2 = member.v2
         self._v3 = member.v3
         self._clock = member.clock
-        self._slices = SliceQueue(member.clock)
+        self._scheduler = member.admission.scheduler
         self._keys: int | None = None
         self._counted = float("-inf")
 
@@ -47,7 +46,7 @@ class KeyCounter:
         """
         now = self._clock.seconds()
         if now - self._counted >= CACHE_SECONDS:
-            counting = run_soon(self._slices, self._count())
+            counting = self._scheduler.run(self._count())
             if isinstance(counting, Deferred):
                 self._counted = now
                 counting.addErrback(

@@ -27,7 +27,7 @@ from kvd.frontend.ui.v2_tree import V2Tree
 from kvd.frontend.ui.v3_tree import HISTORY_MAX, V3Tree
 from kvd.frontend.ui.values import count_names_that_fit
 from kvd.frontend.v3.lease_clock import UNKNOWN
-from kvd.net.http.slices import SliceQueue, run_soon
+from kvd.net.admission.scheduler import Scheduler
 
 Steps: TypeAlias = Generator[None, None, EndpointResult]
 _LEADER_SECONDS: Final = 1.0
@@ -44,7 +44,7 @@ class KeysEndpoints:
     """
 
     member: ServedMember
-    slices: SliceQueue
+    scheduler: Scheduler
     past: ChangeHistory
     lease_seconds: Callable[[int], Deferred[int]]
     client_of: Callable[[int], str]
@@ -56,7 +56,7 @@ class KeysEndpoints:
 
     def children(self, query: Query) -> EndpointResult | Deferred[EndpointResult]:
         """Return one page of a directory listing."""
-        return run_soon(self.slices, self._children(query))
+        return self.scheduler.run(self._children(query))
 
     def _children(self, query: Query) -> Steps:
         request = ListingQuery(
@@ -78,7 +78,7 @@ class KeysEndpoints:
         if query.flag("quorum"):
             await self.member.node.read_index()
         if query.root == "v2":
-            found = run_soon(self.slices, self._v2_key(query))
+            found = self.scheduler.run(self._v2_key(query))
             return await found if isinstance(found, Deferred) else found
         path, tree = (
             self._readable_path(query, "path"),

@@ -21,8 +21,8 @@ from kvd.frontend.ui.readable_keys import ReadableKeys, encode_path, prefix_inte
 from kvd.frontend.ui.v3_tree import decode_key, read_key_batch
 from kvd.frontend.ui.viewer import ReadableTree, VisibleNames, is_visible
 from kvd.frontend.v2.key_responses import FROZEN_BYTES
+from kvd.net.admission.scheduler import Scheduler
 from kvd.net.http.long_responses import BodyWriter
-from kvd.net.http.slices import SliceQueue
 from kvd.store.v2.machine import V2
 from kvd.store.v2.tree import Directory, expand_node
 
@@ -54,7 +54,7 @@ class SearchEndpoint:
     """
 
     v2: V2
-    slices: SliceQueue
+    scheduler: Scheduler
 
     def handle(self, query: Query) -> EventStream:
         """Handle a ``search`` request by streaming results as server-sent events."""
@@ -72,7 +72,7 @@ class SearchEndpoint:
             found = search_v2(self.v2, wanted, path, query.viewer.readable_tree)
             held_bytes = FROZEN_BYTES
         events = encode_search_events(found, total)
-        return EventStream(partial(BodyWriter, self.slices, events, held_bytes))
+        return EventStream(partial(BodyWriter, self.scheduler, events, held_bytes))
 
 
 def encode_search_events(found: SearchSteps, total: int | None) -> Iterator[bytes]:

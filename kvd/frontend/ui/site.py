@@ -40,11 +40,11 @@ from kvd.frontend.ui.static_files import COMMON_HEADERS, NO_STORE, POLICY
 from kvd.frontend.ui.streams import LiveUpdateStreams
 from kvd.frontend.ui.v3_tree import decode_key
 from kvd.frontend.ui.viewer import Viewer
+from kvd.net.admission.scheduler import STEP_BYTES
 from kvd.net.http.exchange import AnyResponse, Request, Response, StreamedResponse
 from kvd.net.http.long_responses import BodyWriter
 from kvd.net.http.query import add_query
 from kvd.net.http.resources import ResponseResource, endpoint, parsed
-from kvd.net.http.slices import SLICE_BYTES
 from kvd.store.v2.commands import Principal
 from kvd.store.v2.stats import StoreStats
 from kvd.store.v2.text import Value
@@ -91,12 +91,12 @@ class UiApi:
     ) -> None:
         self._port = port
         self._member = member = port.member
-        self._slices = slices = port.slices
+        self._scheduler = scheduler = port.scheduler
         self._cluster = cluster
-        self._keys = KeysEndpoints(member, slices, changes, lease_seconds, client_of)
-        self._events = EventsEndpoint(changes, slices, member.wall_time_ns)
-        self._search = SearchEndpoint(member.v2, slices)
-        self._streams = LiveUpdateStreams(member, slices, changes, cluster)
+        self._keys = KeysEndpoints(member, scheduler, changes, lease_seconds, client_of)
+        self._events = EventsEndpoint(changes, scheduler, member.wall_time_ns)
+        self._search = SearchEndpoint(member.v2, scheduler)
+        self._streams = LiveUpdateStreams(member, scheduler, changes, cluster)
         # Use separate counters, so that the UI does not affect /v2/stats/store.
         self._authorization = port.authorization.with_stats(StoreStats())
 
@@ -191,9 +191,9 @@ class UiApi:
             )
             raise QueryError(503, "unavailable", text)
         viewer = await self._authenticate_viewer(request)
-        if not self._slices.has_time(SLICE_BYTES):
+        if not self._scheduler.has_time():
             # Yield, so that a burst of requests does not block the reactor.
-            await self._slices.turn_for(0)
+            await self._scheduler.wait()
         result = operation(Query(root, params, request, viewer))
         if isinstance(result, Awaitable):
             result = await result
@@ -238,7 +238,7 @@ class UiApi:
 
     def _json_response(self, status: int, headers: bytes, value: object) -> AnyResponse:
         body = encode_json(value)
-        if len(body) > SLICE_BYTES:
+        if len(body) > STEP_BYTES:
             return self._streamed_response(status, headers, body)
         return Response(status, headers, body, cors=False)
 
@@ -250,7 +250,7 @@ class UiApi:
         """
         size = len(body)
         headers = b"%bContent-Length: %d\r\n" % (headers, size)
-        begin = partial(BodyWriter, self._slices, _iter_chunks(body), size)
+        begin = partial(BodyWriter, self._scheduler, _iter_chunks(body), size)
         return StreamedResponse(status, headers, begin, length=size, cors=False)
 
 
@@ -268,5 +268,5 @@ def _read_query(query: str) -> tuple[Root, Mapping[str, str]]:
 
 
 def _iter_chunks(value: Value) -> Iterator[bytes]:
-    for at in range(0, len(value), SLICE_BYTES):
-        yield bytes(value[at : at + SLICE_BYTES])
+    for at in range(0, len(value), STEP_BYTES):
+        yield bytes(value[at : at + STEP_BYTES])

@@ -29,8 +29,8 @@ from kvd.frontend.ui.endpoints import (
 from kvd.frontend.ui.events import LineCollector, Scope, parse_scope
 from kvd.frontend.ui.folding import count_of, first_index_of, line_json
 from kvd.frontend.ui.live_changes import LiveChanges, changes_message
+from kvd.net.admission.scheduler import Scheduler
 from kvd.net.http.exchange import BodySink
-from kvd.net.http.slices import SliceQueue, run_in_slices
 
 METRICS_INTERVAL_SECONDS: Final = 1.0
 CAUGHT_UP_LINES: Final = 200
@@ -133,7 +133,7 @@ class LiveUpdateStreams:
     _log = Logger()
 
     _member: ServedMember
-    _slices: SliceQueue
+    _scheduler: Scheduler
     _memory: ChangeHistory
     _cluster: ClusterPage
 
@@ -307,7 +307,7 @@ class LiveUpdateStreams:
         Send a reconnecting tab its missed changes in time slices, then subscribe it.
         """
         steps = self._send_history(tab, scope, after)
-        caught_up = run_in_slices(self._slices, steps)
+        caught_up = self._scheduler.run_later(steps)
         caught_up.addCallback(partial(self._subscribe, tab, scope))
         caught_up.addErrback(self._on_error)
 

@@ -21,6 +21,7 @@ from kvd.frontend.admin.served_member import ServedMember
 from kvd.frontend.v2 import account_json
 from kvd.frontend.v2.authentication import Authentication
 from kvd.frontend.v2.authorization import DENIED, Authorization
+from kvd.net.admission.scheduler import Scheduler
 from kvd.net.http import common_responses
 from kvd.net.http.chunked_body import TOO_LARGE
 from kvd.net.http.exchange import AnyResponse, Request, Response, RouteResult
@@ -28,7 +29,6 @@ from kvd.net.http.json_text import join_into_chunks
 from kvd.net.http.long_responses import whole_or_incremental_response
 from kvd.net.http.query import add_query
 from kvd.net.http.resources import ResponseResource, default_errors, endpoint, parsed
-from kvd.net.http.slices import SliceQueue
 from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.v2.accounts import (
     GUEST,
@@ -77,7 +77,7 @@ class AuthApi:
     _member: ServedMember
     _authorization: Authorization
     _authentication: Authentication
-    _slices: SliceQueue
+    _scheduler: Scheduler
 
     def resource(self, request: server.Request) -> IResource:
         """Return the application. Its routes fail without a cluster version."""
@@ -363,7 +363,7 @@ class AuthApi:
         self, document: Iterator[str], status: int = 200
     ) -> Response | Deferred[AnyResponse]:
         return whole_or_incremental_response(
-            self._slices,
+            self._scheduler,
             status,
             common_responses.JSON + self._member.cluster_header,
             join_into_chunks(chain(document, ("\n",))),

@@ -163,11 +163,17 @@ class Authorization:
         handle: Callable[[Principal], RouteResult],
     ) -> AnyResponse | Deferred[AnyResponse]:
         if principal is not None:
-            request.user = principal.user
+            self.identify(request, principal)
         if principal is None or not self._auth.is_root(principal):
             return DENIED if self._auth.enabled else _DENIED_BY_V3
         # The cast is needed because mypy treats Deferred as invariant.
         return cast(AnyResponse | Deferred[AnyResponse], handle(principal))
+
+    def identify(self, request: Request, principal: Principal) -> None:
+        """Attribute a request to its user, for the audit log and admission control."""
+        request.user = principal.user
+        if principal.user:
+            self._member.admission.identify(request.client.flow, principal.user)
 
     def _count_get(self, found: bool) -> None:
         self._stats.count_get(ok=found)

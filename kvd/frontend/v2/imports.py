@@ -17,11 +17,11 @@ from kvd.frontend.v2.key_responses import (
     error_response,
     unavailable_response,
 )
+from kvd.net.admission.scheduler import Scheduler
 from kvd.net.http import common_responses
 from kvd.net.http.exchange import AnyResponse, Request, Response
 from kvd.net.http.long_forms import LONG_BYTES, read_long_form
 from kvd.net.http.query import form_fields
-from kvd.net.http.slices import SliceQueue
 from kvd.store.v2.commands import Command, Op, Principal, encode_command
 from kvd.store.v2.events import Event
 from kvd.store.v2.expiry import expiration_from_ttl
@@ -33,11 +33,11 @@ class Imports:
     """Serves imports, which only root may make (``docs/design/import.rst``)."""
 
     def __init__(
-        self, member: ServedMember, authorization: Authorization, slices: SliceQueue
+        self, member: ServedMember, authorization: Authorization, scheduler: Scheduler
     ) -> None:
         self._member = member
         self._authorization = authorization
-        self._slices = slices
+        self._scheduler = scheduler
         self._cluster_id = f"{member.node.cluster_id:x}"
         self._paths = PathLimits(
             depth_max=member.config.path_depth_max,
@@ -54,7 +54,7 @@ class Imports:
 
     async def _import(self, request: Request, by: Principal) -> Response:
         if len(request.body) > LONG_BYTES:
-            request = await read_long_form(self._slices, request)
+            request = await read_long_form(self._scheduler, request)
         try:
             body = encode_command(self._command(request, by))
             observer = request.apply_observer()

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from kvd.errors import Cause
+from kvd.net.admission.scheduler import STEP_BYTES
 from kvd.net.http.json_text import (
     encode,
     escape_in_chunks,
@@ -12,7 +13,6 @@ from kvd.net.http.json_text import (
     quoted,
     rfc3339_nano,
 )
-from kvd.net.http.slices import SLICE_BYTES
 from kvd.store.v2.events import Event, NodeView
 
 _SECOND = 1_000_000_000
@@ -115,7 +115,7 @@ def _node_parts(root: NodeView, now_ns: int) -> Iterator[str]:
                 yield ""
                 continue
             data = node.data
-            if data is not None and len(data) > SLICE_BYTES:
+            if data is not None and len(data) > STEP_BYTES:
                 yield f'{separator}{{"key":{quoted(node.key)},"value":"'
                 yield from escape_in_chunks(data)
                 fields = ['"', *_fields_after_value(node, now_ns), *_indexes(node)]

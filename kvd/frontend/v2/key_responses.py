@@ -14,12 +14,12 @@ from kvd.frontend.v2.key_json import (
     event_json,
     event_json_chunks,
 )
+from kvd.net.admission.scheduler import SHORT_BYTES, Scheduler
 from kvd.net.http.exchange import AnyResponse, Response
 from kvd.net.http.long_responses import (
     incremental_response,
     whole_or_incremental_response,
 )
-from kvd.net.http.slices import SHORT_BYTES, SliceQueue
 from kvd.store.v2.events import Event
 
 FROZEN_BYTES: Final = 1 << 20
@@ -56,8 +56,8 @@ ERRORS = {
 class KeyResponses:
     """Builds the HTTP responses of the v2 keys API."""
 
-    def __init__(self, member: ServedMember, slices: SliceQueue) -> None:
-        self._slices = slices
+    def __init__(self, member: ServedMember, scheduler: Scheduler) -> None:
+        self._scheduler = scheduler
         self._cluster_id = f"{member.node.cluster_id:x}"
         # A large response is rendered over several reactor iterations, so its nodes
         # must not change after they are read.
@@ -75,7 +75,7 @@ class KeyResponses:
         now_ns = self._wall_time_ns()
         if event.node.nodes is not None:
             return whole_or_incremental_response(
-                self._slices,
+                self._scheduler,
                 status,
                 headers,
                 event_json_chunks(event, now_ns=now_ns),
@@ -87,10 +87,10 @@ class KeyResponses:
         if event.prev is None and value is not None and len(value) <= SHORT_BYTES:
             return Response(status, headers, event_json(event, now_ns=now_ns))
         size = event_bytes(event)
-        if self._slices.has_time(size):
+        if self._scheduler.has_time(size):
             return Response(status, headers, event_json(event, now_ns=now_ns))
         return incremental_response(
-            self._slices,
+            self._scheduler,
             status,
             headers,
             event_json_chunks(event, now_ns=now_ns),
@@ -105,13 +105,13 @@ class KeyResponses:
         """
         code, cause, index = error.code, error.data, error.index
         size = error.cause_size
-        if self._slices.has_time(size):
+        if self._scheduler.has_time(size):
             return error_response(error, self._cluster_id)
         status, message = ERRORS[code]
         headers = error_headers(index, self._cluster_id)
         chunks = error_json_chunks(code, message, cause, index)
         return incremental_response(
-            self._slices, status, headers, chunks, held_bytes=size
+            self._scheduler, status, headers, chunks, held_bytes=size
         )
 
 

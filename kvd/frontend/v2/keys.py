@@ -23,6 +23,7 @@ from kvd.frontend.v2.key_responses import (
     unavailable_response,
 )
 from kvd.frontend.v2.watches import Watches
+from kvd.net.admission.scheduler import Scheduler
 from kvd.net.http.common_responses import INTERNAL_ERROR, method_not_allowed
 from kvd.net.http.exchange import (
     AnyResponse,
@@ -32,7 +33,6 @@ from kvd.net.http.exchange import (
     as_chainable,
 )
 from kvd.net.http.long_forms import LONG_BYTES, read_long_form
-from kvd.net.http.slices import SliceQueue
 from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.v2.auth import INSUFFICIENT
 from kvd.store.v2.commands import Command, Op, Principal, encode_command
@@ -70,7 +70,7 @@ class Keys:
         authorization: Authorization,
         watches: Watches,
         counts: RequestCounts,
-        slices: SliceQueue,
+        scheduler: Scheduler,
     ) -> None:
         config = member.config
         self._member = member.node
@@ -86,9 +86,9 @@ class Keys:
             depth_max=config.path_depth_max, bytes_max=config.path_bytes_max
         )
         self._wall_time_ns = member.wall_time_ns
-        self._slices = slices
+        self._scheduler = scheduler
         self._cluster_id = f"{member.node.cluster_id:x}"
-        self._responses = KeyResponses(member, slices)
+        self._responses = KeyResponses(member, scheduler)
         self._first_headers = (
             b"Content-Type: application/json\r\n"
             b"X-Etcd-Cluster-Id: %b\r\n" % self._cluster_id.encode("ascii")
@@ -103,7 +103,7 @@ class Keys:
         if method not in _ALLOWED:
             return method_not_allowed(_ALLOWED)
         if len(request.body) > LONG_BYTES:
-            reading = read_long_form(self._slices, request)
+            reading = read_long_form(self._scheduler, request)
             return reading.addCallback(lambda read: as_chainable(self.handle(read)))
         started_at = self._seconds()
         try:
@@ -179,7 +179,7 @@ class Keys:
             recursive=parsed.params.recursive,
         )
         if principal is not None:
-            request.user = principal.user
+            self._authorization.identify(request, principal)
         is_on = self._auth.enabled
         if allowed:
             # v2 log entries can name only v2 users.

@@ -13,8 +13,8 @@ from kvd.errors import ErrorCode, RequestError
 from kvd.frontend.admin.served_member import ServedMember
 from kvd.frontend.v2.key_json import event_json, event_json_chunks
 from kvd.frontend.v2.key_responses import error_response, event_bytes
+from kvd.net.admission.scheduler import STEP_BYTES, Scheduler
 from kvd.net.http.exchange import BodySink, Response, StreamedResponse
-from kvd.net.http.slices import SLICE_BYTES, SliceQueue
 from kvd.store.v2.events import Event
 from kvd.store.v2.watchers import WatchResult
 
@@ -56,14 +56,14 @@ class Watches:
     :ivar backlog_max: maximum number of events queued for a client that is not reading.
     """
 
-    def __init__(self, member: ServedMember, slices: SliceQueue) -> None:
+    def __init__(self, member: ServedMember, scheduler: Scheduler) -> None:
         self._store = member.v2
         self._cluster_id = f"{member.node.cluster_id:x}"
         self._wall_time_ns = member.wall_time_ns
         self._watchers_max = member.config.watchers_max
         self.backlog_max = member.config.stream_backlog_max
         self.watcher_count = 0
-        self.slices = slices
+        self.scheduler = scheduler
         # The most recently rendered event, whose bytes its other watchers reuse.
         self._event: Event | None = None
         self._rendered: Rendered = b""
@@ -100,6 +100,7 @@ class Watches:
             callback=watch.publish,
         )
         self.watcher_count += 1
+        watch.flow.watchers += 1
         return StreamedResponse(200, headers(watch.watched.index), watch.begin)
 
     def render(self, event: Event) -> Rendered:
@@ -107,7 +108,7 @@ class Watches:
         if event is not self._event:
             now_ns = self._wall_time_ns()
             size = event_bytes(event)
-            if self.slices.has_time(size):
+            if self.scheduler.has_time(size):
                 self._rendered = event_json(event, now_ns=now_ns)
             else:
                 self._rendered = ChunkedEvent(
@@ -122,7 +123,7 @@ class Watches:
     def _schedule_cache_clear(self) -> None:
         if not self._is_clear_scheduled:
             self._is_clear_scheduled = True
-            self.slices.later(self._clear_cache)
+            self.scheduler.later(self._clear_cache, self.scheduler.background)
 
     def _clear_cache(self) -> None:
         self._is_clear_scheduled = False
@@ -145,6 +146,7 @@ class Watch:
 
     def __init__(self, watches: Watches, *, stream: bool) -> None:
         self._watches = watches
+        self.flow = watches.scheduler.flow
         self._stream = stream
         self._outlet: BodySink | None = None
         # Unsent events, where None marks the end. The deque is created on first use.
@@ -224,7 +226,7 @@ class Watch:
         # buffer.
         left = 0
         while (outlet := self._outlet) is not None and (left > 0 or not outlet.blocked):
-            left = left if left > 0 else SLICE_BYTES
+            left = left if left > 0 else STEP_BYTES
             backlog = self._backlog
             if self._chunks is None and not backlog:
                 return
@@ -235,7 +237,7 @@ class Watch:
             ):
                 if not self._is_scheduled:
                     self._is_scheduled = True
-                    self._watches.slices.later(self._write)
+                    self._watches.scheduler.later(self._write, self.flow)
                 return
             left -= _size(backlog[0])
             self._send(outlet, self._next(backlog))
@@ -264,7 +266,7 @@ class Watch:
     def _has_time(self, rendered: Rendered | None) -> bool:
         return rendered is None or (
             isinstance(rendered, bytes)
-            and self._watches.slices.has_time(len(rendered) // _SEND_COST_DIVISOR)
+            and self._watches.scheduler.has_time(len(rendered) // _SEND_COST_DIVISOR)
         )
 
     def _next(self, backlog: deque[Rendered | None]) -> Rendered | None:
@@ -278,7 +280,7 @@ class Watch:
         outlet = self._outlet
         if outlet is None or outlet.blocked:
             return
-        left = SLICE_BYTES
+        left = STEP_BYTES
         try:
             while left > 0 and (self._chunks is not None or self._backlog):
                 if self._chunks is not None:
@@ -334,6 +336,7 @@ class Watch:
         self._backlog = None
         self._chunks = None
         self._watches.watcher_count -= 1
+        self.flow.watchers -= 1
         self.watched.cancel()
 
     def _abort_on_error(self, outlet: BodySink | None) -> None:

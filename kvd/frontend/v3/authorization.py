@@ -69,18 +69,37 @@ class Authorization:
         self._member: Final = context.member
         self._store: Final = context.store
         self._tokens: Final = tokens
+        self._admission: Final = context.admission
 
     def protect(self, rpcs: Rpcs) -> Rpcs:
         """
         Add permission checks to all methods except those that are exempt or check for
         themselves.
         """
-        return intercept(
+        protected = intercept(
             rpcs,
             unary=self._intercept_unary,
             open_=self._intercept_stream,
             exempt_traits=_EXEMPT_TRAITS,
         )
+        for rpc in protected.values():
+            if "no-user" not in rpc.method.traits:
+                rpc.is_anonymous, rpc.authenticate = (
+                    self.is_anonymous,
+                    self._authenticate,
+                )
+        return protected
+
+    def _authenticate(self, caller: Caller, _request: Message) -> Deferred[Encoded]:
+        """Catch up, and then fail unless the caller has valid credentials."""
+
+        def check(_index: int) -> Encoded:
+            principal = self._find_principal(caller)
+            if self._store.accounts.enabled and isinstance(principal, Rejection):
+                raise RequestRejected(principal)
+            return b""
+
+        return self._member.read_index().addCallbacks(check, raise_as_rpc_error)
 
     def call_if_permitted(
         self, caller: Caller, request: Message, handler: UnaryHandler
@@ -179,9 +198,9 @@ class Authorization:
         identified = Caller(caller.client, caller.metadata)
         if self._store.accounts.enabled:
             principal = self._find_principal(caller)
-            identified.principal = (
-                principal if isinstance(principal, Principal) else None
-            )
+            if isinstance(principal, Principal):
+                identified.principal = principal
+                self._admission.identify(caller.client.flow, principal.user)
         identified.audit_record = caller.audit_record
         if identified.audit_record is not None and identified.principal is not None:
             identified.audit_record.user = identified.principal.user

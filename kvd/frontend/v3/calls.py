@@ -41,6 +41,7 @@ MESSAGE_OVERHEAD_BYTES: Final = 512 << 10
 CHUNK_BYTES: Final = 32 << 10
 """Target size of one chunk of a :class:`ChunkedMessage`."""
 
+_UNCHECKED_BYTES_MAX: Final = 2 << 10
 _TIMEOUT_DIGITS_MAX: Final = 8
 _UNIT_SECONDS: Final = {
     ord("H"): 3600.0,
@@ -270,10 +271,14 @@ StreamHandler: TypeAlias = Callable[[Caller, ResponseOutlet], RequestStream]
 
 class Rpc:
     """
-    An RPC method and its handler. Exactly one of the two handlers is set.
+    A v3 method and its handler.
 
-    :ivar unary: the handler of a unary method.
-    :ivar open: the handler of a streaming method.
+    :ivar unary: the handler of a method with one request and one response.
+    :ivar open: the handler of a method that streams requests, responses or both.
+    :ivar is_anonymous: returns whether a caller lacks the credentials that the method
+        needs.
+    :ivar authenticate: takes the place of ``unary`` for such a caller, with an empty
+        request. It fails, unless the credentials are valid once the member has caught up.
     """
 
     def __init__(
@@ -282,10 +287,32 @@ class Rpc:
         *,
         unary: UnaryHandler | None = None,
         open_: StreamHandler | None = None,
+        is_anonymous: Callable[[Caller], bool] | None = None,
+        authenticate: UnaryHandler | None = None,
     ) -> None:
+        self.is_anonymous = is_anonymous
+        self.authenticate = authenticate
         self.method: Method = METHODS[path]
         self.unary = unary
         self.open = open_
+
+    def check_credentials(self, caller: Caller, size: int) -> Deferred[Encoded] | None:
+        """
+        Check a caller's credentials before its request of ``size`` bytes is parsed.
+
+        Small requests are not checked here. As in etcd, they are validated first.
+
+        :returns: None if the request may be parsed now, or else a Deferred that fires
+            when it may, and fails with the authentication error otherwise.
+        """
+        if size <= _UNCHECKED_BYTES_MAX or self.is_anonymous is None:
+            return None
+        if not self.is_anonymous(caller):
+            return None
+        authenticate = cast(UnaryHandler, self.authenticate)
+        return succeed(self.method.request()).addCallback(
+            lambda request: chainable(authenticate(caller, request))
+        )
 
     def invoke(self, caller: Caller, request: Message) -> Deferred[Encoded]:
         """
@@ -356,7 +383,13 @@ def intercept(
         if method.traits & exempt_traits:
             continue
         if rpc.unary is not None:
-            wrapped[path] = Rpc(path, unary=partial(unary, method, rpc.unary))
+            authenticate = rpc.authenticate
+            wrapped[path] = Rpc(
+                path,
+                unary=partial(unary, method, rpc.unary),
+                is_anonymous=rpc.is_anonymous,
+                authenticate=authenticate and partial(unary, method, authenticate),
+            )
         elif rpc.open is not None and open_ is not None:
             wrapped[path] = Rpc(path, open_=partial(open_, method, rpc.open))
     return wrapped

@@ -12,7 +12,8 @@ from kvd.base.after_reading import AfterReading
 from kvd.config import Config
 from kvd.frontend.v3.headers import Headers
 from kvd.frontend.v3.long_responses import LongResponses
-from kvd.net.http.slices import SliceQueue
+from kvd.net.admission.control import AdmissionControl
+from kvd.net.admission.scheduler import Scheduler
 from kvd.replica.node.node import Node
 from kvd.store.mvcc.machine import V3
 from kvd.store.mvcc.messages import Message
@@ -31,6 +32,7 @@ class ServiceContext:
     store: V3
     clock: IReactorTime
     after_reading: AfterReading
+    admission: AdmissionControl
     wall_time_ns: Callable[[], int]
     randbelow: Callable[[int], int]
 
@@ -39,17 +41,17 @@ class ServiceContext:
         """The encoder for response headers."""
         return Headers(self.member)
 
-    @cached_property
-    def slices(self) -> SliceQueue:
-        """The queue that runs long tasks in time slices."""
-        return SliceQueue(self.clock)
+    @property
+    def scheduler(self) -> Scheduler:
+        """The scheduler that runs long tasks in steps."""
+        return self.admission.scheduler
 
     @cached_property
     def responses(self) -> LongResponses:
         """
         The builder for responses that take more than one reactor iteration to encode.
         """
-        return LongResponses(self.slices, self.clock)
+        return LongResponses(self.admission, self.clock)
 
     def respond(self, response: Message) -> bytes:
         """Encode a response with a header for the store's current revision."""

@@ -57,4 +57,5 @@ class GarbageCollector:
         self._is_collecting = self._context.store.has_garbage and self._timers.running
         if self._is_collecting:
             self._context.store.collect_garbage(GC_STEP_CHANGES)
-            self._context.slices.later(self._collect_batch)
+            scheduler = self._context.scheduler
+            scheduler.later(self._collect_batch, scheduler.background)

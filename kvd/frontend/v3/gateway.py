@@ -17,11 +17,12 @@ from functools import partial
 from typing import Final, cast
 
 import attrs
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, succeed
 from twisted.internet.defer import TimeoutError as DeferredTimeoutError
 from twisted.python.failure import Failure
 
 from kvd.frontend.v3.calls import (
+    CHUNK_BYTES,
     READ_ONLY_TRAITS,
     BadBodyError,
     Caller,
@@ -40,7 +41,6 @@ from kvd.net.http.chunked_body import TOO_LARGE
 from kvd.net.http.exchange import AnyResponse, Client, Request, Response
 from kvd.net.http.long_responses import whole_or_incremental_response
 from kvd.net.http.port import HttpPort
-from kvd.net.http.slices import SliceQueue, run_in_slices
 from kvd.store.mvcc.messages import METHODS, Message, Method
 from kvd.store.mvcc.rpc_errors import (
     Rejection,
@@ -148,7 +148,10 @@ class Gateway:
         try:
             rpc = self._rpc(method)
             # As in etcd, client certificates do not authenticate gateway requests.
-            caller = Caller(Client(request.client.address), _read_metadata(request))
+            caller = Caller(
+                Client(request.client.address, (), request.client.flow),
+                _read_metadata(request),
+            )
             seconds = _timeout_seconds(request)
             _check_body(request)
             call = self._call_unary if rpc.open is None else self._open_stream
@@ -172,12 +175,15 @@ class Gateway:
         """:raises RequestRejected: the JSON body is invalid."""
         method = rpc.method
         body, request.body = request.body, b""
-        slices, kind = self._port.slices, method.request
-        if slices.has_time(len(body)):
+        scheduler, kind = self._port.scheduler, method.request
+        checked = rpc.check_credentials(caller, len(body))
+        if checked is None and scheduler.has_time(len(body)):
             message = JsonBody(body).next(kind) or kind()
             result = rpc.invoke(caller, message)
         else:
-            reading = run_in_slices(slices, _parse_in_steps(slices, kind, body))
+            reading = (checked or succeed(b"")).addCallback(
+                lambda _: scheduler.run_later(_parse_in_steps(kind, body))
+            )
             result = reading.addCallback(partial(rpc.invoke, caller))
         request.is_open_ended = "patient" in method.traits
         if seconds is not None:
@@ -193,17 +199,17 @@ class Gateway:
         kind = method.response
         if isinstance(response, bytes):
             size = len(response)
-            if size <= SHORT_BYTES and self._port.slices.has_time(size):
+            if size <= SHORT_BYTES and self._port.scheduler.has_time(size):
                 return Response(200, _HEADERS, response_json(kind, response))
         else:
-            size = response.size
-            if response.is_nested and size > NESTED_BYTES_MAX:
+            size = CHUNK_BYTES  # The records are shared with the store.
+            if response.is_nested and response.size > NESTED_BYTES_MAX:
                 raise RequestRejected(
                     error_after_write(response.written_revision, _TOO_LONG)
                 )
         chunks = response_json_chunks(kind, response)
         return whole_or_incremental_response(
-            self._port.slices, 200, _HEADERS, chunks, held_bytes=size
+            self._port.scheduler, 200, _HEADERS, chunks, held_bytes=size
         )
 
     # -- streams -----------------------------------------------------------------------
@@ -214,7 +220,7 @@ class Gateway:
         """:raises RequestRejected: the first request of the stream cannot be parsed."""
         body, method = JsonBody(request.body), rpc.method
         request.body = b""  # the connection keeps the request until the stream ends
-        stream = GatewayStream(method, _HEADERS, self._port.slices)
+        stream = GatewayStream(method, _HEADERS, self._port.admission)
         if method.client_streams:
             first = _read_first_request(body, method)
         else:
@@ -291,9 +297,7 @@ def _read_first_request(body: JsonBody, method: Method) -> Message | None:
         raise RequestRejected(Rejection(Status.UNKNOWN, str(error))) from None
 
 
-def _parse_in_steps(
-    slices: SliceQueue, kind: type[Message], data: bytes
-) -> Generator[None, None, Message]:
+def _parse_in_steps(kind: type[Message], data: bytes) -> Generator[None, None, Message]:
     """
     Parse a request in steps, because it is large or this iteration's budget is used up.
     """
@@ -303,7 +307,6 @@ def _parse_in_steps(
         else (yield from extract_long_strings(data))
     )
     # The body, except for its long values, is parsed in one step.
-    slices.spend(len(data))
     return (yield from body.next_in_steps(kind)) or kind()
 
 

@@ -29,8 +29,8 @@ from kvd.frontend.v3.gateway_errors import (
 )
 from kvd.frontend.v3.json_body import JsonBody
 from kvd.frontend.v3.message_json import response_json, response_json_chunks
+from kvd.net.admission.control import AdmissionControl
 from kvd.net.http.exchange import AnyResponse, BodySink, Response, StreamedResponse
-from kvd.net.http.slices import SliceQueue, run_in_slices
 from kvd.store.mvcc.messages import Message, Method
 from kvd.store.mvcc.rpc_errors import CANCELED, Rejection
 
@@ -60,12 +60,20 @@ class GatewayStream:
     :ivar http_response: fires with the HTTP response once there is something to send.
     """
 
-    def __init__(self, method: Method, headers: bytes, slices: SliceQueue) -> None:
+    held_bytes = 0  # The service pauses as soon as one response has to wait.
+
+    def __init__(
+        self, method: Method, headers: bytes, admission: AdmissionControl
+    ) -> None:
         self.http_response: Deferred[AnyResponse] = Deferred(self._on_cancelled)
         self.deadline: IDelayedCall | None = None
         self._method: Final = method
         self._headers: Final = headers
-        self._slices: Final = slices
+        self._scheduler: Final = admission.scheduler
+        self._flow: Final = admission.scheduler.flow
+        # The chunk that is being rendered.
+        self._memory: Final = admission.ledger.reserve(self._flow, self._shed)
+        self._line_bytes = 0  # the encoded size of the response in ``_line``
         self._requests: RequestStream | None = None
         self._outlet: BodySink | None = None
         self._waiting: deque[Encoded] = deque()
@@ -76,7 +84,6 @@ class GatewayStream:
         # The last bytes of the body; None until the call has ended.
         self._last: bytes | None = None
         self._is_closed = False
-        self.held_bytes = 0
 
     def open(
         self,
@@ -126,7 +133,7 @@ class GatewayStream:
                 waiting.addErrback(self._on_failure)
                 return
             message = self._parse_next(body)
-        self._slices.later(lambda: self._receive(message, body))
+        self._scheduler.later(lambda: self._receive(message, body), self._flow)
 
     def _receive_next(self, body: JsonBody) -> None:
         if self._requests is not None:
@@ -157,7 +164,6 @@ class GatewayStream:
         if self._last is not None or self._is_closed:
             return
         self._waiting.append(response)
-        self.held_bytes += encoded_size(response)
         self._write()
         self._was_blocked |= self.blocked
 
@@ -236,27 +242,35 @@ class GatewayStream:
                 if (
                     isinstance(response, bytes)
                     and size <= SHORT_BYTES
-                    and self._slices.has_time(size)
+                    and self._scheduler.has_time(size)
                 ):
-                    self.held_bytes -= size
                     line = response_json(self._method.response, response)
                     outlet.send(b'{"result":%b}\n' % line)
                     continue
-                self._line = self._line_parts(response)
-            self._rendering = run_in_slices(
-                self._slices, self._render_chunk(self._line)
-            )
-            self._rendering.addCallback(self._on_chunk_rendered).addErrback(
-                self._on_render_failed
-            )
+                self._line, self._line_bytes = self._line_parts(response), size
+            self._render_later(self._line)
+
+    def _render_later(self, line: Iterator[bytes]) -> None:
+        """Render and send the next chunk of a line, once there is memory for it."""
+        # JSON takes about twice as many bytes as protobuf.
+        granted = self._memory.acquire(min(2 * self._line_bytes, HTTP_CHUNK_BYTES))
+        self._rendering = rendering = granted.addCallback(
+            lambda _: self._scheduler.run_later(self._render_chunk(line), self._flow)
+        )
+        rendering.addCallback(self._on_chunk_rendered).addErrback(
+            self._on_render_failed
+        )
+
+    def _shed(self, _is_shed: bool) -> None:
+        outlet = self._outlet
+        self.stop()
+        if outlet is not None:
+            outlet.abort()
 
     def _line_parts(self, response: Encoded) -> Iterator[bytes]:
-        """
-        Yield the JSON line of a large response, which counts as held until it ends.
-        """
+        """Yield the JSON line of a large response."""
         yield b'{"result":'
         yield from response_json_chunks(self._method.response, response)
-        self.held_bytes -= encoded_size(response)
         self._line = None
         yield b"}\n"
 
@@ -267,15 +281,14 @@ class GatewayStream:
         for part in line:
             parts.append(part)
             size += len(part)
-            self.held_bytes += len(part)
             if size >= HTTP_CHUNK_BYTES:
                 break
             yield
-        self.held_bytes -= size
         return b"".join(parts)
 
     def _on_chunk_rendered(self, chunk: bytes) -> None:
         self._rendering = None
+        self._memory.release()
         if self._outlet is not None:
             self._outlet.send(chunk)
         self._write()
@@ -304,7 +317,7 @@ class GatewayStream:
         self._outlet = None
         self._waiting.clear()
         self._line = None
-        self.held_bytes = 0
+        self._memory.release()
         rendering, self._rendering = self._rendering, None
         if rendering is not None:
             rendering.cancel()

@@ -20,10 +20,10 @@ from typing import Any, Final, NamedTuple, TypeAlias
 from google.protobuf.descriptor import FieldDescriptor
 
 from kvd.frontend.v3.calls import BadBodyError
-from kvd.net.http.slices import SLICE_BYTES
+from kvd.net.admission.scheduler import STEP_BYTES
 from kvd.store.mvcc.messages import Message
 
-LONG_BYTES: Final = 4 * SLICE_BYTES
+LONG_BYTES: Final = 4 * STEP_BYTES
 """Maximum size of a body that is parsed at once; a longer one is parsed in steps."""
 
 MESSAGES_MAX: Final = 10_000
@@ -104,15 +104,15 @@ class JsonBody:
     ) -> Generator[None, None, Message | None]:
         """Like :meth:`next`, but yield between short steps."""
         message, extracted = self._next(kind)
-        left = SLICE_BYTES
+        left = STEP_BYTES
         for owner, name, data in extracted:
-            if len(data) > SLICE_BYTES:
+            if len(data) > STEP_BYTES:
                 setattr(owner, name, (yield from _decode_base64_in_steps(data)))
                 continue
             setattr(owner, name, _from_base64(data))
             left -= len(data)
             if left <= 0:
-                left = SLICE_BYTES
+                left = STEP_BYTES
                 yield
         return message
 
@@ -165,7 +165,7 @@ def extract_long_strings(data: bytes) -> Generator[None, None, JsonBody]:
             kept = at
         left -= 100 + end - start
         if left <= 0:
-            left = 8 * SLICE_BYTES
+            left = 8 * STEP_BYTES
             yield
     else:
         raise BadBodyError("the JSON document has too many values")
@@ -222,7 +222,7 @@ def _decode_base64_in_steps(data: bytes) -> Generator[None, None, bytes]:
     values = []
     at, rest = 0, b""
     while at < len(data):
-        cut = at + SLICE_BYTES
+        cut = at + STEP_BYTES
         if cut < len(data):
             # Don't split an escape sequence.
             escape = data.find(b"\\", cut - _ESCAPE_BYTES, cut)

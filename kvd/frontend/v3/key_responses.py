@@ -66,21 +66,32 @@ def short_range_response(
 
 
 def range_response(
-    header: bytes, request: RangeRequest, found: RangeResult
+    header: bytes,
+    request: RangeRequest,
+    found: RangeResult,
+    copied_max: int = SHORT_BYTES,
 ) -> Generator[None, None, Encoded]:
     """Encode a RangeResponse of any size, yielding between steps."""
     content = without_value if request.keys_only else None
     tail = _encode_more_and_count(found)
-    return (yield from list_response(header, b"\x12", found.records, tail, content))
+    return (
+        yield from list_response(
+            header, b"\x12", found.records, tail, content, copied_max
+        )
+    )
 
 
 def delete_response(
-    header: bytes, deleted: DeleteResult
+    header: bytes, deleted: DeleteResult, copied_max: int = SHORT_BYTES
 ) -> Generator[None, None, Encoded]:
     """Encode a DeleteRangeResponse."""
     if deleted.count:
         header += b"\x10" + varint(deleted.count)
-    return (yield from list_response(header, b"\x1a", deleted.records))
+    return (
+        yield from list_response(
+            header, b"\x1a", deleted.records, copied_max=copied_max
+        )
+    )
 
 
 def put_response(header: bytes, put: PutResult) -> bytes:
@@ -102,6 +113,7 @@ def list_response(
     items: Sequence[Any],
     tail: bytes = b"",
     content: Callable[[Any], bytes] | None = None,
+    copied_max: int = SHORT_BYTES,
 ) -> Generator[None, None, Encoded]:
     """
     Encode a response with one repeated field. A large one is assembled as it is sent.
@@ -109,10 +121,11 @@ def list_response(
     :param prefix: the encoded fields before the list.
     :param tail: the encoded fields after the list.
     :param content: encodes one item, or None if the items are already encoded.
+    :param copied_max: the size above which the items are encoded only as they are sent.
     """
     if len(items) <= SHORT_RECORDS:
         batch = _encode_items(items, content)
-        if sum(map(len, batch)) <= SHORT_BYTES:
+        if sum(map(len, batch)) <= copied_max:
             return b"".join((prefix, _encode_repeated(tag, batch), tail))
     size = len(prefix) + len(tail)
     for at in range(0, len(items), _STEP_RECORDS):

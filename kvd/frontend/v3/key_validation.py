@@ -67,20 +67,22 @@ def check_delete(request: pb.DeleteRangeRequest) -> None:
         raise RequestRejected(rpc_errors.EMPTY_KEY)
 
 
-def check_txn(request: pb.TxnRequest, *, operations_max: int) -> None:
+def check_txn(request: pb.TxnRequest, *, operations_max: int) -> int:
     """
     Validate a transaction, including its nested transactions.
 
     :param operations_max: maximum length of each list. Nested transactions get what
         remains of this limit.
+    :returns: the number of its comparisons and operations.
     :raises RequestRejected: the transaction is invalid, or writes a key twice.
     """
     left = max(3 * operations_max, ALL_OPERATIONS_MAX)
-    _check_txn(request, operations_max, left, DEPTH_MAX)
+    count = left - _check_txn(request, operations_max, left, DEPTH_MAX)
     for branch in (request.success[:], request.failure[:]):
         # Most branches have a single operation, which cannot conflict with itself.
         if len(branch) > 1 or (branch and branch[0].HasField("request_txn")):
             _collect_changed_keys(branch)
+    return count
 
 
 def _check_txn(

@@ -25,6 +25,7 @@ from kvd.frontend.v3.calls import (
 from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.failures import raise_as_rpc_error, translate_error
 from kvd.frontend.v3.key_responses import (
+    SHORT_BYTES,
     concatenate_fields,
     delete_response,
     field,
@@ -42,17 +43,17 @@ from kvd.frontend.v3.key_validation import (
     check_range,
     check_txn,
 )
-from kvd.frontend.v3.permits import Permit, Permits
+from kvd.frontend.v3.long_responses import RetainedMemory
 from kvd.frontend.v3.pinned_reads import PinnedReads
 from kvd.frontend.v3.quota import Quota, plain_puts_cost, put_cost, txn_cost
 from kvd.frontend.v3.range_streams import RangeStream
-from kvd.net.http.slices import run_in_slices
+from kvd.net.admission.log_budget import LOG_SECONDS, LogTicket
 from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.machine import operations_of, puts_in
 from kvd.store.mvcc.put_fast_path import parse_put_txn
-from kvd.store.mvcc.ranges import RangeResult
+from kvd.store.mvcc.ranges import ITEM_BYTES, RangeResult
 from kvd.store.mvcc.records import varint
 from kvd.store.mvcc.results import (
     ApplyResult,
@@ -78,15 +79,14 @@ _RangeWithHeader: TypeAlias = tuple[
 _PUT, _DELETE, _TXN, _COMPACTION = b"\x0a", b"\x12", b"\x1a", b"\x22"
 _EMPTY_HEADER: Final = b"\x0a\x00"  # for nested transactions, as in etcd
 _STEP_OPERATIONS: Final = 64  # maximum operations encoded in one step
-CONCURRENT_TXN_KEYS_MAX: Final = 1000
+_OPERATION_BYTES: Final = 1 << 10
 """
-A transaction that examines more keys than this is proposed exclusively. Examining this
-many takes less than a millisecond.
+Approximate memory of a transaction's operation, once it is parsed and while its result
+is sent. Longer results are not copied, unless the transaction has only one or two.
 """
 
-# etcd validates a request before it authenticates the client. Validating a larger
-# transaction is too expensive to do for a client without credentials.
-_ANONYMOUS_TXN_BYTES_MAX: Final = 2 << 10
+_KEY_SECONDS: Final = 0.000_001  # least time for a transaction to examine one key
+_CHEAP_TXN_KEYS_MAX: Final = 1000
 
 TXN_BYTES_MAX: Final = 512 << 20
 """
@@ -120,7 +120,8 @@ class Keys:
         self._headers = context.headers
         self._responses = context.responses
         self._clock = context.clock
-        self._exclusive = Permits(context.clock, 1)
+        self._scheduler = context.scheduler
+        self._log_budget = context.admission.log_budget
         self._pinned = PinnedReads(context)
         self._operations_max = context.config.max_txn_ops
         self._request_bytes_max = context.config.max_request_bytes
@@ -144,8 +145,8 @@ class Keys:
     def _put(self, caller: Caller, request: pb.PutRequest) -> UnaryResult:
         audit_record = caller.audit_record
         if request.ignore_value:
-            return self._propose_exclusively(
-                caller,
+            return self._propose_expensive(
+                LOG_SECONDS,
                 partial(put_cost, request, self._store),
                 partial(
                     self._propose,
@@ -174,15 +175,11 @@ class Keys:
     def _delete(
         self, caller: Caller, request: pb.DeleteRangeRequest
     ) -> Deferred[Encoded]:
-        done = partial(self._delete_response, caller)
-        return self._propose(_DELETE, caller, request, done)
+        return self._propose(_DELETE, caller, request, self._delete_response)
 
     def txn(self, caller: Caller, request: pb.TxnRequest) -> UnaryResult:
         """Execute a transaction. A read-only transaction needs no Raft log entry."""
         encoded = request.SerializeToString()
-        is_large = len(encoded) > _ANONYMOUS_TXN_BYTES_MAX
-        if is_large and self._authorization.is_anonymous(caller):
-            return self._authorization.call_if_permitted(caller, request, self.txn)
         # Plain puts have no unknown fields, so check_txn could reject them only for
         # their number or for a duplicate key.
         plain = parse_put_txn(encoded)
@@ -190,56 +187,68 @@ class Keys:
         if 0 < len({key for key, _, _ in puts}) == len(puts) <= self._operations_max:
             put_all = partial(self._propose_plain_puts, encoded, plain_puts_cost(puts))
             return self._authorization.call_if_permitted(caller, request, put_all)
-        check_txn(request, operations_max=self._operations_max)
-        return self._authorization.call_if_permitted(caller, request, self._txn)
+        operations = check_txn(request, operations_max=self._operations_max)
+        txn = partial(self._txn, operations * _OPERATION_BYTES)
+        return self._authorization.call_if_permitted(caller, request, txn)
 
     def _propose_plain_puts(
         self, encoded: bytes, cost: int, caller: Caller, _request: pb.TxnRequest
     ) -> UnaryResult:
-        done = partial(self._txn_response, caller)
-        proposal = _Proposal(self._quota, cost, done, None, None)
+        proposal = _Proposal(self._quota, cost, self._txn_response, None, None)
         self._submit(proposal, _TXN, caller, encoded)
         return proposal
 
-    def _txn(self, caller: Caller, request: pb.TxnRequest) -> _ResponseResult:
+    def _txn(
+        self, size: int, caller: Caller, request: pb.TxnRequest
+    ) -> _ResponseResult:
+        """:param size: the memory that the parsed request takes."""
         ranges = _read_only_ranges(request)
         if ranges is None:
-            return self._propose_txn(caller, request)
-        if all(range_request.serializable for range_request in ranges):
-            return self._read_txn(caller, request)
-        return self._read_linearizably(partial(self._read_txn, caller, request))
+            return self._propose_txn(size, caller, request)
+        read = partial(self._read_txn, size, caller, request, ranges)
+        # etcd sends nested transactions through Raft, so they are always linearizable.
+        if all(item.serializable for item in ranges) and not _nested_txns(request):
+            result = read()
+        else:
+            result = self._read_linearizably(read)
+        if isinstance(result, Deferred):
+            return self._responses.charge(size, result)
+        return result
 
     def range_stream(self, caller: Caller, outlet: ResponseOutlet) -> RangeStream:
         """Open a RangeStream call, which returns a range in several responses."""
         return RangeStream(
             outlet,
             find=partial(self._evaluate_for_stream, caller),
-            slices=self._responses.slices,
+            scheduler=self._scheduler,
             chunk_bytes=self._request_bytes_max,
         )
 
     def _evaluate_for_stream(
         self, caller: Caller, request: pb.RangeRequest
-    ) -> Deferred[tuple[_RangeWithHeader, Permit]]:
+    ) -> Deferred[tuple[_RangeWithHeader, RetainedMemory]]:
         if request.serializable:
-            return self._evaluate_with_permit(caller, request)
+            return self._evaluate_retained(caller, request)
         return self._read_linearizably(
-            partial(self._evaluate_with_permit, caller, request)
+            partial(self._evaluate_retained, caller, request)
         )
 
-    def _evaluate_with_permit(
+    def _evaluate_retained(
         self, caller: Caller, request: pb.RangeRequest
-    ) -> Deferred[tuple[_RangeWithHeader, Permit]]:
-        items = self._store.estimate_range_size(request)
+    ) -> Deferred[tuple[_RangeWithHeader, RetainedMemory]]:
+        size = self._list_bytes([request])
         begin = partial(self._evaluate_range, caller, request)
-        return self._responses.find(
-            caller, items, begin, partial(self._track_pin, request)
+        return self._responses.evaluate(
+            size, begin, partial(self._track_pin, [request])
         )
 
-    def _track_pin(self, request: pb.RangeRequest, result: Deferred[T]) -> Deferred[T]:
-        """Limit how long a range may pin its revision, once its evaluation starts."""
-        revision = request.revision if request.revision > 0 else self._store.revision
-        return self._pinned.track(result, revision, rpc_errors.COMPACTED)
+    def _track_pin(
+        self, ranges: list[pb.RangeRequest], result: Deferred[T]
+    ) -> Deferred[T]:
+        """Limit how long ranges may pin their revisions, once their evaluation starts."""
+        revisions = [request.revision for request in ranges if request.revision > 0]
+        oldest = min([*revisions, self._store.revision])
+        return self._pinned.track(result, oldest, rpc_errors.COMPACTED)
 
     def _evaluate_range(
         self, caller: Caller, request: pb.RangeRequest
@@ -262,11 +271,11 @@ class Keys:
         request: pb.Message,
         done: Callable[[ApplyResult], _ResponseResult],
         cost: int = 0,
-        permit: Permit | None = None,
+        ticket: LogTicket | None = None,
         audit_record: AuditedCall | None = None,
     ) -> Deferred[Encoded]:
         """Propose a request, and return a Deferred that fires with ``done(result)``."""
-        proposal = _Proposal(self._quota, cost, done, permit, audit_record)
+        proposal = _Proposal(self._quota, cost, done, ticket, audit_record)
         self._submit(proposal, tag, caller, _encode_known_fields(request))
         return proposal.deferred()
 
@@ -296,69 +305,82 @@ class Keys:
         put = cast(PutResult, result.value)
         return put_response(self._headers.field(result.revision), put)
 
-    def _delete_response(self, caller: Caller, result: ApplyResult) -> _ResponseResult:
+    def _delete_response(self, result: ApplyResult) -> _ResponseResult:
         deleted = cast(DeleteResult, result.value)
         header = self._headers.field(result.revision)
-        steps = delete_response(header, deleted)
-        return self._responses.make(caller, 0, lambda: steps)
+        return self._scheduler.run(delete_response(header, deleted))
 
-    def _propose_txn(self, caller: Caller, request: pb.TxnRequest) -> Deferred[Encoded]:
+    def _propose_txn(
+        self, size: int, caller: Caller, request: pb.TxnRequest
+    ) -> Deferred[Encoded]:
         """Execute a transaction through the Raft log."""
-        done = partial(self._txn_response, caller)
         cost = partial(txn_cost, request, self._store)
-        propose = partial(self._propose, _TXN, caller, request, done)
-        if self._store.txn_cost(request) > CONCURRENT_TXN_KEYS_MAX or any(
-            put.ignore_value for put in puts_in(request)
-        ):
-            return self._propose_exclusively(caller, cost, propose)
+        propose = partial(self._propose, _TXN, caller, request, self._txn_response)
+        keys = self._store.txn_cost(request)
+        if any(put.ignore_value for put in puts_in(request)):
+            return self._propose_expensive(LOG_SECONDS, cost, propose, size)
+        if keys > _CHEAP_TXN_KEYS_MAX or _compares_ranges(request):
+            return self._propose_expensive(keys * _KEY_SECONDS, cost, propose, size)
         return propose(cost())
 
-    def _propose_exclusively(
+    def _propose_expensive(
         self,
-        caller: Caller,
+        least_seconds: float,
         cost: Callable[[], int],
-        propose: Callable[[int, Permit], Deferred[Encoded]],
+        propose: Callable[[int, LogTicket], Deferred[Encoded]],
+        size: int = 0,
     ) -> Deferred[Encoded]:
         """
-        Propose an expensive request, with at most one such request in flight.
+        Propose a request whose cost depends on the store, once the log budget allows.
 
-        A request that scans many keys blocks apply on every member, so this lets other
-        writes run between such requests. It also means that the quota check for a
-        request that copies values sees the space used by the previous ones.
+        :param least_seconds: a lower bound for its apply time. A request that copies
+            values claims the whole budget, so that its quota check sees the space that
+            the previous one has used.
+        :param size: the memory that the request takes while it waits.
         """
 
-        def begin(permit: Permit) -> Deferred[Encoded]:
+        def begin(ticket: LogTicket) -> Deferred[Encoded]:
             try:
-                return propose(cost(), permit)
+                return propose(cost(), ticket)
             except Exception:
-                permit.end()
+                ticket.release()
                 raise
 
-        acquiring = self._exclusive.ask(caller.client.address, 1)
+        acquiring = self._responses.charge(
+            size, self._log_budget.acquire(least_seconds)
+        )
         acquiring.addTimeout(
             self._member.request_timeout_seconds, self._clock, _raise_timeout
         )
         return acquiring.addCallback(begin)
 
-    def _txn_response(self, caller: Caller, result: ApplyResult) -> _ResponseResult:
+    def _txn_response(self, result: ApplyResult) -> _ResponseResult:
         txn = cast(TxnResult, result.value)
         if txn.succeeded and all(_is_plain_put(item) for item in txn.results):
             header = self._headers.field(result.revision)
             return plain_puts_response(header, result.revision, len(txn.results))
-        # Pin the revisions of all ranges now, however long the first range takes.
-        store, selected = self._store, _range_results(txn)
-        range_steps = [store.find(item.request, item.view) for item in selected]
-        size = sum([store.estimate_range_size(item.request) for item in selected])
-        steps = self._encode_txn(result.revision, txn, iter(range_steps))
-        encoded_response = self._responses.make(caller, size, lambda: steps)
-        if not (selected and isinstance(encoded_response, Deferred)):
-            return encoded_response
-        oldest = min([selection.view.revision for selection in selected])
+        selected = _range_results(txn)
+        steps = self._encode_txn(result, self._evaluate_all(selected))
+        size = self._list_bytes([item.request for item in selected])
+        size += _OPERATION_BYTES * max(len(txn.results), len(selected))
         written = result.revision if txn.has_changes else 0
+        response = self._responses.build(size, lambda: steps, written=written)
+        if not (selected and isinstance(response, Deferred)):
+            return response
+        oldest = min([selection.view.revision for selection in selected])
         error = rpc_errors.error_after_write(
             written, _TOO_SLOW if written else rpc_errors.COMPACTED
         )
-        return self._pinned.track(encoded_response, oldest, error)
+        return self._pinned.track(response, oldest, error)
+
+    def _evaluate_all(self, selected: list[PendingRange]) -> Iterator[_RangeSteps]:
+        """Pin the revisions of all ranges now, however long the first range takes."""
+        return iter([self._store.find(item.request, item.view) for item in selected])
+
+    def _list_bytes(self, ranges: list[pb.RangeRequest]) -> int:
+        """Return the memory for the lists of records that some ranges may find."""
+        estimate = self._store.estimate_range_size
+        return ITEM_BYTES * sum([estimate(request) for request in ranges])
 
     # -- local reads -------------------------------------------------------------------
 
@@ -384,10 +406,8 @@ class Keys:
             header = self._headers.field(store.revision)
             return short_range_response(header, request, found)
         begin = partial(self._range_steps, caller, request)
-        track = partial(self._track_pin, request)
-        return self._responses.make(
-            caller, store.estimate_range_size(request), begin, track
-        )
+        track = partial(self._track_pin, [request])
+        return self._responses.build(self._list_bytes([request]), begin, track)
 
     def _range_steps(
         self, caller: Caller, request: pb.RangeRequest
@@ -395,22 +415,30 @@ class Keys:
         header, found = yield from self._evaluate_range(caller, request)
         return (yield from range_response(header, request, found))
 
-    def _read_txn(self, caller: Caller, request: pb.TxnRequest) -> _ResponseResult:
-        """
-        Execute a read-only transaction locally, or through the Raft log if it is
-        expensive.
-        """
+    def _read_txn(
+        self,
+        size: int,
+        caller: Caller,
+        request: pb.TxnRequest,
+        ranges: list[pb.RangeRequest],
+    ) -> _ResponseResult:
+        """Execute a read-only transaction locally, without the Raft log."""
+        begin = partial(self._read_txn_steps, caller, request)
+        track = partial(self._track_pin, ranges)
+        return self._responses.build(size + self._list_bytes(ranges), begin, track)
+
+    def _read_txn_steps(
+        self, caller: Caller, request: pb.TxnRequest
+    ) -> Generator[None, None, Encoded]:
         self._authorization.check(caller, request)
-        result = self._store.read_txn(request)
-        if result is None:
-            return self._propose_txn(caller, request)
-        if isinstance(result, Rejection):
-            raise RequestRejected(result)
-        return self._txn_response(caller, result)
+        result = yield from self._store.read_txn(request)
+        selected = _range_results(cast(TxnResult, result.value))
+        return (yield from self._encode_txn(result, self._evaluate_all(selected)))
 
     def _encode_txn(
-        self, revision: int, txn: TxnResult, range_steps: Iterator[_RangeSteps]
+        self, result: ApplyResult, range_steps: Iterator[_RangeSteps]
     ) -> Generator[None, None, Encoded]:
+        revision, txn = result.revision, cast(TxnResult, result.value)
         operation_headers = [
             field(b"\x0a", b"\x18" + varint(header_revision))
             for header_revision in (revision - txn.has_changes, revision)
@@ -449,6 +477,8 @@ class Keys:
         prefix = header + b"\x10\x01" if result.succeeded else header
         fields: list[Encoded] = [prefix]
         size = len(prefix)
+        is_simple = len(result.results) <= 2 and header != _EMPTY_HEADER
+        copied_max = SHORT_BYTES if is_simple else _OPERATION_BYTES
         for position, operation in enumerate(result.results):
             changed = position >= result.unchanged
             response: Encoded
@@ -463,7 +493,7 @@ class Keys:
                 response = nested_field(b"\x22", inner)
             else:
                 response = yield from self._encode_operation(
-                    operation_headers[changed], operation, range_steps
+                    operation_headers[changed], operation, range_steps, copied_max
                 )
             fields.append(nested_field(b"\x1a", response))
             size += encoded_size(fields[-1])
@@ -482,16 +512,20 @@ class Keys:
         header: bytes,
         result: PutResult | DeleteResult | PendingRange,
         range_steps: Iterator[_RangeSteps],
+        copied_max: int,
     ) -> Generator[None, None, Encoded]:
         """Encode a ResponseOp."""
         if isinstance(result, PutResult):
             before = [] if result.previous is None else [result.previous]
-            response = yield from list_response(header, b"\x12", before)
+            response = yield from list_response(
+                header, b"\x12", before, copied_max=copied_max
+            )
             return nested_field(b"\x12", response)
         if isinstance(result, DeleteResult):
-            return nested_field(b"\x1a", (yield from delete_response(header, result)))
+            response = yield from delete_response(header, result, copied_max)
+            return nested_field(b"\x1a", response)
         found = yield from next(range_steps)
-        response = yield from range_response(header, result.request, found)
+        response = yield from range_response(header, result.request, found, copied_max)
         return nested_field(b"\x0a", response)
 
     # -- compaction --------------------------------------------------------------------
@@ -513,7 +547,7 @@ class Keys:
         return self._headers.field(result.revision)
 
     def _physical_compaction_response(self, result: ApplyResult) -> _ResponseResult:
-        return run_in_slices(self._responses.slices, self._free_compacted(result))
+        return self._scheduler.run_later(self._free_compacted(result))
 
     def _free_compacted(self, result: ApplyResult) -> Generator[None, None, Encoded]:
         while self._store.has_garbage:
@@ -527,7 +561,7 @@ class _Proposal(PendingResponse):
     A KV request in flight through Raft, which delivers the response once it is applied.
 
     :param cost: bytes of quota that are reserved while the request is in flight, even
-        if the client stops waiting. ``permit`` is held for the same time.
+        if the client stops waiting. ``ticket`` is held for the same time.
     :param audit_record: the audit record of a put, which is notified of a failure. None
         if there is no record, or if it learns of failures from the response.
     """
@@ -537,14 +571,14 @@ class _Proposal(PendingResponse):
         quota: Quota,
         cost: int,
         done: Callable[[ApplyResult], _ResponseResult],
-        permit: Permit | None,
+        ticket: LogTicket | None,
         audit_record: AuditedCall | None,
     ) -> None:
         super().__init__()
         self._quota: Final = quota
         self.cost: Final = cost
         self._done: Final = done
-        self._permit: Final = permit
+        self._ticket: Final = ticket
         self._notes: Final = audit_record
         self._rendering: Deferred[Encoded] | None = None  # of a large response
 
@@ -578,11 +612,11 @@ class _Proposal(PendingResponse):
 
     def _release(self) -> ResponseCallbacks | None:
         """
-        Release the reserved quota and the permit, and return the listener, if any.
+        Release the reserved quota and the ticket, and return the listener, if any.
         """
         self._quota.release(self.cost)
-        if self._permit is not None:
-            self._permit.end()
+        if self._ticket is not None:
+            self._ticket.release()
         listener, self.listener = self.listener, None
         return listener
 
@@ -634,10 +668,29 @@ def _range_results(txn: TxnResult) -> list[PendingRange]:
 
 
 def _read_only_ranges(txn: pb.TxnRequest) -> list[pb.RangeRequest] | None:
-    """Return a transaction's operations if they are all ranges, otherwise None."""
-    ranges = []
+    """Return all ranges in a transaction, or None if it has any other operation."""
+    ranges: list[pb.RangeRequest] = []
     for operation in operations_of(txn):
-        if operation.WhichOneof("request") != "request_range":
+        kind = operation.WhichOneof("request")
+        if kind == "request_range":
+            ranges.append(operation.request_range)
+            continue
+        nested = (
+            _read_only_ranges(operation.request_txn) if kind == "request_txn" else None
+        )
+        if nested is None:
             return None
-        ranges.append(operation.request_range)
+        ranges += nested
     return ranges
+
+
+def _nested_txns(txn: pb.TxnRequest) -> list[pb.TxnRequest]:
+    operations = operations_of(txn)
+    return [item.request_txn for item in operations if item.HasField("request_txn")]
+
+
+def _compares_ranges(txn: pb.TxnRequest) -> bool:
+    """Return whether a transaction, or one inside it, compares a range of keys."""
+    if any(compare.range_end for compare in txn.compare[:]):
+        return True
+    return any(map(_compares_ranges, _nested_txns(txn)))

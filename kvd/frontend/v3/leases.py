@@ -31,6 +31,7 @@ from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.accounts import Principal
 from kvd.store.mvcc.leases import Lease
+from kvd.store.mvcc.ranges import ITEM_BYTES
 from kvd.store.mvcc.records import varint
 from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected
 
@@ -156,12 +157,12 @@ class Leases:
         if not request.keys:
             return prefix
         begin = partial(_keys_response, prefix, lease.keys)
-        result = self._responses.make(caller, len(lease.keys), begin)
+        result = self._responses.build(ITEM_BYTES * len(lease.keys), begin)
         return await result if isinstance(result, Deferred) else result
 
     async def lease_leases(self, caller: Caller, _: pb.LeaseLeasesRequest) -> Encoded:
         begin = partial(self._list, caller.principal)
-        result = self._responses.make(caller, len(self.machine.leases), begin)
+        result = self._responses.build(ITEM_BYTES * len(self.machine.leases), begin)
         return await result if isinstance(result, Deferred) else result
 
     def _list(self, principal: Principal | None) -> Generator[None, None, Encoded]:

@@ -1,132 +1,162 @@
-"""Builds large responses in time slices, within a shared memory limit."""
+"""Builds large v3 responses in steps, and charges what they retain to their client."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator
 from functools import partial
-from typing import Final, TypeAlias, TypeVar, cast
+from typing import Any, Final, TypeAlias, TypeVar
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
-from kvd.frontend.v3.calls import Caller, Encoded
-from kvd.frontend.v3.permits import Permit, Permits
-from kvd.net.http.slices import SLICE_BYTES, SliceQueue, run_in_slices
-from kvd.store.mvcc.ranges import ITEM_BYTES
+from kvd.frontend.v3.calls import Encoded
+from kvd.net.admission.control import SHED, AdmissionControl
+from kvd.net.admission.ledger import SMALL_BYTES, Reservation
+from kvd.store.mvcc.rpc_errors import (
+    Rejection,
+    RequestRejected,
+    Status,
+    error_after_write,
+)
 
 T = TypeVar("T")
 Steps: TypeAlias = Generator[None, None, T]
 Tracker: TypeAlias = Callable[[Deferred[T]], Deferred[T]]
 
-SHORT_MAX: Final = 1024
-"""Maximum number of items in a response that is built without a memory permit."""
+SHED_ERROR: Final = Rejection(Status.RESOURCE_EXHAUSTED, SHED)
+"""The error for a call that is shed before it has changed anything."""
 
-RETAINED_BYTES_MAX: Final = 128 << 20
-"""Total memory for the item lists that large responses retain until they are sent."""
 
-# Steps that run immediately, before the rest are scheduled in time slices. Most
-# responses need no more.
-_STEPS_AT_ONCE: Final = 5
-# What each of these steps but the first takes from the reactor iteration's budget.
-_STEP_BYTES: Final = SLICE_BYTES // 4
+class RetainedMemory:
+    """
+    Releases a reservation when nothing refers to this object anymore.
+
+    A response can carry it along, so no transport has to report a dropped response.
+    """
+
+    def __init__(self, reservation: Reservation, clock: IReactorTime) -> None:
+        self._reservation = reservation
+        self._clock = clock
+
+    def __del__(self) -> None:
+        # Not at once, because the garbage collector can interrupt the ledger itself.
+        self._clock.callLater(0, self._reservation.release)
 
 
 class LongResponses:
     """
-    Builds responses that retain a list of items until they have been sent.
+    Builds responses that retain a list of records until they have been sent.
 
-    The items are shared with the store, but each list may hold a million references.
-    Responses therefore wait if their lists would exceed the memory limit.
-
-    :ivar slices: the queue that runs the steps.
+    The records are shared with the store, but a list may hold a million references.
     """
 
-    def __init__(self, slices: SliceQueue, clock: IReactorTime) -> None:
-        self.slices: Final = slices
-        self._permits: Final = Permits(clock, RETAINED_BYTES_MAX)
+    def __init__(self, admission: AdmissionControl, clock: IReactorTime) -> None:
+        self._scheduler: Final = admission.scheduler
+        self._ledger: Final = admission.ledger
+        self._clock: Final = clock
 
-    def make(
+    def build(
         self,
-        caller: Caller,
-        items: int,
+        size: int,
         begin: Callable[[], Steps[Encoded]],
         track: Tracker[Encoded] | None = None,
+        written: int | None = None,
     ) -> Encoded | Deferred[Encoded]:
         """
-        Build a response: immediately if it is small, otherwise once memory is
-        available.
+        Build a response: immediately if it is small, else once its memory is granted.
 
-        :param items: approximate number of items that the response retains.
-        :param begin: returns the generator of steps. It is called when the work can
-            start.
+        :param size: the memory that the response retains, in bytes.
+        :param begin: returns the generator of steps. It is called when the work starts.
         :param track: wraps the result of steps that have started but not completed.
+        :param written: for a request that went through the Raft log, the revision that
+            it created, or 0. It already pins a revision, so it does not wait for memory.
         :raises RequestRejected: or any other error from ``begin``, directly or via the
             Deferred.
         """
-        if items <= SHORT_MAX:
-            return self._run(begin(), track)
-        return self.find(caller, items, begin, track).addCallback(_attach_permit)
+        if size <= SMALL_BYTES:
+            return self._run(begin, track)
+        return self.evaluate(size, begin, track, written).addCallback(_attach)
 
-    def find(
+    def evaluate(
         self,
-        caller: Caller,
-        items: int,
+        size: int,
         begin: Callable[[], Steps[T]],
         track: Tracker[T] | None = None,
-    ) -> Deferred[tuple[T, Permit]]:
-        """
-        Like :meth:`make`, but fire with the steps' result and the permit for retaining
-        it.
-        """
-        acquiring = self._permits.ask(caller.client.address, ITEM_BYTES * items)
-        return acquiring.addCallback(partial(self._find, begin, track))
+        written: int | None = None,
+    ) -> Deferred[tuple[T, RetainedMemory]]:
+        """Like :meth:`build`, but fire with any result, and the memory to retain it."""
+        memory = self._ledger.reserve(self._scheduler.flow, None)
+        # The size is an upper bound, which must not exceed the budget on its own.
+        size = min(size, self._ledger.budget_bytes // 4)
+        if written is None:
+            granted = memory.acquire(size)
+        else:
+            memory.resize(size)
+            granted = succeed(None)
+        result: Deferred[T] = granted.addCallback(lambda _: self._run(begin, track))
+        _shed_with(memory, result, error_after_write(written or 0, SHED_ERROR))
+        return result.addCallbacks(
+            partial(self._retain, memory), partial(_release, memory)
+        )
 
-    def _find(
-        self, begin: Callable[[], Steps[T]], track: Tracker[T] | None, permit: Permit
-    ) -> tuple[T, Permit] | Deferred[tuple[T, Permit]]:
-        try:
-            found = self._run(begin(), track)
-        except BaseException:
-            permit.end()
-            raise
-        if isinstance(found, Deferred):
-            return found.addCallbacks(
-                lambda found: (found, permit), partial(_release_on_failure, permit)
-            )
-        return found, permit
+    def charge(self, size: int, result: Deferred[T]) -> Deferred[T]:
+        """Charge memory until a result fires. Shedding cancels the result."""
+        if size <= SMALL_BYTES:
+            return result
+        memory = self._ledger.reserve(self._scheduler.flow, None)
+        memory.resize(size)
+        _shed_with(memory, result, SHED_ERROR)
+        return result.addBoth(partial(_release, memory))
 
-    def _run(self, steps: Steps[T], track: Tracker[T] | None) -> T | Deferred[T]:
-        """Run the first steps now, as far as this iteration's budget allows."""
-        try:
-            next(steps)
-            for _ in range(_STEPS_AT_ONCE - 1):
-                if not self.slices.has_time(_STEP_BYTES):
-                    break
-                next(steps)
-        except StopIteration as end:
-            return cast(T, end.value)
-        result = run_in_slices(self.slices, steps)
-        return result if track is None else track(result)
+    def _retain(self, memory: Reservation, result: T) -> tuple[T, RetainedMemory]:
+        # From now on, shedding the stream that sends the response frees the memory.
+        memory.cancel = None
+        return result, RetainedMemory(memory, self._clock)
+
+    def _run(
+        self, begin: Callable[[], Steps[T]], track: Tracker[T] | None
+    ) -> T | Deferred[T]:
+        result = self._scheduler.run(begin())
+        return track(result) if track and isinstance(result, Deferred) else result
 
 
-def _attach_permit(result: tuple[Encoded, Permit]) -> Encoded:
-    response, permit = result
+def make_abortable(result: Deferred[Any], error: Rejection) -> Callable[[], None]:
+    """Return a function that cancels ``result`` and makes it fail with ``error``."""
+    is_aborted = False
+
+    def translate(failure: Failure) -> Failure:
+        if is_aborted and isinstance(failure.value, CancelledError):
+            raise RequestRejected(error)
+        return failure
+
+    def abort() -> None:
+        nonlocal is_aborted
+        is_aborted = True
+        result.cancel()
+
+    result.addErrback(translate)
+    return abort
+
+
+def _shed_with(memory: Reservation, result: Deferred[Any], error: Rejection) -> None:
+    abort = make_abortable(result, error)
+    memory.cancel = lambda _is_shed: abort()
+
+
+def _release(memory: Reservation, outcome: T) -> T:
+    memory.cancel = None
+    memory.release()
+    return outcome
+
+
+def _attach(result: tuple[Encoded, RetainedMemory]) -> Encoded:
+    response, memory = result
     if isinstance(response, bytes):
-        permit.end()
         return response
-    chunks = _chunks_with_permit(response.chunks, permit)
-    return response._replace(chunks=chunks)
+    return response._replace(chunks=_chunks_with(response.chunks, memory))
 
 
-def _release_on_failure(permit: Permit, failure: Failure) -> Failure:
-    permit.end()
-    return failure
-
-
-def _chunks_with_permit(chunks: Iterator[bytes], permit: Permit) -> Iterator[bytes]:
-    """
-    Yield a response's chunks, holding its permit until they are consumed or dropped.
-    """
+def _chunks_with(chunks: Iterator[bytes], _memory: RetainedMemory) -> Iterator[bytes]:
+    """Yield a response's chunks, and retain its memory until they are dropped."""
     yield from chunks
-    permit.end()

@@ -8,17 +8,15 @@ from math import inf
 from typing import Final, cast
 
 import attrs
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, DeferredLock
 
 from kvd.frontend.admin.status import ALARMS
 from kvd.frontend.v3.calls import Caller, Encoded, RequestStream, ResponseOutlet
 from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.coroutine_calls import propose
-from kvd.frontend.v3.permits import Permits
 from kvd.frontend.v3.pinned_reads import PinnedReads
 from kvd.frontend.v3.snapshot_stream import SnapshotStream
-from kvd.net.http.client_shares import ClientShares
-from kvd.net.http.slices import run_in_slices
+from kvd.net.admission.shared_limit import SharedLimit
 from kvd.store.bbolt.bolt_file import BoltFile
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
@@ -50,8 +48,8 @@ class Maintenance:
     _database: Callable[[], BoltFile]
 
     def __attrs_post_init__(self) -> None:
-        self._hashes = Permits(self._context.clock, 1)  # a hash scans all keys
-        self._snapshots = ClientShares(SNAPSHOTS_MAX)
+        self._hashes = DeferredLock()  # a hash scans all keys
+        self._snapshots = SharedLimit(SNAPSHOTS_MAX)
         self._pinned = PinnedReads(self._context)
 
     async def alarm(self, caller: Caller, request: pb.AlarmRequest) -> Encoded:
@@ -107,13 +105,13 @@ class Maintenance:
         found = pb.HashKVResponse.FromString(response)
         return self._context.respond(pb.HashResponse(hash=found.hash))
 
-    async def hash_kv(self, caller: Caller, request: pb.HashKVRequest) -> Encoded:
+    async def hash_kv(self, _caller: Caller, request: pb.HashKVRequest) -> Encoded:
         machine = self._context.store
-        with await self._hashes.ask(caller.client.address, 1):
+        async with self._hashes:
             revision = max(request.revision, 0)
             hashed = revision or machine.revision
             steps = machine.hash_kv(revision)
-            checksum, compacted = await run_in_slices(self._context.slices, steps)
+            checksum, compacted = await self._context.scheduler.run_later(steps)
         response = pb.HashKVResponse(
             hash=checksum, compact_revision=compacted, hash_revision=hashed
         )
@@ -143,16 +141,16 @@ class Maintenance:
 
         def begin() -> BoltFile:
             """:raises RequestRejected: too many snapshots are in progress."""
-            if not self._snapshots.take(address, 1):
+            if not self._snapshots.acquire(address, 1):
                 raise RequestRejected(rpc_errors.TOO_MANY_REQUESTS)
             return self._database()
 
         return SnapshotStream(
             outlet,
             database=begin,
-            slices=self._context.slices,
+            scheduler=self._context.scheduler,
             clock=self._context.clock,
-            ended=partial(self._snapshots.give_back, address, 1),
+            ended=partial(self._snapshots.release, address, 1),
             track=self._track_snapshot,
         )
 

@@ -15,11 +15,11 @@ from typing import Any, Final, TypeAlias
 from google.protobuf.descriptor import FieldDescriptor
 
 from kvd.frontend.v3.calls import Encoded
+from kvd.net.admission.scheduler import STEP_BYTES
 from kvd.net.http.json_text import encode, escape_in_chunks, join_into_chunks, quoted
-from kvd.net.http.slices import SLICE_BYTES
 from kvd.store.mvcc.messages import Message
 
-_BASE64_BYTES: Final = SLICE_BYTES // 4 * 3  # of a large value, encoded per step
+_BASE64_BYTES: Final = STEP_BYTES // 4 * 3  # of a large value, encoded per step
 
 _Write: TypeAlias = Callable[[Any], str]  # renders a field value of any type
 
@@ -38,7 +38,7 @@ def message_json(message: Message) -> str:
 
 def response_json_chunks(kind: type[Message], response: Encoded) -> Iterator[bytes]:
     """
-    Render an encoded response as JSON, in chunks of about ``SLICE_BYTES``.
+    Render an encoded response as JSON, in chunks of about ``STEP_BYTES``.
 
     :param kind: the message class of the response.
     """
@@ -91,7 +91,7 @@ def _value_parts(write: _Write, value: object) -> Iterator[str]:
         for at in range(0, len(value), _BASE64_BYTES):
             yield write(value[at : at + _BASE64_BYTES])[1:-1]
         yield '"'
-    elif isinstance(value, str) and len(value) > SLICE_BYTES:
+    elif isinstance(value, str) and len(value) > STEP_BYTES:
         yield '"'
         yield from escape_in_chunks(value)
         yield '"'
@@ -109,7 +109,7 @@ def _may_be_long(message: Any) -> bool:  # noqa: ANN401
     A message with submessages always is, because measuring it costs as much as parsing
     it.
     """
-    return _has_messages(message.DESCRIPTOR) or message.ByteSize() > SLICE_BYTES
+    return _has_messages(message.DESCRIPTOR) or message.ByteSize() > STEP_BYTES
 
 
 # Protobuf does not provide a type for this argument.

@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
-from itertools import islice
+from collections.abc import Callable
 from typing import Any, Final, TypeVar
 
 import attrs
-from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall
 from twisted.python.failure import Failure
 
 from kvd.frontend.v3.context import ServiceContext
+from kvd.frontend.v3.long_responses import make_abortable
 from kvd.frontend.v3.quota import DEFAULT_BYTES
-from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected
+from kvd.store.mvcc.rpc_errors import Rejection
 
 T = TypeVar("T")
 
@@ -34,8 +35,8 @@ class _Read:
 
     revision: int
     grace_seconds: float
+    abort: Callable[[], None]
     compacted_at: float | None = None
-    is_aborted: bool = False
 
 
 class PinnedReads:
@@ -71,18 +72,15 @@ class PinnedReads:
         :param revision: the oldest revision that the read needs.
         :param error: what the result fails with if the read is aborted.
         """
-        read = self._reads[result] = _Read(revision, grace_seconds)
+        self._reads[result] = _Read(
+            revision, grace_seconds, make_abortable(result, error)
+        )
 
         def finished(outcome: T | Failure) -> T | Failure:
             del self._reads[result]
             if not self._reads and self._timer is not None:
                 self._timer.cancel()
                 self._timer = None
-            is_cancelled = isinstance(outcome, Failure) and isinstance(
-                outcome.value, CancelledError
-            )
-            if read.is_aborted and is_cancelled:
-                raise RequestRejected(error)
             return outcome
 
         result.addBoth(finished)
@@ -100,13 +98,12 @@ class PinnedReads:
         is_urgent = 0 <= self._quota_bytes <= store.size + history_bytes
         compacted = store.compacted_revision
         overdue = []
-        for result, read in self._reads.items():
+        for read in self._reads.values():
             if read.revision < compacted:
                 if read.compacted_at is None:
                     read.compacted_at = now
                 if is_urgent or now - read.compacted_at >= read.grace_seconds:
-                    overdue.append((result, read))
-        for result, read in islice(overdue, _ABORTS_MAX):
-            read.is_aborted = True
-            result.cancel()
+                    overdue.append(read)
+        for read in overdue[:_ABORTS_MAX]:
+            read.abort()
         self._schedule()

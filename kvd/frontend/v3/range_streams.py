@@ -11,7 +11,7 @@ from twisted.internet.defer import Deferred
 
 from kvd.frontend.v3.key_responses import field, short_range_response
 from kvd.frontend.v3.key_validation import check_range
-from kvd.frontend.v3.permits import Permit
+from kvd.frontend.v3.long_responses import RetainedMemory
 from kvd.frontend.v3.step_stream import StepStream
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.messages import RangeRequest
@@ -43,11 +43,13 @@ class RangeStream(StepStream):
     Sends the records of one range in chunks.
 
     :param find: evaluates the range. It returns the header for the last chunk, the
-        records, and a memory permit for retaining them.
+        records, and the memory that retains them.
     :param chunk_bytes: approximate size of a chunk, which has at least one record.
     """
 
-    _find: Callable[[RangeRequest], Deferred[tuple[tuple[bytes, RangeResult], Permit]]]
+    _find: Callable[
+        [RangeRequest], Deferred[tuple[tuple[bytes, RangeResult], RetainedMemory]]
+    ]
     _chunk_bytes: int
 
     def prepare(self, request: RangeRequest) -> Deferred[Iterator[None]]:
@@ -56,12 +58,14 @@ class RangeStream(StepStream):
         return self._find(request).addCallback(partial(self._send_chunks, request))
 
     def _send_chunks(
-        self, request: RangeRequest, result: tuple[tuple[bytes, RangeResult], Permit]
+        self,
+        request: RangeRequest,
+        result: tuple[tuple[bytes, RangeResult], RetainedMemory],
     ) -> Iterator[None]:
         """
-        Send one chunk per step. The permit is released when this generator is freed.
+        Send one chunk per step. The memory is released when this generator is freed.
         """
-        (header, found), _permit = result
+        (header, found), _memory = result
         at, count = 0, FIRST_RECORDS
         while True:
             batch = self._next_chunk_records(found.records, at, count)

@@ -11,7 +11,6 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 from kvd.frontend.v3.step_stream import StepStream
-from kvd.net.http.slices import run_in_slices
 from kvd.store.bbolt.bolt_file import BoltFile
 from kvd.store.mvcc.messages import SnapshotRequest, SnapshotResponse
 from kvd.store.mvcc.rpc_errors import Rejection, Status
@@ -49,7 +48,7 @@ class SnapshotStream(StepStream):
         file = self._database()
         self._time_limit = self._clock.callLater(SECONDS_MAX, self.end, _TOO_SLOW)
         self._track(self._finished).addErrback(self._failed)
-        measured = run_in_slices(self._slices, file.measure())
+        measured = self._scheduler.run_later(file.measure())
         return measured.addCallback(lambda _: self._send_file(file))
 
     def stop(self) -> None:

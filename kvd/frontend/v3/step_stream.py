@@ -14,7 +14,7 @@ from twisted.python.failure import Failure
 
 from kvd.frontend.v3.calls import ResponseOutlet
 from kvd.frontend.v3.failures import translate_failure
-from kvd.net.http.slices import SliceQueue
+from kvd.net.admission.scheduler import Scheduler
 from kvd.store.mvcc.rpc_errors import Rejection
 
 
@@ -31,7 +31,7 @@ class StepStream:
     """
 
     _outlet: ResponseOutlet
-    _slices: SliceQueue
+    _scheduler: Scheduler
 
     def __attrs_post_init__(self) -> None:
         self._preparing: Deferred[None] | None = None
@@ -67,7 +67,7 @@ class StepStream:
             and not self._outlet.blocked
         ):
             self._is_scheduled = True
-            self._slices.later(self._run_step)
+            self._scheduler.later(self._run_step)
 
     def stop(self) -> None:
         """See ``RequestStream``."""

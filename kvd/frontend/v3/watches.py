@@ -29,9 +29,9 @@ from kvd.frontend.v3.calls import (
     ResponseOutlet,
 )
 from kvd.frontend.v3.context import ServiceContext
+from kvd.frontend.v3.long_responses import SHED_ERROR
 from kvd.frontend.v3.watch_responses import change_responses, encode_event
-from kvd.net.http.client_shares import ClientShares
-from kvd.net.http.slices import run_in_slices
+from kvd.net.admission.shared_limit import SharedLimit
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.intervals import FROM_KEY, Interval, interval
 from kvd.store.mvcc.messages import WatchCreateRequest, WatchRequest, WatchResponse
@@ -44,8 +44,8 @@ _log: Final = Logger(__name__)
 NO_WATCHER: Final = -1
 """The ``watch_id`` of a response that belongs to no watcher."""
 
-INTERVAL_BYTES_MAX: Final = 64 << 20
-"""Maximum total size of the key ranges of all watchers."""
+WATCHER_BYTES: Final = 1 << 10
+"""Approximate memory of a watcher, without the keys of its interval."""
 
 SHORT_CHANGES: Final = 2_000
 """Maximum number of changes that are encoded in one reactor iteration."""
@@ -90,13 +90,13 @@ class Watches:
         config = context.config
         self.store = context.store
         self.headers = context.headers
-        self.slices = context.slices
+        self.scheduler = context.scheduler
         self.clock = context.clock
         self.authorization = authorization
         self.response_bytes_max = config.max_request_bytes + MESSAGE_OVERHEAD_BYTES
         self._progress_seconds = config.watch_progress_seconds
-        self._watcher_slots = ClientShares(config.watchers_max)
-        self._interval_bytes = ClientShares(INTERVAL_BYTES_MAX)
+        self.watcher_limit = SharedLimit(config.watchers_max)
+        self.ledger = context.admission.ledger
         # True if a slice is scheduled for the watchers that are behind.
         self._is_catching_up = False
         # Calls that have a pending progress request.
@@ -119,31 +119,18 @@ class Watches:
     @property
     def watcher_count(self) -> int:
         """Number of watchers."""
-        return self._watcher_slots.taken
-
-    def try_reserve(self, within: Interval, address: str) -> bool:
-        """
-        Reserve capacity for another watcher of a client, and return whether that
-        succeeded.
-        """
-        if not self._watcher_slots.take(address, 1):
-            return False
-        if self._interval_bytes.take(address, _interval_size(within)):
-            return True
-        self._watcher_slots.give_back(address, 1)
-        return False
+        return self.watcher_limit.used
 
     def release_watcher(self, watcher: _OpenWatcher, address: str) -> None:
-        """Release the capacity that a watcher had reserved."""
-        self._watcher_slots.give_back(address, 1)
-        self._interval_bytes.give_back(address, _interval_size(watcher.within))
+        """Stop counting a watcher against ``watchers-max``."""
+        self.watcher_limit.release(address, 1)
         self._last_sent.pop(watcher, None)
 
     def notify_unsynced(self) -> None:
         """Schedule unsynced watchers to catch up from the history, in time slices."""
         if not self._is_catching_up:
             self._is_catching_up = True
-            self.slices.later(self._catch_up)
+            self.scheduler.later(self._catch_up, self.scheduler.background)
 
     def _catch_up(self) -> None:
         self._is_catching_up = False
@@ -271,6 +258,8 @@ class WatchCall:
 
     def __attrs_post_init__(self) -> None:
         self._address = self.caller.client.address
+        self.flow = self.service.scheduler.flow
+        self._memory = self.service.ledger.reserve(self.flow, self._shed)
         self._watchers: dict[int, _OpenWatcher] = {}
         self._next_id = 0
         self._cancelled_at = float("-inf")
@@ -330,7 +319,7 @@ class WatchCall:
         for watcher in batch:
             watcher.resume()
         if waiting:
-            self.service.slices.later(partial(self._resume, waiting))
+            self.service.scheduler.later(partial(self._resume, waiting), self.flow)
 
     def stop(self) -> None:
         """See ``RequestStream``. Watchers are canceled in batches."""
@@ -338,7 +327,7 @@ class WatchCall:
         for watcher in list(islice(self._watchers.values(), WATCHER_BATCH_MAX)):
             watcher.end()
         if self._watchers:
-            self.service.slices.later(self.stop)
+            self.service.scheduler.later(self.stop, self.flow)
 
     # -- watchers ----------------------------------------------------------------------
 
@@ -362,6 +351,8 @@ class WatchCall:
         position = request.start_revision or store.revision + 1
         watcher = _OpenWatcher(self, watch_id, request, within)
         self._watchers[watch_id] = watcher
+        self.flow.watchers += 1
+        self._memory.resize(self._memory.size + _watcher_bytes(within))
         if self._unconfirmed:
             self._unconfirmed.append(watcher)
         if position < store.first_watched_revision:
@@ -386,7 +377,7 @@ class WatchCall:
             request.watch_id and request.watch_id in self._watchers
         ):
             return rpc_errors.WATCH_DUPLICATE_ID
-        return "" if self.service.try_reserve(within, self._address) else _TOO_MANY
+        return "" if self.service.watcher_limit.acquire(self._address, 1) else _TOO_MANY
 
     def remove_watcher(self, watcher: _OpenWatcher) -> None:
         """Remove a watcher that has ended from this call."""
@@ -394,6 +385,13 @@ class WatchCall:
         self.waiting.pop(watcher, None)
         self._cancelled_at = self.service.clock.seconds()
         self.service.release_watcher(watcher, self._address)
+        self.flow.watchers -= 1
+        # Shedding has already released the memory of all watchers.
+        self._memory.resize(max(self._memory.size - _watcher_bytes(watcher.within), 0))
+
+    def _shed(self, _is_shed: bool) -> None:
+        self.stop()
+        self.outlet.end(SHED_ERROR)
 
     def send_progress(self, checks_max: int) -> int:
         """
@@ -632,7 +630,7 @@ class _OpenWatcher:
         encoding = self._encode(changes, revision)
         if self._previous:  # a compaction may come before its first step
             encoding = _with_pin(service.store.pin_before(changes[0]), encoding)
-        self._encoding = run_in_slices(service.slices, encoding)
+        self._encoding = service.scheduler.run_later(encoding, self._call.flow)
         self._encoding.addCallbacks(self._on_encoded, self._on_encode_failed)
 
     def _encode(
@@ -697,6 +695,6 @@ def _format_go_error(rejection: Rejection) -> str:
     return f"rpc error: code = {code} desc = {rejection.text}"
 
 
-def _interval_size(within: Interval) -> int:
+def _watcher_bytes(within: Interval) -> int:
     start, end = within
-    return len(start) + len(end or b"")
+    return WATCHER_BYTES + len(start) + len(end or b"")

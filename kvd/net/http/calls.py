@@ -12,6 +12,7 @@ request.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Protocol
 
 import attrs
@@ -19,6 +20,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from kvd.net.admission.principals import Flow, Task
 from kvd.net.http import common_responses
 from kvd.net.http.chunked_body import TOO_LARGE
 from kvd.net.http.common_responses import INTERNAL_ERROR, PLAIN_TEXT
@@ -117,6 +119,8 @@ class Call:
         self._sink = sink
         self._owner: CallQueue | HttpPort | None = None
         self._server: HttpPort | None = None
+        self._flow: Flow | None = None
+        self._run_task: Task | None = None
         self._origin = b""
         self._parsed_request: Request | None = None
         self._pending_response: Deferred[AnyResponse] | None = None
@@ -151,6 +155,10 @@ class Call:
     def resume(self) -> None:
         """Resume the streamed body, because the sink accepts chunks again."""
         self.blocked = False
+        if self._server is not None and self._flow is not None:
+            self._server.scheduler.start(self._flow, self._resume_stream)
+
+    def _resume_stream(self) -> None:
         if self._stream is not None:
             self._stream.resume()
 
@@ -166,10 +174,17 @@ class Call:
         self._owner = owner
 
     def begin(self, server: HttpPort) -> None:
-        """Route the request and run its handler. The port must be serving."""
-        if self._finished:
+        """Serve the request when the scheduler allows. The port must be serving."""
+        if self._finished or self._flow is not None:
             return
-        self._server = server
+        client = self._request.client
+        self._flow = client.flow or server.open_flow(client)
+        self._flow.requests += 1
+        self._run_task = partial(self._run, server)
+        server.scheduler.start(self._flow, self._run_task)
+
+    def _run(self, server: HttpPort) -> None:
+        self._server, self._run_task = server, None
         try:
             handler, request = self._parse_and_route(server)
             self._parsed_request = request
@@ -254,6 +269,8 @@ class Call:
             path, handler, limit = server.route_mounted(line, block, call.web_request)
         request = Request(line.method, path, line.query, block, line.is_http10)
         request.client = call.client
+        if call.client.flow is None:
+            request.client = Client(call.client.address, call.client.names, self._flow)
         if block.expects_other:
             return lambda _: common_responses.EXPECTATION_FAILED, request
         if limit:
@@ -308,6 +325,11 @@ class Call:
             stream.stop()
         if response is not None:
             response.cancel()
+        if self._flow is not None:
+            if self._run_task is not None:
+                self._flow.held.pop(self._run_task, None)
+            if self._request.client.flow is None:
+                self._flow.close()
         if self._owner is not None:
             self._owner.call_ended(self)
 

@@ -23,7 +23,9 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 from zope.interface import classImplements
 
-from kvd.net.http.admission import LARGE_BYTES
+from kvd.net.admission.control import SHED
+from kvd.net.admission.ledger import SMALL_BYTES, Reservation
+from kvd.net.admission.principals import Flow
 from kvd.net.http.common_responses import INTERNAL_ERROR
 from kvd.net.http.exchange import (
     AnyResponse,
@@ -52,8 +54,9 @@ if TYPE_CHECKING:
 
 _log: Final = Logger(__name__)
 _READ_AHEAD_MAX: Final = 16 << 10  # pause the transport beyond this many unparsed bytes
-# Approximate memory that the transport holds for a client that is not reading.
-_UNSENT_BYTES: Final = 64 << 10
+# A stream's queued data is charged after its client has been blocked for this long.
+# Watchers share their events, so a brief pause in a large fan-out retains little.
+_BLOCKED_SECONDS: Final = 1.0
 _SERVICE_UNAVAILABLE = "503 Service Unavailable"
 
 
@@ -67,6 +70,9 @@ class Connection:
 
     _transport: Transport
     _buffer: WriteBuffer
+    _flow: Flow
+    _request_memory: Reservation
+    _unsent_memory: Reservation
 
     def __init__(self, port: HttpPort, client: Client) -> None:
         self._port = port
@@ -74,15 +80,16 @@ class Connection:
         self._framing = port.framing
         self._client = client
         self._parser = RequestParser(port)
+        self._scheduler = port.scheduler
         self._is_processing = False
         self._paused = False  # reading from the transport is paused
         self.blocked = False  # the client is not reading its responses
-        self._yielded = False  # pipelined requests wait for a later reactor iteration
+        self._yielded = False  # buffered requests wait for the scheduler
         self._closing = False  # further input is ignored
         self._close_after_response = False
         self._linger = False  # half-close first, so the client can finish sending
         self._awaits_body = False  # the headers are parsed, but the body is incomplete
-        self._is_large = False  # the request counts against the large-request budget
+        self._is_large = False  # memory was requested for the current request
         self._input_ended = False  # the client has half-closed the connection
         self.served = 0  # number of completed responses
         self._chunked = False  # the streamed response uses chunked encoding
@@ -99,6 +106,10 @@ class Connection:
     def connectionMade(self) -> None:
         self._buffer = WriteBuffer(self._transport)
         self._client = self._port.identify(self._client, self._transport)
+        self._client.flow = self._flow = self._port.open_flow(self._client)
+        ledger = self._port.admission.ledger
+        self._request_memory = ledger.reserve(self._flow, self._cancel_request)
+        self._unsent_memory = ledger.reserve(self._flow, self._cancel_response)
         self._parser.secure = is_secure(self._transport)
         limit_buffers(self._transport)
         if self._port.admit(self):
@@ -115,6 +126,8 @@ class Connection:
         if self._closing:
             return  # Discard data that arrives while the connection is closing.
         self._parser.feed(data)
+        if self._is_large:
+            self._request_memory.note_progress(len(data))
         if self._can_start_request():
             self._process_requests()
         else:
@@ -127,6 +140,9 @@ class Connection:
         if stream is not None:
             stream.stop()
         self._cancel()
+        self._request_memory.release()
+        self._unsent_memory.release()
+        self._flow.close()
         self._port.connection_closed(self)
 
     def readConnectionLost(self) -> None:
@@ -154,11 +170,16 @@ class Connection:
 
     def pauseProducing(self) -> None:
         self.blocked = True
-        self._port.client_stalled(self)
+        self._unsent_memory.resize(self._buffer.written_bytes + SMALL_BYTES)
+        self._unsent_memory.await_client()
+        self._port.client_blocked(self)
 
     def resumeProducing(self) -> None:
         self.blocked = False
-        self._port.stalled_clients.end(self)
+        self._unsent_memory.release()
+        self._scheduler.start(self._flow, self._resume_sending)
+
+    def _resume_sending(self) -> None:
         if self._stream is not None:
             self._stream.resume()
         if self._can_start_request():
@@ -169,8 +190,7 @@ class Connection:
     # -- Called by the port ------------------------------------------------------------
 
     def resume(self) -> None:
-        """Process buffered requests, once the port is serving or after yielding."""
-        self._yielded = False
+        """Process buffered requests, once the port is serving or memory is granted."""
         if self._can_start_request():
             self._process_requests()
 
@@ -221,11 +241,28 @@ class Connection:
             return not (parser.in_body or parser.unread)
         return not self.is_serving
 
-    @property
-    def held_bytes(self) -> int:
-        """The approximate memory held for this client if it is not reading."""
-        stream = self._stream
-        return _UNSENT_BYTES + (0 if stream is None else stream.held_bytes)
+    # -- Admission control -------------------------------------------------------------
+
+    def charge_unsent(self, now: float) -> bool:
+        """Charge the data queued for a blocked client; return False if it reads again."""
+        since = self._unsent_memory.progress_at
+        if since is None:
+            return False
+        if self._stream is not None and now - since >= _BLOCKED_SECONDS:
+            size = self._buffer.written_bytes + self._stream.held_bytes
+            self._unsent_memory.resize(size + SMALL_BYTES)
+        return True
+
+    def _cancel_request(self, is_shed: bool) -> None:
+        if self._request is not None:
+            self.abort()  # A write may already be in the Raft log, so its outcome is open.
+        elif is_shed:
+            self._reject(RequestRejected("429 Too Many Requests", SHED))
+        else:
+            self.time_out()
+
+    def _cancel_response(self, _is_shed: bool) -> None:
+        self.abort()
 
     # -- Reading requests --------------------------------------------------------------
 
@@ -237,26 +274,47 @@ class Connection:
         return self._port.is_open or self._parser.starts_with(self._port.early)
 
     def _process_requests(self) -> None:
-        """
-        Serve buffered requests until one is incomplete or responds asynchronously.
-        """
+        """Serve buffered requests now, or queue them if other clients are waiting."""
+        scheduler = self._scheduler
+        if not self._parser.unread:
+            self._serve_requests()
+        elif scheduler.may_run():
+            previous = scheduler.switch(self._flow)
+            try:
+                self._serve_requests()
+            finally:
+                scheduler.switch(previous)
+        else:
+            self._yield()
+            self._buffer.flush()
+            self._read_ahead()
+
+    def _yield(self) -> None:
+        self._yielded = True
+        self._scheduler.later(self._on_scheduled, self._flow)
+
+    def _on_scheduled(self) -> None:
+        self._yielded = False
+        if self._can_start_request():
+            self._serve_requests()
+
+    def _serve_requests(self) -> None:
+        """Serve requests until one is incomplete or responds asynchronously."""
         self._is_processing = True
         parser = self._parser
-        left = self._settings.pipelined_max
         is_open = self._port.is_open
         try:
             while self._request is None and not self.blocked and not self._closing:
                 if not is_open and not parser.starts_with(self._port.early):
                     break
-                if not left and parser.unread:
-                    self._yielded = True
-                    self._port.resume_later(self)
-                    break
-                left -= 1
                 parsed = parser.next()
                 if parsed is None:
                     break
                 self._start_request(parsed.handler, parsed.request, unread=parsed.last)
+                is_pipelined = self._request is None and parser.unread
+                if is_pipelined and not self._scheduler.has_time():
+                    self._yield()
+                    break
         except Http2PrefaceError as preface:
             self._upgrade_to_http2(preface)
         except RequestRejected as rejection:
@@ -275,6 +333,8 @@ class Connection:
             self._reject(preface)
             return
         self._closing = True
+        self._request_memory.release()
+        self._unsent_memory.release()
         self._transport.unregisterProducer()
         if self._paused:
             self._transport.resumeProducing()
@@ -294,7 +354,7 @@ class Connection:
             self._finish_input()
             return
         needed = parser.needed_bytes
-        if needed > LARGE_BYTES and not self._reserve_memory(needed):
+        if needed > SMALL_BYTES and not self._reserve_memory(needed):
             self._port.clear_timeout(self)
             self._pause()
             return
@@ -330,7 +390,10 @@ class Connection:
 
     def _reserve_memory(self, size: int) -> bool:
         self._is_large = True
-        return self._port.admission.enter(self, address=self.address, size=size)
+        if not self._request_memory.request(size, self.resume):
+            return False
+        self._request_memory.await_client()
+        return True
 
     def _read_ahead(self) -> None:
         if self._parser.unread > _READ_AHEAD_MAX:
@@ -346,6 +409,7 @@ class Connection:
     def _start_request(self, handler: Handler, request: Request, unread: bool) -> None:
         self._request = request
         self._awaits_body = False
+        self._flow.requests += 1
         request.client = self._client
         block = request.block
         if unread:
@@ -357,7 +421,7 @@ class Connection:
         if self._port.deadlines:
             self._port.clear_timeout(self)
         if self._is_large:
-            self._port.admission.complete(self)
+            self._request_memory.stop_awaiting()
         if self._parser.continue_due:
             self._parser.continue_due = False
             self._buffer.put(CONTINUE)
@@ -416,7 +480,7 @@ class Connection:
     def _send_response(self, request: Request, response: AnyResponse) -> None:
         if self._is_large:
             self._is_large = False
-            self._port.admission.leave(self)
+            self._request_memory.release()
         if isinstance(response, StreamedResponse):
             self._open_stream(request, response)
             return
@@ -498,8 +562,7 @@ class Connection:
         self._closing = True
         self._parser.clear()
         self._port.clear_timeout(self)
-        self._port.admission.leave(self)
-        self._port.stalled_clients.end(self)
+        self._request_memory.release()
         self._transport.unregisterProducer()
         if self._paused:
             self._paused = False

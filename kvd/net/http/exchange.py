@@ -9,6 +9,7 @@ from typing import Final, NamedTuple, Protocol, TypeAlias
 from twisted.internet.defer import Deferred
 
 from kvd.base.value_class import ValueClass
+from kvd.net.admission.principals import Flow
 from kvd.net.http.headers import HeaderBlock
 
 
@@ -20,11 +21,15 @@ class Client:
     :ivar names: the common names of its verified certificate chains. Empty without TLS.
     :ivar authenticated: the credentials last accepted on this connection, and their
         user.
+    :ivar flow: what the work of its connection is charged to; None without a connection.
     """
 
-    def __init__(self, address: str = "", names: tuple[str, ...] = ()) -> None:
+    def __init__(
+        self, address: str = "", names: tuple[str, ...] = (), flow: Flow | None = None
+    ) -> None:
         self.address = address
         self.names = names
+        self.flow = flow
         self.authenticated: object = None
 
 

@@ -8,7 +8,7 @@ from datetime import datetime, timedelta
 from json.encoder import encode_basestring as _plain_quote
 
 from kvd.errors import Cause
-from kvd.net.http.slices import SLICE_BYTES
+from kvd.net.admission.scheduler import STEP_BYTES
 
 _incremental_decoder = getincrementaldecoder("utf-8")
 _EPOCH = datetime(1970, 1, 1)  # noqa: DTZ001 -- naive on purpose: printed with Z
@@ -45,7 +45,7 @@ def quoted(text: str) -> str:
     ):
         return f'"{text}"'
     out = _plain_quote(text)
-    if len(text) > SLICE_BYTES:
+    if len(text) > STEP_BYTES:
         # Escape in chunks, because a single wide character makes Python store the
         # entire string, including its escapes, with wide characters.
         return f'"{"".join(escape_in_chunks(text))}"'
@@ -95,19 +95,19 @@ def rfc3339_nano(time_ns: int, *, offset_seconds: int = 0) -> str:
 
 def join_into_chunks(texts: Iterable[str]) -> Iterator[bytes]:
     """
-    Join strings into encoded chunks of about ``SLICE_BYTES``.
+    Join strings into encoded chunks of about ``STEP_BYTES``.
 
     An empty string ends the current chunk early.
     """
     joined: list[str] = []
-    left = SLICE_BYTES
+    left = STEP_BYTES
     for text in texts:
         joined.append(text)
         left -= len(text)
         if left <= 0 or len(joined) == _CHUNK_TEXTS_MAX or not text:
             yield encode("".join(joined))
             joined.clear()
-            left = SLICE_BYTES
+            left = STEP_BYTES
     yield encode("".join(joined))
 
 

@@ -8,34 +8,34 @@ from typing import Final
 from twisted.internet.defer import Deferred
 
 from kvd.base.gocompat import strings
+from kvd.net.admission.scheduler import STEP_BYTES, Scheduler
 from kvd.net.http.exchange import Request
 from kvd.net.http.query import form_problem
-from kvd.net.http.slices import SLICE_BYTES, SliceQueue, run_in_slices
 
-LONG_BYTES: Final = 4 * SLICE_BYTES
+LONG_BYTES: Final = 4 * STEP_BYTES
 """Forms larger than this are parsed over several reactor iterations."""
 
 
-def read_long_form(slices: SliceQueue, request: Request) -> Deferred[Request]:
+def read_long_form(scheduler: Scheduler, request: Request) -> Deferred[Request]:
     """
     Parse a request's form body in time slices.
 
     :returns: a Deferred that fires with the request, whose body has been replaced by
         ``form`` or ``form_problem``. Canceling it stops the parsing.
     """
-    return run_in_slices(slices, _parse_form(request))
+    return scheduler.run_later(_parse_form(request))
 
 
 def _parse_form(request: Request) -> Generator[None, None, Request]:
     """
-    Parse a form like ``query.add_fields``, yielding about every ``SLICE_BYTES``.
+    Parse a form like ``query.add_fields``, yielding about every ``STEP_BYTES``.
 
     The body is released after parsing, because it and its fields can each take 10 MiB.
     """
     data, request.body = request.body, b""
     problem = form_problem(data)
     fields: dict[bytes, bytes] = {}
-    at, due = 0, SLICE_BYTES
+    at, due = 0, STEP_BYTES
     try:
         while at < len(data) and not problem:
             end = data.find(b"&", at)
@@ -48,7 +48,7 @@ def _parse_form(request: Request) -> Generator[None, None, Request]:
                 fields.setdefault(name, value)
             at = end + 1
             if at >= due:
-                due = at + SLICE_BYTES
+                due = at + STEP_BYTES
                 yield
     except strings.BadEscapeError as error:
         problem = str(error)
@@ -59,13 +59,13 @@ def _parse_form(request: Request) -> Generator[None, None, Request]:
 
 def _unescape_in_steps(data: bytes, at: int, end: int) -> Generator[None, None, bytes]:
     """
-    Percent-decode ``data[at:end]``, yielding about every ``SLICE_BYTES``.
+    Percent-decode ``data[at:end]``, yielding about every ``STEP_BYTES``.
 
     :raises BadEscapeError: an escape is malformed.
     """
     parts = []
-    while end - at > SLICE_BYTES:
-        cut = at + SLICE_BYTES
+    while end - at > STEP_BYTES:
+        cut = at + STEP_BYTES
         escape = data.find(b"%", cut - 2, cut)
         cut = cut if escape < 0 else escape  # do not split a percent escape
         # The error for a bad escape quotes the next two bytes, which may be past the

@@ -10,15 +10,15 @@ from typing import Final
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
+from kvd.net.admission.scheduler import STEP_BYTES, Scheduler
 from kvd.net.http.exchange import AnyResponse, BodySink, Response, StreamedResponse
 from kvd.net.http.response_framing import LENGTH_MAX
-from kvd.net.http.slices import SLICE_BYTES, SliceQueue, run_in_slices
 
 _log: Final = Logger(__name__)
 
 
 def incremental_response(
-    slices: SliceQueue,
+    scheduler: Scheduler,
     status: int,
     headers: bytes,
     chunks: Iterator[bytes],
@@ -50,14 +50,14 @@ def incremental_response(
             return Response(status, headers, body)
         if bodiless:
             return Response(status, headers, b"", framed=False)
-        writer = partial(BodyWriter, slices, chain((body,), chunks), held_bytes)
+        writer = partial(BodyWriter, scheduler, chain((body,), chunks), held_bytes)
         return StreamedResponse(status, headers, writer)
 
-    return run_in_slices(slices, render_first_chunks())
+    return scheduler.run_later(render_first_chunks())
 
 
 def whole_or_incremental_response(
-    slices: SliceQueue,
+    scheduler: Scheduler,
     status: int,
     headers: bytes,
     chunks: Iterator[bytes],
@@ -76,11 +76,16 @@ def whole_or_incremental_response(
     """
     body = next(chunks)
     for chunk in chunks:
-        if len(body) > SLICE_BYTES or not slices.has_time(SLICE_BYTES):
+        if len(body) > STEP_BYTES or not scheduler.has_time(STEP_BYTES):
             on_incremental()
             rest = chain((body, chunk), chunks)
             return incremental_response(
-                slices, status, headers, rest, held_bytes=held_bytes, bodiless=bodiless
+                scheduler,
+                status,
+                headers,
+                rest,
+                held_bytes=held_bytes,
+                bodiless=bodiless,
             )
         body += chunk
     return Response(status, headers, body)
@@ -97,13 +102,13 @@ class BodyWriter:
 
     def __init__(
         self,
-        slices: SliceQueue,
+        scheduler: Scheduler,
         chunks: Iterator[bytes],
         held_bytes: int,
         outlet: BodySink,
     ) -> None:
         self.held_bytes = held_bytes
-        self._slices = slices
+        self._scheduler = scheduler
         self._chunks: Iterator[bytes] | None = chunks
         self._outlet = outlet
         self._is_waiting = False  # a write is already queued
@@ -114,7 +119,7 @@ class BodyWriter:
         if self._chunks is None or self._is_waiting or self._outlet.blocked:
             return
         self._is_waiting = True
-        self._slices.later(self._write)
+        self._scheduler.later(self._write)
 
     def stop(self) -> None:
         """Drop the remaining chunks, because the client has disconnected."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, cast
 
@@ -10,28 +9,27 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IAddress, IDelayedCall, IProtocol, IReactorTime
 from twisted.internet.protocol import Factory
 
+from kvd.base.after_reading import AfterReading
 from kvd.config import Config
+from kvd.net.admission.control import AdmissionControl
+from kvd.net.admission.principals import Flow
+from kvd.net.admission.shared_limit import SharedLimit
 from kvd.net.http import common_responses
-from kvd.net.http.address_shares import AddressShares
-from kvd.net.http.admission import Admission, LargeRequest
 from kvd.net.http.calls import STOPPING, Call
 from kvd.net.http.channel import Connection
-from kvd.net.http.client_shares import ClientShares
+from kvd.net.http.connection_limit import ConnectionsByAddress
 from kvd.net.http.exchange import Client, Handler, Request, Response
 from kvd.net.http.headers import HeaderBlock, HeaderBlockCache
 from kvd.net.http.origins import CROSS_ORIGIN_MESSAGE, OriginPolicy
 from kvd.net.http.port_connection import PortConnection
 from kvd.net.http.request_line import CONNECT, RequestLine, redirect
 from kvd.net.http.response_framing import ResponseEncoder
-from kvd.net.http.slices import SliceQueue
-from kvd.net.http.stalled_clients import StalledClients
 
 if TYPE_CHECKING:
     from twisted.web import server
 
 _SWEEP_SECONDS = 1.0
 _LINGER_SECONDS = 2.0
-_RESUME_SECONDS = 0.01  # per reactor iteration, for all connections that yielded
 REJECTIONS_MAX = 64
 """
 Maximum number of connections being rejected with status 503 at one time.
@@ -56,6 +54,8 @@ class HttpPort(Factory):
     :ivar early: prefixes of request lines that are served even before
         :meth:`start_serving`.
     :param wall_time_ns: returns the wall-clock time, for ``Date`` headers.
+    :param admission: the member's admission control. A port that serves no member, or
+        that must not compete with clients, leaves it out and gets one of its own.
     """
 
     noisy = False
@@ -67,6 +67,7 @@ class HttpPort(Factory):
         config: Config,
         clock: IReactorTime,
         wall_time_ns: Callable[[], int],
+        admission: AdmissionControl | None = None,
     ) -> None:
         self.settings = config
         self.connections_max = config.connections_max
@@ -78,25 +79,23 @@ class HttpPort(Factory):
         self.connections: set[PortConnection] = set()
         self.calls: dict[Call, None] = {}  # used as an ordered set
         # Limits concurrent calls, with a fair share for each client address.
-        self._call_quota = ClientShares(config.connections_max)
+        self._call_quota = SharedLimit(config.connections_max)
         # Connections that were rejected or evicted at the limit, but are still open.
         self._rejected: set[PortConnection] = set()
         self._rejections_max = REJECTIONS_MAX
-        self._shares = AddressShares()
+        self._by_address = ConnectionsByAddress()
         # When each connection's request, close or idle timeout expires.
         self.deadlines: dict[PortConnection, float] = {}
         # Connections that are waiting for the first byte of their next request.
         self._idle: set[PortConnection] = set()
         self._idle_seconds = config.idle_timeout / 1000
         self.clock = clock
-        # body-timeout also limits how long a client may leave a response unread.
-        self.stalled_clients = StalledClients(clock.seconds, config.body_timeout / 1000)
-        self.admission: Admission[LargeRequest] = Admission(
-            clock.seconds, self.resume_later
+        self.admission = admission or AdmissionControl(
+            clock, AfterReading(clock), config
         )
-        self.slices = SliceQueue(clock)
-        self._yielded: deque[LargeRequest] = deque()
-        self._resume_call: IDelayedCall | None = None
+        self.scheduler = self.admission.scheduler
+        # HTTP/1 connections whose clients have stopped reading.
+        self._blocked: set[Connection] = set()
         self._sweep_call: IDelayedCall | None = None
         self._drained: Deferred[None] | None = None
         self._drain_call: IDelayedCall | None = None
@@ -134,7 +133,7 @@ class HttpPort(Factory):
         if self.is_draining or (
             len(self.connections) >= self.connections_max
             and len(self._rejected) >= self._rejections_max
-            and not self._shares.may_grow(address)
+            and not self._by_address.may_grow(address)
         ):
             return None
         return Connection(self, Client(address))
@@ -188,12 +187,24 @@ class HttpPort(Factory):
         if self._sweep_call is not None:
             self._sweep_call.cancel()
             self._sweep_call = None
+        self.admission.ledger.stop()
         drained, self._drained = self._drained, None
         drained.callback(None)
 
     def identify(self, client: Client, transport: object) -> Client:  # noqa: ARG002 -- used by subclasses
         """Return the client's identity. Subclasses add the names in its certificate."""
         return client
+
+    @property
+    def needs_user(self) -> bool:
+        """Whether authentication is enabled."""
+        return False
+
+    def open_flow(self, client: Client) -> Flow:
+        """Create the flow that a new connection or call is charged to."""
+        return self.admission.open_flow(
+            client.address, client.names, needs_user=self.needs_user
+        )
 
     # -- Calls: requests that have no HTTP/1 connection --------------------------------
 
@@ -207,7 +218,7 @@ class HttpPort(Factory):
         """
         if self.is_draining:
             call.reject(STOPPING)
-        elif not self._call_quota.take(call.address, 1):
+        elif not self._call_quota.acquire(call.address, 1):
             call.reject(f"too many requests: {len(self.calls)} are already in flight")
         else:
             self.calls[call] = None
@@ -218,7 +229,7 @@ class HttpPort(Factory):
     def call_ended(self, call: Call) -> None:
         """Release the slot of a finished call."""
         if self.calls.pop(call, self) is None:
-            self._call_quota.give_back(call.address, 1)
+            self._call_quota.release(call.address, 1)
         self._check_drained()
 
     # -- Called by connections ---------------------------------------------------------
@@ -235,18 +246,18 @@ class HttpPort(Factory):
         """
         if len(self.connections) >= self.connections_max:
             is_crowded = len(self._rejected) >= self._rejections_max
-            evicted = self._shares.spare(connection.address)
-            self._rejected.add(evicted or connection)
-            if evicted is None:
+            victim = self._by_address.find_victim(connection.address)
+            self._rejected.add(victim or connection)
+            if victim is None:
                 return False
-            self.connections.discard(evicted)
-            self._shares.remove(evicted, evicted.address)
+            self.connections.discard(victim)
+            self._by_address.remove(victim, victim.address)
             if is_crowded:
-                evicted.abort()
+                victim.abort()
             else:
-                evicted.drain()
+                victim.drain()
         self.connections.add(connection)
-        self._shares.add(connection, connection.address)
+        self._by_address.add(connection, connection.address)
         self.start_idle_timeout(connection)
         return True
 
@@ -265,9 +276,9 @@ class HttpPort(Factory):
             return None
         self.clear_timeout(connection)
         self.connections.discard(connection)
-        self._shares.remove(connection, connection.address)
+        self._by_address.remove(connection, connection.address)
         self.connections.add(successor)
-        self._shares.add(successor, successor.address)
+        self._by_address.add(successor, successor.address)
         return cast(IProtocol, successor)
 
     def http2_connection(self, client: Client) -> PortConnection | None:  # noqa: ARG002 -- used by subclasses
@@ -280,10 +291,9 @@ class HttpPort(Factory):
         """Remove a closed connection from all of the port's bookkeeping."""
         self.connections.discard(connection)
         self._rejected.discard(connection)
-        self._shares.remove(connection, connection.address)
+        self._by_address.remove(connection, connection.address)
         self.clear_timeout(connection)
-        self.stalled_clients.end(connection)
-        self.admission.leave(connection)
+        self._blocked.discard(connection)
         self._check_drained()
 
     def start_request_timeout(self, connection: PortConnection, *, body: bool) -> bool:
@@ -316,30 +326,10 @@ class HttpPort(Factory):
         """Limit how long a client may take to read the data sent before a close."""
         self._set_deadline(connection, self.settings.body_timeout / 1000)
 
-    def client_stalled(self, connection: PortConnection) -> None:
-        """Start timing a client that has stopped reading its responses."""
-        self.stalled_clients.begin(connection)
+    def client_blocked(self, connection: Connection) -> None:
+        """Measure a connection's unsent data periodically until its client reads."""
+        self._blocked.add(connection)
         self._schedule_timeout_check()
-
-    def resume_later(self, connection: LargeRequest) -> None:
-        """Resume a connection in a later reactor iteration, after other clients."""
-        self._yielded.append(connection)
-        if self._resume_call is None:
-            self._resume_call = self.clock.callLater(0, self._resume_yielded)
-
-    def _resume_yielded(self) -> None:
-        """Resume the connections that yielded, in order and for a bounded time."""
-        deadline = self.clock.seconds() + _RESUME_SECONDS
-        try:
-            # A connection that yields again waits for the next iteration.
-            for _ in range(len(self._yielded)):
-                self._yielded.popleft().resume()
-                if self.clock.seconds() >= deadline:
-                    break
-        finally:
-            self._resume_call = (
-                self.clock.callLater(0, self._resume_yielded) if self._yielded else None
-            )
 
     def _set_deadline(self, connection: PortConnection, seconds: float) -> None:
         self.deadlines[connection] = self.clock.seconds() + seconds
@@ -354,7 +344,11 @@ class HttpPort(Factory):
     def _check_timeouts(self) -> None:
         self._sweep_call = None
         now = self.clock.seconds()
-        late = [conn for conn, deadline in self.deadlines.items() if deadline <= now]
+        late = [
+            connection
+            for connection, deadline in self.deadlines.items()
+            if deadline <= now
+        ]
         idle = self._idle.intersection(late)
         for connection in late:
             self.clear_timeout(connection)
@@ -363,11 +357,10 @@ class HttpPort(Factory):
                 connection.drain()
             else:
                 connection.time_out()
-        for request in self.admission.overdue():
-            request.time_out()
-        for connection in self.stalled_clients.overdue():
-            connection.abort()
-        if self.deadlines or self.stalled_clients:
+        self._blocked = {
+            connection for connection in self._blocked if connection.charge_unsent(now)
+        }
+        if self.deadlines or self._blocked:
             self._schedule_timeout_check()
 
     # -- Checks that apply to every route ----------------------------------------------

@@ -24,12 +24,8 @@ class PortConnection(Protocol):
     def is_idle(self) -> bool:
         """Whether every request, if any, is only waiting for an event, like a watch."""
 
-    @property
-    def held_bytes(self) -> int:
-        """The approximate memory held for this client if it is not reading."""
-
     def resume(self) -> None:
-        """Process buffered requests, once the port is serving or after yielding."""
+        """Process buffered requests, once the port is serving."""
 
     def time_out(self) -> None:
         """Handle the expiry of the timeout for an incoming request or for a close."""

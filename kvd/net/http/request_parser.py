@@ -14,7 +14,7 @@ import re
 from typing import TYPE_CHECKING, Final
 
 from kvd.base.value_class import ValueClass
-from kvd.net.http.admission import LARGE_BYTES
+from kvd.net.admission.ledger import SMALL_BYTES
 from kvd.net.http.chunked_body import TOO_LARGE, ChunkedBody
 from kvd.net.http.common_responses import EXPECTATION_FAILED
 from kvd.net.http.exchange import Handler, Request
@@ -134,7 +134,7 @@ class RequestParser:
         """The memory that the incoming request may need, or 0 while it is small."""
         body = self._body
         if body is None:
-            is_long = self.unread > LARGE_BYTES
+            is_long = self.unread > SMALL_BYTES
             return self._settings.header_bytes_max if is_long else 0
         if body.chunked is not None:
             return body.limit

@@ -25,8 +25,9 @@ LAST_CHUNK = b"0\r\n\r\n"
 
 def encode_rejection(status: str, body: str) -> bytes:
     """Encode the response to a rejected request, without date or CORS headers."""
+    retry = "Retry-After: 1\r\n" if status.startswith("429") else ""
     return (
-        f"HTTP/1.1 {status}\r\nContent-Type: text/plain; charset=utf-8\r\n"
+        f"HTTP/1.1 {status}\r\nContent-Type: text/plain; charset=utf-8\r\n{retry}"
         f"Connection: close\r\n\r\n{body}"
     ).encode("ascii")
 

@@ -80,12 +80,17 @@ def replace_protocol(transport: Transport, protocol: IProtocol, data: bytes) -> 
 
 
 class WriteBuffer:
-    """Coalesces several responses into one write to the transport."""
+    """
+    Coalesces several responses into one write to the transport.
+
+    :ivar written_bytes: the size of the latest write.
+    """
 
     def __init__(self, transport: Transport) -> None:
         self._transport = transport
         self._joined: list[bytes] = []
         self._joined_bytes = 0
+        self.written_bytes = 0
 
     def put(self, data: bytes) -> None:
         """Buffer data until the next :meth:`flush`, or until the buffer is full."""
@@ -99,7 +104,7 @@ class WriteBuffer:
         joined = self._joined
         if joined:
             self._joined = []
-            self._joined_bytes = 0
+            self.written_bytes, self._joined_bytes = self._joined_bytes, 0
             self._transport.write(joined[0] if len(joined) == 1 else b"".join(joined))
 
     def close(self) -> None:

@@ -6,7 +6,6 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final, cast
 
-import attrs
 from twisted.internet.interfaces import (
     IDelayedCall,
     IProtocol,
@@ -17,8 +16,6 @@ from twisted.internet.protocol import connectionDone
 from twisted.python.failure import Failure
 from zope.interface import classImplements
 
-from kvd.base.after_reading import AfterReading
-from kvd.net.http.client_shares import ClientShares
 from kvd.net.http.exchange import Client
 from kvd.net.http.write_buffer import (
     Transport,
@@ -28,11 +25,8 @@ from kvd.net.http.write_buffer import (
     limit_unsent,
 )
 from kvd.net.http2 import frames
-from kvd.net.http2.answer_memory import AnswerMemory
-from kvd.net.http2.arrivals import Arrivals
 from kvd.net.http2.frame_layer import FrameLayer
 from kvd.net.http2.http_requests import HttpRequests
-from kvd.net.http2.places import Places
 from kvd.net.http2.request_headers import RequestHeaders
 from kvd.net.http2.stream import Stream, StreamReceiver
 
@@ -42,11 +36,10 @@ if TYPE_CHECKING:
 WAITING_FRAMES_MAX: Final = 10_000
 """Maximum number of control frames to queue for a client that is not reading."""
 
-STREAMS_PER_SLICE: Final = 4
-"""Number of streams to end per time slice when a connection ends all of them."""
-
-# Approximate memory that the transport holds for a client that is not reading.
-_UNSENT_BYTES: Final = 64 << 10
+_READ_AHEAD_MAX: Final = 16 << 10  # pause the transport beyond this many unparsed bytes
+# The memory of open streams is charged in whole units of this size, so that a
+# connection with a few streams never has to update the ledger.
+_CHARGE_BYTES: Final = 64 << 10
 
 
 def _time_out(stream: Stream) -> None:
@@ -55,22 +48,6 @@ def _time_out(stream: Stream) -> None:
 
 def _drain(stream: Stream) -> None:
     stream.receiver.drain(stream)
-
-
-@attrs.frozen
-class Http2SharedResources:
-    """
-    The resources that all HTTP/2 connections of a port share.
-
-    :ivar places: the budget for concurrent streams.
-    :ivar memory: the memory budget for unsent responses.
-    :ivar after_reading: batches the output that streams produce in one reactor
-        iteration.
-    """
-
-    places: ClientShares
-    memory: AnswerMemory
-    after_reading: AfterReading
 
 
 class Http2Connection:
@@ -94,20 +71,21 @@ class Http2Connection:
         port: HttpPort,
         client: Client,
         receiver_for: Callable[[RequestHeaders, Client], StreamReceiver | None],
-        shares: Http2SharedResources,
     ) -> None:
         config, clock = port.settings, port.clock
         self._port = port
         self._client = client
-        self._after_reading = shares.after_reading
+        self._after_reading = port.admission.after_reading
         self._receiver_for = receiver_for
-        self._arrivals = Arrivals(port.admission, client.address)
+        self._scheduler = port.scheduler
+        self._flow = flow = client.flow or port.open_flow(client)
+        self._stream_memory = port.admission.ledger.reserve(flow, self._cancel)
+        self._unsent_memory = port.admission.ledger.reserve(flow, self._cancel)
         self._layer = FrameLayer(
             self.route,
-            self._arrivals,
-            places=Places(shares.places, client.address, config.max_concurrent_streams),
-            memory=shares.memory,
-            pipelined_max=config.pipelined_max,
+            port.admission,
+            flow,
+            streams_max=config.max_concurrent_streams,
             flush=self._flush_soon,
             seconds=clock.seconds,
         )
@@ -123,7 +101,7 @@ class Http2Connection:
         self._http = HttpRequests(port, client)
         self._closing = False
         self._draining = False
-        self._sent_bytes = 0  # the frame layer's count at the last progress check
+        self._written_bytes = 0  # the size of the latest write
         # The PING acknowledgment count at which a draining connection sends its final
         # GOAWAY, or 0 if it is not waiting for one.
         self._pongs_awaited = 0
@@ -158,22 +136,26 @@ class Http2Connection:
         if self._closing:
             return
         self._last_received_at = self._clock.seconds()
-        if self._layer.has_backlog:
-            self._layer.buffer_input(
-                data
-            )  # TLS can deliver buffered data while paused.
-        else:
-            self._receive(data)
+        layer, scheduler = self._layer, self._scheduler
+        if not layer.has_backlog and scheduler.may_run():
+            previous = scheduler.switch(self._flow)
+            try:
+                self._receive(data)
+            finally:
+                scheduler.switch(previous)
+            return
+        if not layer.has_backlog:
+            scheduler.later(self._receive_backlog, self._flow)
+        if layer.buffer_input(data) > _READ_AHEAD_MAX and not self._is_paused:
+            self._is_paused = True
+            self._transport.pauseProducing()
 
     def _receive(self, data: bytes) -> None:
         layer = self._layer
         layer.receive(data)
         self.flush()
         if layer.has_backlog:
-            if not self._is_paused:
-                self._is_paused = True
-                self._transport.pauseProducing()
-            self._port.resume_later(self)
+            self._scheduler.later(self._receive_backlog, self._flow)
         elif self._is_paused:
             self._is_paused = False
             self._transport.resumeProducing()
@@ -181,26 +163,25 @@ class Http2Connection:
             self._close(linger=True)
         elif self._draining or self._closing:
             pass  # Keep the close timeout that is already running.
-        elif (
-            layer.has_partial_frame
-            or not self._arrivals.is_empty
-            or self._port.deadlines
-        ):
+        elif layer.has_partial_frame or layer.bodies.incomplete or self._port.deadlines:
             self._set_deadline()
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:  # noqa: ARG002 -- Twisted's signature
         self._closing = True
         self._cancel_keepalive()
         self._drop_streams()
+        self._unsent_memory.release()
+        self._flow.close()
         self._port.connection_closed(self)
 
     def pauseProducing(self) -> None:
         self._layer.is_blocked = True
-        self._port.client_stalled(self)
+        self._unsent_memory.resize(self._written_bytes + _READ_AHEAD_MAX)
+        self._unsent_memory.await_client()
 
     def resumeProducing(self) -> None:
         self._layer.is_blocked = False
-        self._port.stalled_clients.end(self)
+        self._unsent_memory.release()
         self.flush()
 
     def stopProducing(self) -> None: ...
@@ -208,7 +189,9 @@ class Http2Connection:
     # -- Called by the port ------------------------------------------------------------
 
     def resume(self) -> None:
-        """Process the frames that were left over when the connection last yielded."""
+        """Do nothing: requests that wait for the port to start are calls of its own."""
+
+    def _receive_backlog(self) -> None:
         if not self._closing:
             self._receive(b"")
 
@@ -218,7 +201,7 @@ class Http2Connection:
 
     def time_out(self) -> None:
         """End overdue requests, a stalled connection, or a close that is too slow."""
-        arriving = self._arrivals.streams
+        arriving = list(self._layer.bodies.incomplete)
         if self._closing:
             self._transport.abortConnection()
         elif self._draining and self._pongs_awaited:
@@ -289,19 +272,8 @@ class Http2Connection:
         """Whether every stream, if any, is only waiting for an event, like a watch."""
         return all(stream.receiver.is_idle for stream in self._layer.streams.values())
 
-    @property
-    def held_bytes(self) -> int:
-        """The approximate memory held for this client if it is not reading."""
-        return _UNSENT_BYTES + self._held_bytes()
-
-    def _held_bytes(self) -> int:
-        """
-        Estimate the memory that unsent responses use.
-
-        Data that is not rendered yet counts a quarter, for the records that it keeps
-        alive.
-        """
-        return self._layer.held_bytes + (self._layer.unsent_bytes >> 2)
+    def _cancel(self, _is_shed: bool) -> None:
+        self.abort()
 
     # -- Operations on all streams -----------------------------------------------------
 
@@ -309,23 +281,31 @@ class Http2Connection:
         self, streams: list[Stream], action: Callable[[Stream], None]
     ) -> None:
         """
-        Apply an action to a few streams now, and to the rest in later time slices.
+        Apply an action to streams while the quantum lasts, and to the rest later.
 
         Ending thousands of RPCs at once can take a second if each one was waiting for a
         lock.
         """
-        known = self._layer.streams
-        for stream in streams[:STREAMS_PER_SLICE]:
-            if stream.id in known:
+        streams.reverse()
+        self._continue_with_streams(streams, action)
+
+    def _continue_with_streams(
+        self, streams: list[Stream], action: Callable[[Stream], None]
+    ) -> None:
+        while streams:
+            stream = streams.pop()
+            if stream.id in self._layer.streams:
                 action(stream)
+            if streams and not self._scheduler.has_time():
+                rest = partial(self._continue_with_streams, streams, action)
+                self._scheduler.later(rest, self._flow)
+                break
         self.flush()
-        if len(streams) > STREAMS_PER_SLICE:
-            rest = streams[STREAMS_PER_SLICE:]
-            self._port.slices.later(partial(self._for_each_stream, rest, action))
 
     def _drop_streams(self) -> None:
         layer = self._layer
         layer.close()
+        self._stream_memory.release()
         self._for_each_stream(list(layer.streams.values()), layer.drop)
 
     # -- Keepalive ---------------------------------------------------------------------
@@ -384,33 +364,39 @@ class Http2Connection:
         layer = self._layer
         if self._closing:
             return
+        size = layer.stream_bytes // _CHARGE_BYTES * _CHARGE_BYTES
+        if size != self._stream_memory.size:
+            self._stream_memory.resize(size)
         if layer.is_blocked:
             if layer.waiting_frames > WAITING_FRAMES_MAX:
                 # Abort later, because a stream may be in the middle of writing.
-                self._port.slices.later(self.abort)
+                self._scheduler.later(self.abort, self._flow)
             return
+        if layer.has_queued_data:
+            self._send_queued_data()
         self._write_output()
-        # The more memory a client holds, the more it must read to count as making
-        # progress. Otherwise it could keep that memory by reading a few bytes now and
-        # then.
-        enough = min(self._held_bytes() >> 7, _UNSENT_BYTES)
-        if layer.sent_bytes - self._sent_bytes > enough:
-            self._sent_bytes = layer.sent_bytes
-            if not layer.is_blocked:
-                self._port.stalled_clients.end(self)
-        if layer.held_bytes and layer.is_stalled:
-            self._port.client_stalled(self)
-        if layer.has_output and not self._is_resuming:
-            self._is_resuming = True
-            self._port.slices.later(self._send_more)
         if self._draining:
             self._continue_draining()
         elif not layer.streams:
             self._port.start_idle_timeout(self)
 
+    def _send_queued_data(self) -> None:
+        """Produce a batch of data if it is this connection's turn, and queue the rest."""
+        scheduler = self._scheduler
+        if scheduler.current is self._flow or scheduler.may_run():
+            previous = scheduler.switch(self._flow)
+            try:
+                self._layer.send_queued_data()
+            finally:
+                scheduler.switch(previous)
+        if self._layer.has_queued_data and not self._is_resuming:
+            self._is_resuming = True
+            scheduler.later(self._send_more, self._flow)
+
     def _write_output(self) -> None:
         data = b"" if self._closing else self._layer.take_output()
         if data:
+            self._written_bytes = len(data)
             self._transport.write(data)
 
     def _continue_draining(self) -> None:
@@ -421,14 +407,14 @@ class Http2Connection:
                 return
             self._send_final_goaway()
             self._write_output()
-        if not layer.streams and not layer.has_output:
+        if not layer.streams and not layer.waiting_frames:
             self._close(linger=False)
 
     def _send_final_goaway(self) -> None:
         """Send the final GOAWAY, and reject the requests that are still incomplete."""
         self._pongs_awaited = 0
         self._layer.send_goaway(final=True)
-        for stream in self._arrivals.streams:
+        for stream in list(self._layer.bodies.incomplete):
             self._layer.reset(stream, frames.REFUSED_STREAM)
         self._port.start_close_timeout(self)
         # Also drain the streams that were opened after the first GOAWAY.
@@ -448,7 +434,6 @@ class Http2Connection:
         self._cancel_keepalive()
         self._drop_streams()
         self._port.clear_timeout(self)
-        self._port.stalled_clients.end(self)
         self._transport.unregisterProducer()
         if self._is_paused:
             self._is_paused = False
@@ -464,7 +449,7 @@ class Http2Connection:
         """Start the timeout for an incomplete frame or body, or the idle timeout."""
         layer = self._layer
         port = self._port
-        if layer.has_partial_frame or not self._arrivals.is_empty:
+        if layer.has_partial_frame or layer.bodies.incomplete:
             self._start_request_timeout(body=not layer.has_partial_frame)
         else:
             port.clear_timeout(self)

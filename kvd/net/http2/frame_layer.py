@@ -11,28 +11,18 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from kvd.net.admission.control import AdmissionControl
+from kvd.net.admission.principals import Flow
 from kvd.net.http2 import frames
-from kvd.net.http2.answer_memory import AnswerMemory
-from kvd.net.http2.arrivals import Arrivals
 from kvd.net.http2.frame_sender import FrameSender
 from kvd.net.http2.frames import FRAME_BYTES_MAX, WINDOW_BYTES, WINDOW_MAX
 from kvd.net.http2.header_decoder import HeaderBlockError
 from kvd.net.http2.header_reader import HEADER_LIST_BYTES_MAX, HeaderReader
-from kvd.net.http2.parked_request import ParkedRequest
-from kvd.net.http2.places import Places
 from kvd.net.http2.request_headers import RequestHeaders
 from kvd.net.http2.stream import Stream
 
 OVERHEAD_FRAMES_PER_SECOND: Final = 10_000
 """Rate limit for frames that carry no request data, such as PING and SETTINGS."""
-
-RECEIVE_SECONDS: Final = 0.01
-"""
-How long a connection may process frames before it yields to other connections.
-
-Counting frames is not enough, because nine bytes can complete a request that takes
-milliseconds.
-"""
 
 _HEADER_BLOCK_BYTES_MAX: Final = 32 << 10
 _RECEIVE_WINDOW: Final = 4 << 20  # the connection-level flow-control window
@@ -40,12 +30,6 @@ _RECEIVE_WINDOW: Final = 4 << 20  # the connection-level flow-control window
 _RESET_COST: Final = 2
 # What a SETTINGS or CONTINUATION frame counts against the overhead frame limit.
 _SETTINGS_COST: Final = 10
-
-# The minimum work units for one request. A connection yields to others when its work
-# budget is spent. Each byte of a header block counts 2, because it may encode a whole
-# field.
-_REQUEST_WORK: Final = 128
-_PART_WORK: Final = 32  # per DATA frame, which may hold a whole gRPC message
 
 
 class Http2ConnectionError(Exception):
@@ -62,8 +46,7 @@ class FrameLayer(FrameSender):
 
     The base class implements the sending side.
 
-    :param places: limits the number of concurrent streams.
-    :param pipelined_max: the maximum number of requests to start per :meth:`receive`.
+    :param streams_max: the maximum number of concurrent streams.
     :param seconds: returns the current time.
     :ivar has_backlog: true if buffered frames need another call to :meth:`receive`.
     :ivar fault: the message of a connection error, or "" if there was none.
@@ -74,21 +57,17 @@ class FrameLayer(FrameSender):
     def __init__(
         self,
         route: Callable[[RequestHeaders], None],
-        arrivals: Arrivals,
+        admission: AdmissionControl,
+        flow: Flow,
         *,
-        places: Places,
-        memory: AnswerMemory,
-        pipelined_max: int,
+        streams_max: int,
         flush: Callable[[], None],
         seconds: Callable[[], float],
     ) -> None:
-        super().__init__(
-            arrivals, memory=memory, pipelined_max=pipelined_max, flush=flush
-        )
+        super().__init__(admission, flow, flush)
         self._heads = HeaderReader(route)
-        self._places = places
+        self._streams_max = streams_max
         self._seconds = seconds
-        self._left = 0  # work units left before yielding to other connections
         self._unread = b""
         self._has_preface = False
         self._has_settings = False
@@ -106,7 +85,7 @@ class FrameLayer(FrameSender):
         self._output.append(
             frames.settings(
                 {
-                    frames.MAX_CONCURRENT_STREAMS: places.most,
+                    frames.MAX_CONCURRENT_STREAMS: streams_max,
                     frames.MAX_HEADER_LIST_SIZE: HEADER_LIST_BYTES_MAX,
                 }
             )
@@ -120,7 +99,6 @@ class FrameLayer(FrameSender):
         if self.fault:
             return
         self._is_busy = True
-        self._left = self._pipelined_max * _REQUEST_WORK
         try:
             self._read(self._unread + data if self._unread else data)
         except (Http2ConnectionError, HeaderBlockError) as fault:
@@ -133,9 +111,11 @@ class FrameLayer(FrameSender):
         finally:
             self._is_busy = False
 
-    def buffer_input(self, data: bytes) -> None:
-        """Buffer bytes for the next :meth:`receive`, while there is a backlog."""
+    def buffer_input(self, data: bytes) -> int:
+        """Buffer bytes for the next :meth:`receive`; return how many are buffered."""
         self._unread += data
+        self.has_backlog = True
+        return len(self._unread)
 
     @property
     def has_partial_frame(self) -> bool:
@@ -149,8 +129,7 @@ class FrameLayer(FrameSender):
     def _read(self, data: bytes) -> None:
         at = 0
         end = len(data)
-        deadline = self._seconds() + RECEIVE_SECONDS
-        charged_from = self._last_id + 1
+        self.has_backlog = False
         if not self._has_preface:
             if not data.startswith(frames.PREFACE[:end]):
                 raise Http2ConnectionError(
@@ -161,7 +140,7 @@ class FrameLayer(FrameSender):
                 return
             at = len(frames.PREFACE)
             self._has_preface = True
-        while end - at >= 9 and self._left > 0:
+        while end - at >= 9:
             size = data[at] << 16 | data[at + 1] << 8 | data[at + 2]
             if size > FRAME_BYTES_MAX:
                 raise Http2ConnectionError(
@@ -180,10 +159,6 @@ class FrameLayer(FrameSender):
                     frames.PROTOCOL_ERROR, "expected a CONTINUATION frame"
                 )
             if kind == frames.DATA:
-                if stream_id < charged_from and flags & frames.END_STREAM:
-                    # The request runs now, but an earlier receive() was charged for its
-                    # headers.
-                    self._left -= _REQUEST_WORK
                 self._read_data(stream_id, flags, content)
             elif kind == frames.HEADERS:
                 self._read_headers(stream_id, flags, content)
@@ -191,12 +166,12 @@ class FrameLayer(FrameSender):
                 self._read_window_update(stream_id, content)
             else:
                 self._read_other_frame(kind, stream_id, flags, content)
-            if at < end and self._seconds() >= deadline:
-                self._left = 0
+            if end - at >= 9 and not self.scheduler.has_time():
+                self.has_backlog = True
+                break
         if at and self._open_block is None:
             self.completed += 1
         self._unread = data[at:] if at else data
-        self.has_backlog = self._left <= 0 and end - at >= 9
 
     def _read_data(self, stream_id: int, flags: int, content: bytes) -> None:
         size = len(content)
@@ -228,7 +203,6 @@ class FrameLayer(FrameSender):
             stream.has_ended = True
             stream.receiver.received(stream, content, True)
             return
-        self._left -= _PART_WORK
         if size > len(content):
             stream.credit += size - len(content)
         if content:
@@ -292,7 +266,6 @@ class FrameLayer(FrameSender):
         """
         Process a complete header block, which opens a stream or holds its trailers.
         """
-        self._left -= max(2 * len(block), _REQUEST_WORK)
         if stream_id <= self._last_id:
             self._read_trailers(stream_id, flags, block)
             return
@@ -301,16 +274,16 @@ class FrameLayer(FrameSender):
         if head is None:
             self._reject_stream(stream_id, frames.PROTOCOL_ERROR)
             return
-        if stream_id >= self._first_rejected_id or not self._has_stream_slot(head):
+        if (
+            stream_id >= self._first_rejected_id
+            or len(self.streams) >= self._streams_max
+        ):
             self._reject_stream(stream_id, frames.REFUSED_STREAM)
             return
-        self._slots_taken += head.places
         stream = Stream(self, stream_id, head, self._stream_window, WINDOW_BYTES)
         stream.timeout = self._heads.timeout
         self.streams[stream_id] = stream
-        if self.is_full or self._parked:
-            stream.receiver = ParkedRequest(stream.receiver)
-            self._parked.append(stream)
+        self.stream_bytes += stream.size
         if flags & frames.END_STREAM:
             if stream.left > 0:
                 self.reset(stream, frames.PROTOCOL_ERROR)
@@ -321,11 +294,6 @@ class FrameLayer(FrameSender):
                 stream.receiver.received(stream, b"", True)
         else:
             stream.receiver.opened(stream)
-
-    def _has_stream_slot(self, head: RequestHeaders) -> bool:
-        if self._slots_taken + head.places <= self._places.count:
-            return True
-        return not self.streams or self._places.grow()
 
     def _read_trailers(self, stream_id: int, flags: int, block: bytes) -> None:
         are_valid = self._heads.read_trailers(block)
@@ -519,11 +487,6 @@ class FrameLayer(FrameSender):
                 raise Http2ConnectionError(frames.ENHANCE_YOUR_CALM, "too many frames")
             self._allowed_since = now
             self._allowance = OVERHEAD_FRAMES_PER_SECOND
-
-    def close(self) -> None:
-        """Release the connection's stream slots, and stop sending."""
-        self._places.clear()
-        super().close()
 
 
 def _uint31_at(data: bytes, at: int) -> int:

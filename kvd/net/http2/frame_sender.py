@@ -10,15 +10,16 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Final
 
 from twisted.logger import Logger
 
+from kvd.net.admission.control import AdmissionControl
+from kvd.net.admission.principals import Flow
 from kvd.net.http2 import frames
-from kvd.net.http2.answer_memory import AnswerMemory
-from kvd.net.http2.arrivals import Arrivals
 from kvd.net.http2.frames import FRAME_BYTES_MAX, WINDOW_BYTES, WINDOW_MAX, HeaderFrame
-from kvd.net.http2.parked_request import ParkedRequest
+from kvd.net.http2.request_bodies import RequestBodies
 from kvd.net.http2.stream import Stream, StreamReceiver
 
 _log: Final = Logger(__name__)
@@ -30,9 +31,6 @@ _ABANDONED_MAX: Final = 1024
 _BURST_BYTES: Final = 256 << 10  # data that may bypass the stream queues, per write
 _CREDIT_BYTES: Final = 8 << 10  # the minimum increment of a non-urgent WINDOW_UPDATE
 
-# A parked request counts as one more request for each multiple of this size.
-_PARKED_REQUEST_BYTES: Final = 256
-
 _DROPPED_MAX: Final = 64  # reset streams that may stay in a queue before it is purged
 
 # A no-op receiver for streams whose response is complete but not fully sent.
@@ -43,32 +41,24 @@ class FrameSender:
     """
     Turns the responses of an HTTP/2 connection's streams into frames.
 
-    :param memory: the budget for unsent responses, shared by all connections.
-    :param pipelined_max: the number of requests to start before yielding to other
-        connections.
+    :param flow: what the connection's memory and CPU time are charged to.
     :param flush: called, possibly very often, when output is produced outside
         :meth:`kvd.net.http2.frame_layer.FrameLayer.receive`.
     :ivar streams: the open streams, by ID.
-    :ivar arrivals: tracks requests whose bodies span several frames.
+    :ivar bodies: tracks requests whose bodies span several frames.
     :ivar is_blocked: true while the transport accepts no data.
-    :ivar held_bytes: the size of response data that is rendered but not sent.
-    :ivar unsent_bytes: the size of all unsent response data, rendered or not.
-    :ivar sent_bytes: the total size of the DATA payloads sent.
+    :ivar stream_bytes: the sum of ``Stream.size`` over the open streams.
     :ivar served: the number of completed responses.
     """
 
     def __init__(
-        self,
-        arrivals: Arrivals,
-        *,
-        memory: AnswerMemory,
-        pipelined_max: int,
-        flush: Callable[[], None],
+        self, admission: AdmissionControl, flow: Flow, flush: Callable[[], None]
     ) -> None:
-        self._memory = memory
-        self.arrivals = arrivals
+        self.scheduler: Final = admission.scheduler
+        self._ledger: Final = admission.ledger
+        self.flow: Final = flow
+        self.bodies: Final = RequestBodies(admission.ledger, flow)
         self.streams: dict[int, Stream] = {}
-        self._pipelined_max = pipelined_max
         self._flush = flush
         self._last_id = 0
         self._first_rejected_id = WINDOW_MAX
@@ -81,17 +71,12 @@ class FrameSender:
         self._growing_bytes = 0
         self._burst_bytes = _BURST_BYTES
         self._scheduled: deque[Stream] = deque()  # streams with data, in send order
-        self._parked: deque[Stream] = deque()  # requests not started yet, oldest first
-        self._waiting: deque[Stream] = deque()  # see Stream.is_waiting
         # IDs of streams that the server closed first. Frames still in transit for them
         # are not an error.
         self._abandoned: dict[int, None] = {}
-        self._slots_taken = 0  # see RequestHeaders.places
         self._is_busy = False  # the caller will collect the output, so skip flush
         self.is_blocked = False
-        self.held_bytes = 0
-        self.unsent_bytes = 0
-        self.sent_bytes = 0
+        self.stream_bytes = 0
         self.served = 0
 
     def _flush_if_idle(self, more: bool = False) -> None:
@@ -114,7 +99,6 @@ class FrameSender:
         ):
             self._send_window -= size
             self._burst_bytes -= size
-            self.sent_bytes += size
             id_bytes = stream_id.to_bytes(4, "big")
             self._output.append(
                 b"".join(
@@ -168,7 +152,6 @@ class FrameSender:
             stream.send_window -= size
             self._send_window -= size
             self._burst_bytes -= size
-            self.sent_bytes += size
             if size:
                 self._add_data(stream.id, data, size)
         else:
@@ -207,6 +190,7 @@ class FrameSender:
             stream.last = last
             stream.is_response_complete = True
             stream.receiver = _RESPONSE_COMPLETE
+            self.bodies.release(stream)
         else:
             end = last or frames.frame(frames.DATA, frames.END_STREAM, stream.id)
             self._output.append(end)
@@ -259,39 +243,32 @@ class FrameSender:
         """
         self.is_blocked = True
         self._scheduled.clear()
-        self._parked.clear()
-        self._waiting.clear()
 
     def drop(self, stream: Stream) -> None:
         """Remove a stream without sending RST_STREAM, and notify its receiver."""
         self._drop(stream)
         stream.receiver.closed(stream)
 
-    @property
-    def is_full(self) -> bool:
-        """
-        Whether unsent responses exceed this connection's share of the memory budget.
-        """
-        return self.held_bytes > self._memory.share
-
     def resume_later(self, stream: Stream) -> None:
         """Resume a stream without queued data once the connection is no longer full."""
-        stream.is_waiting = True
-        self._waiting.append(stream)
+        stream.resume_task = task = partial(self._resume, stream)
+        self.scheduler.start_later(self.flow, task)
+
+    def _resume(self, stream: Stream) -> None:
+        stream.resume_task = None
+        if stream.was_blocked and not stream.blocked:
+            stream.was_blocked = False
+            stream.receiver.resumed(stream)
+
+    def retain(self, stream: Stream, size: int) -> None:
+        """Charge ``size`` more bytes to the connection until a stream ends."""
+        stream.size += size
+        self.stream_bytes += size
 
     @property
-    def has_output(self) -> bool:
-        """Whether :meth:`take_output` has anything to do."""
-        if self._output:
-            return True
-        if (self._parked or self._waiting) and not self.is_full:
-            return True
+    def has_queued_data(self) -> bool:
+        """Whether :meth:`send_queued_data` has anything to do."""
         return bool(self._scheduled) and self._send_window > 0 and not self.is_blocked
-
-    @property
-    def is_stalled(self) -> bool:
-        """Whether queued data is blocked by the client's flow-control windows."""
-        return self.held_bytes > 0 and not (self._scheduled and self._send_window > 0)
 
     @property
     def waiting_frames(self) -> int:
@@ -301,17 +278,7 @@ class FrameSender:
         return len(self._output)
 
     def take_output(self) -> bytes:
-        """
-        Return the bytes to write now: all pending frames and a batch of queued data.
-        """
-        was_busy, self._is_busy = self._is_busy, True
-        if self._scheduled and not self.is_blocked:
-            self._send_scheduled()
-        if self._waiting:
-            self._resume_waiting()
-        if self._parked:
-            self._start_parked()
-        self._is_busy = was_busy
+        """Return the frames that are ready to be written."""
         self._burst_bytes = _BURST_BYTES
         self._finish_data_frame()
         output = self._output
@@ -320,29 +287,9 @@ class FrameSender:
         self._output = []
         return output[0] if len(output) == 1 else b"".join(output)
 
-    def _resume_waiting(self) -> None:
-        """Resume streams that were paused while the connection was full."""
-        left = self._pipelined_max
-        while self._waiting and left and not self.is_full:
-            stream = self._waiting.popleft()
-            stream.is_waiting = False
-            left -= 1
-            if stream.id in self.streams and stream.was_blocked and not stream.blocked:
-                stream.was_blocked = False
-                stream.receiver.resumed(stream)
-
-    def _start_parked(self) -> None:
-        """Start requests that were postponed while the connection was full."""
-        left = self._pipelined_max
-        while self._parked and left > 0 and not self.is_full:
-            stream = self._parked.popleft()
-            left -= 1
-            if stream.id in self.streams and isinstance(stream.receiver, ParkedRequest):
-                left -= stream.receiver.size // _PARKED_REQUEST_BYTES
-                stream.receiver.begin(stream)
-
-    def _send_scheduled(self) -> None:
-        """Send one frame per ready stream, round-robin, until the batch is full."""
+    def send_queued_data(self) -> None:
+        """Add one frame per ready stream to the output, round-robin, up to a batch."""
+        was_busy, self._is_busy = self._is_busy, True
         left = BATCH_BYTES
         scheduled = self._scheduled
         resumed: list[Stream] = []
@@ -365,24 +312,20 @@ class FrameSender:
         for stream in resumed:
             if stream.id in self.streams:
                 stream.receiver.resumed(stream)
+        self._is_busy = was_busy
 
     def _send_data(self, stream: Stream, size: int) -> int:
         """Send one DATA frame for a stream, and return its cost against the batch."""
-        held, unsent = stream.held_bytes, stream.unsent_bytes
         try:
             data = stream.take(size)
         except Exception:  # noqa: BLE001 -- abort, do not truncate silently
             _log.failure("internal error while producing a response")
-            self._account_held_bytes(
-                stream.held_bytes - held, stream.unsent_bytes - unsent
-            )
             self.reset(stream, frames.INTERNAL_ERROR)
             return 0
-        self._account_held_bytes(stream.held_bytes - held, stream.unsent_bytes - unsent)
         sent = len(data)
+        self._charge_unsent(stream, sent)
         stream.send_window -= sent
         self._send_window -= sent
-        self.sent_bytes += sent
         if sent:
             ends = stream.is_response_complete and not (
                 stream.unsent_bytes or stream.last
@@ -424,14 +367,23 @@ class FrameSender:
     def _enqueue(
         self, stream: Stream, data: bytes | Iterator[bytes], size: int
     ) -> None:
-        held = stream.held_bytes
         stream.put(data, size)
-        self._account_held_bytes(stream.held_bytes - held, size)
+        self._charge_unsent(stream, 0)
 
-    def _account_held_bytes(self, more_bytes: int, more_unsent: int) -> None:
-        self.held_bytes += more_bytes
-        self.unsent_bytes += more_unsent
-        self._memory.change(more_bytes)
+    def _charge_unsent(self, stream: Stream, sent: int) -> None:
+        """Update the reservation of a stream's unsent data after it sent some or none."""
+        memory = stream.response_memory
+        if not stream.unsent_bytes:
+            stream.response_memory = None
+            if memory is not None:
+                memory.release()
+            return
+        if memory is None:
+            memory = self._ledger.reserve(self.flow, stream.cancel, is_backlog=True)
+            stream.response_memory = memory
+        memory.resize(stream.held_bytes)
+        memory.await_client()
+        memory.note_progress(sent, stream.unsent_bytes)
 
     def _schedule(self, stream: Stream) -> None:
         if not stream.is_scheduled and stream.send_window > 0:
@@ -442,26 +394,30 @@ class FrameSender:
         """Remove a stream whose response has been sent completely."""
         self.served += 1
         del self.streams[stream.id]
-        self._slots_taken -= stream.head.places
-        self.arrivals.leave(stream)
+        self._release(stream)
         if not stream.has_ended:
             # Tell the client not to send the rest of its request (RFC 9113 8.1).
             self._remember_closed_stream(stream.id)
             self._output.append(frames.reset(stream.id, frames.NO_ERROR))
 
     def _drop(self, stream: Stream) -> None:
-        if self.streams.pop(stream.id, None) is not None:
-            self._slots_taken -= stream.head.places
-        self.arrivals.leave(stream)
-        self._account_held_bytes(-stream.held_bytes, -stream.unsent_bytes)
         stream.clear()
-        # Purge closed streams from the queues, which never drain if the client is not
+        self._charge_unsent(stream, 0)
+        if self.streams.pop(stream.id, None) is not None:
+            self._release(stream)
+        # Purge closed streams from the queue, which never drains if the client is not
         # reading.
-        for queue in (self._scheduled, self._parked, self._waiting):
-            if len(queue) > len(self.streams) + _DROPPED_MAX:
-                left = [queued for queued in queue if queued.id in self.streams]
-                queue.clear()
-                queue.extend(left)
+        if len(self._scheduled) > len(self.streams) + _DROPPED_MAX:
+            left = [queued for queued in self._scheduled if queued.id in self.streams]
+            self._scheduled.clear()
+            self._scheduled.extend(left)
+
+    def _release(self, stream: Stream) -> None:
+        self.stream_bytes -= stream.size
+        if stream.request_memory is not None:
+            self.bodies.release(stream)
+        if stream.resume_task is not None:
+            self.flow.held.pop(stream.resume_task, None)
 
     def _remember_closed_stream(self, stream_id: int) -> None:
         if len(self._abandoned) >= _ABANDONED_MAX:

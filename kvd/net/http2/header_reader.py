@@ -7,6 +7,7 @@ from typing import Final
 
 from kvd.net.http2.header_decoder import Field, HeaderDecoder
 from kvd.net.http2.request_headers import (
+    STREAM_BYTES,
     TIMEOUT,
     MalformedRequestError,
     RequestHeaders,
@@ -129,4 +130,4 @@ class HeaderReader:
 
 def _is_cacheable(head: RequestHeaders) -> bool:
     """Return whether later requests with the same fields may share this object."""
-    return head.is_frequent and head.places <= 1
+    return head.is_frequent and head.size < STREAM_BYTES

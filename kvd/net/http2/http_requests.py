@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from kvd.net.admission.control import SHED
 from kvd.net.http.calls import Call, CallRequest, body_bytes_max, header_lines
 from kvd.net.http.common_responses import plain_error
 from kvd.net.http.exchange import Client, Response
@@ -67,7 +68,7 @@ class _HttpRequest(StreamReceiver):
         """Look up the route's body limit, and send ``100 Continue`` if expected."""
         if not stream.has_ended:
             self._body_max = body_bytes_max(self._owner.server, self._request())
-            stream.layer.arrivals.came(stream, 0, self._remaining_body_bytes())
+            self._expect_more(0)
             if self._body_max and _EXPECTED in stream.head.fields:
                 stream.layer.send_headers(stream, _CONTINUE)
 
@@ -77,16 +78,27 @@ class _HttpRequest(StreamReceiver):
             return
         self._body += data
         if ended or len(self._body) > self._body_max:
-            stream.layer.arrivals.complete(stream)
+            stream.layer.bodies.complete(stream, len(self._body))
             self._submit()
         else:
-            stream.layer.arrivals.came(stream, len(data), self._remaining_body_bytes())
+            self._expect_more(len(data))
 
-    def _remaining_body_bytes(self) -> int:
-        """Return how much more to read. One byte beyond the route's limit is enough."""
-        rest = self._body_max + 1 - len(self._body)
-        left = self._stream.left
-        return min(left, rest) if left >= 0 else min(rest, _UNKNOWN_BYTES)
+    def _expect_more(self, size: int) -> None:
+        """Ask for the rest of the body. One byte beyond the route's limit is enough."""
+        stream, buffered = self._stream, len(self._body)
+        declared = max(stream.left, 1) if stream.left >= 0 else _UNKNOWN_BYTES
+        missing = min(declared, self._body_max + 1 - buffered)
+        stream.layer.bodies.received(
+            stream, size=size, buffered=buffered, missing=missing
+        )
+
+    def shed(self, stream: Stream) -> None:
+        """Respond with status 429, unless the request has already started."""
+        if self._call is not None and self._call.has_started:
+            super().shed(stream)
+            return
+        self.closed(stream)
+        self.write_response(plain_error(429, SHED, b"Retry-After: 1\r\n"), b"")
 
     def time_out(self, stream: Stream) -> None:  # noqa: ARG002 -- one stream per receiver
         """Respond with status 408, because the request body is overdue."""

@@ -25,7 +25,8 @@ _CONNECTION_FIELDS: Final = frozenset(
     )
 )
 _LENGTH_DIGITS_MAX: Final = 18
-_SLOT_BYTES: Final = 2 << 10
+STREAM_BYTES: Final = 2 << 10
+"""Approximate memory of an open stream and its call, without the request itself."""
 
 
 TIMEOUT: Final = b"grpc-timeout"
@@ -50,8 +51,8 @@ class RequestHeaders:
     :ivar fields: the regular fields as sent, without pseudo-headers.
     :ivar authority: the ``:authority`` pseudo-header, or else the ``host`` field.
     :ivar length: the declared body length, or -1 if there is none.
-    :ivar places: how many stream slots the request occupies. Large headers count as
-        several, because they stay in memory as long as the request.
+    :ivar size: the approximate memory of the fields, in bytes.
+    :ivar is_read_only: true if the request is known not to change anything.
     :ivar is_frequent: true if the client is likely to repeat these headers, so they
         should be cached.
     :ivar receiver: handles the streams that have these headers.
@@ -68,14 +69,15 @@ class RequestHeaders:
         authority: bytes,
         fields: list[Field],
         length: int,
-        places: int = 1,
+        size: int = 0,
     ) -> None:
         self.method = method
         self.path = path
         self.authority = authority
         self.fields = fields
         self.length = length
-        self.places = places
+        self.size = size
+        self.is_read_only = method == b"GET"
         self.is_frequent = False
         self.context: object = None
 
@@ -158,7 +160,7 @@ def parse_request_headers(fields: list[Field]) -> RequestHeaders:
         authority=authority or host,
         fields=rest,
         length=length,
-        places=1 + size // _SLOT_BYTES,
+        size=size,
     )
 
 

@@ -6,7 +6,10 @@ from collections import deque
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
-from kvd.net.http2.request_headers import RequestHeaders
+from kvd.net.admission.ledger import Reservation
+from kvd.net.admission.principals import Task
+from kvd.net.http2 import frames
+from kvd.net.http2.request_headers import STREAM_BYTES, RequestHeaders
 
 if TYPE_CHECKING:
     from kvd.net.http2.frame_sender import FrameSender
@@ -20,7 +23,7 @@ _CHUNK_BYTES: Final = 64 << 10  # memory assumed for a lazy response, at minimum
 
 class StreamReceiver:
     """
-    Handles the events of an HTTP/2 stream. The default methods do nothing.
+    Handles the events of an HTTP/2 stream. Most default methods do nothing.
 
     Many streams may share one receiver, or :meth:`opened` may assign a separate
     receiver to each stream.
@@ -39,6 +42,14 @@ class StreamReceiver:
 
     def time_out(self, stream: Stream) -> None:
         """End a stream whose request body has not arrived in time."""
+
+    def shed(self, stream: Stream) -> None:
+        """
+        End a stream to free its memory. No part of the response is waiting to be sent.
+
+        The default leaves the outcome of the request open, as a lost connection does.
+        """
+        stream.layer.reset(stream, frames.INTERNAL_ERROR)
 
     def drain(self, stream: Stream) -> None:
         """End the stream if it could run forever, because the server is stopping."""
@@ -67,8 +78,11 @@ class Stream:
     :ivar is_response_complete: true if only ``last`` follows the queued data.
     :ivar last: the frame that ends the stream, or ``b""`` if its last DATA frame does.
     :ivar is_scheduled: true while the stream is in the round-robin send queue.
-    :ivar is_waiting: true while the stream is paused because other streams' unsent data
-        fills the connection's memory budget.
+    :ivar resume_task: set while the stream is paused because other streams' unsent data
+        fills the connection's backlog.
+    :ivar size: the memory that is charged to the connection for this stream.
+    :ivar request_memory: the reservation of a request body that spans several frames.
+    :ivar response_memory: the reservation of the unsent data, if there is any.
     """
 
     def __init__(
@@ -94,7 +108,10 @@ class Stream:
         self.is_response_complete = False
         self.last = b""
         self.is_scheduled = False
-        self.is_waiting = False
+        self.resume_task: Task | None = None
+        self.size = STREAM_BYTES + head.size
+        self.request_memory: Reservation | None = None
+        self.response_memory: Reservation | None = None
         self.was_blocked = False
         self._data = b""  # the chunk being sent
         self._at = 0
@@ -108,12 +125,25 @@ class Stream:
 
         Reading a true value also arranges for the receiver to be resumed later.
         """
-        if self.unsent_bytes < BLOCKED_BYTES and not self.layer.is_full:
+        if self.unsent_bytes < BLOCKED_BYTES and not self.layer.flow.is_full:
             return False
-        if not (self.unsent_bytes or self.is_waiting):
+        if not self.unsent_bytes and self.resume_task is None:
             self.layer.resume_later(self)
         self.was_blocked = True
         return True
+
+    def cancel(self, is_shed: bool) -> None:
+        """End the stream because it was shed, or because it made no progress."""
+        if self.unsent_bytes:
+            # gRPC clients report ENHANCE_YOUR_CALM as RESOURCE_EXHAUSTED, which would
+            # wrongly tell the sender of a write that it was not applied.
+            is_calm = is_shed and self.head.is_read_only
+            code = frames.ENHANCE_YOUR_CALM if is_calm else frames.INTERNAL_ERROR
+            self.layer.reset(self, code)
+        elif is_shed:
+            self.receiver.shed(self)
+        else:
+            self.receiver.time_out(self)
 
     def put(self, data: bytes | Iterator[bytes], size: int) -> None:
         """Append data, or an iterator that produces it, to the send queue."""

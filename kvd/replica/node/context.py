@@ -8,6 +8,7 @@ import attrs
 from twisted.internet.interfaces import IReactorTime
 
 from kvd.base.after_reading import AfterReading
+from kvd.net.admission.control import AdmissionControl
 from kvd.raft.core import Raft
 from kvd.replica.node.interfaces import EntryApplier, Persistence, Transport
 from kvd.replica.node.settings import NodeSettings
@@ -31,4 +32,5 @@ class NodeContext:
     transport: Transport
     clock: IReactorTime
     after_reading: AfterReading
+    admission: AdmissionControl
     wall_time_ns: Callable[[], int]

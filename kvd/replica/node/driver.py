@@ -70,9 +70,6 @@ READY_ROUNDS_MAX: Final = 8
 APPLY_SECONDS: Final = 0.01
 """The time budget for applying entries in one reactor iteration."""
 
-READS_SECONDS: Final = 0.005
-"""The time budget for serving linearizable reads in one reactor iteration."""
-
 WATCHERS_FIRST_SECONDS: Final = 1.0
 """The longest time that applying entries is held back for watchers to catch up."""
 
@@ -147,6 +144,7 @@ class Driver:
         self._apply_until = 0.0
         # The entry in progress, if applying it takes several iterations.
         self._unfinished: ApplyResult | None = None
+        self._unfinished_seconds = 0.0  # spent on it so far
         self._is_publishing = False
         # Watchers have received all events up to this Raft index.
         self._published_index = 0
@@ -253,19 +251,12 @@ class Driver:
             self._applied_all_at = now
         if not self.stopped:
             if self._reads.has_confirmed:
-                self._release_reads()
+                self._reads.release(self.raft.applied_index)
             if self._unestablished:
                 self.acknowledge_removals(self.raft.established)
             if self._compact_to:
                 self._compact_batch()
             self._maybe_snapshot()
-
-    def _release_reads(self) -> None:
-        seconds = self._clock.seconds
-        until = seconds() + READS_SECONDS
-        applied = self.raft.applied_index
-        if self._reads.release(applied, has_time=lambda: seconds() < until):
-            self._schedule_iteration()
 
     def _run_ready_loop(self, may_propose: bool) -> None:
         raft = self.raft
@@ -361,32 +352,34 @@ class Driver:
             # The Raft core will return these entries again.
             self.raft.applied(self.raft.applied_index)
             return
-        results: list[tuple[RequestId, AppliedResult]] = []
+        results: list[tuple[RequestId, AppliedResult, float]] = []
         membership_changed = False
         last: Entry | None = None
+        now = self._clock.seconds()
         for entry in committed:
             if entry.kind is EntryKind.CHANGE:
                 before = self.raft.configuration.voters
                 result = self._apply_change(entry)
                 # The operator may shut down a removed voter as soon as the change is
                 # acknowledged, so the result has to wait until that is safe.
-                waits = not before <= self.raft.configuration.voters
-                (self._unestablished if waits else results).append(result)
+                if before <= self.raft.configuration.voters:
+                    results.append((*result, 0.0))
+                else:
+                    self._unestablished.append(result)
                 membership_changed = True
             else:
                 outcome = self._apply_entry(entry)
+                started_at, now = now - self._unfinished_seconds, self._clock.seconds()
                 if outcome is None:
+                    self._unfinished_seconds = now - started_at
                     self._schedule_iteration()
                     break
+                self._unfinished_seconds = 0.0
                 if outcome.request is not None:
-                    results.append(
-                        (
-                            outcome.request,
-                            AppliedResult(entry.index, entry.term, outcome.value),
-                        )
-                    )
+                    applied = AppliedResult(entry.index, entry.term, outcome.value)
+                    results.append((outcome.request, applied, now - started_at))
             last = entry
-            if self._clock.seconds() >= self._apply_until:
+            if now >= self._apply_until:
                 break
         # The Raft core returns the unapplied entries again in the next Ready.
         if last is None:
@@ -397,8 +390,8 @@ class Driver:
         if membership_changed:
             self._callbacks.membership_changed()
         resolve = self._proposals.resolve
-        for request_id, applied in results:
-            resolve(request_id, applied)
+        for request_id, applied, seconds in results:
+            resolve(request_id, applied, seconds)
         # Otherwise, watchers have already had their share of this iteration.
         if not self._is_publishing:
             self._notify_watchers()

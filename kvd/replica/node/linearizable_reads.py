@@ -4,17 +4,21 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from functools import partial
 from typing import NamedTuple
 
 from twisted.internet.defer import Deferred
 
 from kvd.errors import Unavailable, UnavailableReason
+from kvd.net.admission.principals import Flow
+from kvd.net.admission.scheduler import Scheduler
 
 
 class _PendingRead(NamedTuple):
     result: Deferred[int]
     started_at: float
     needs_apply: bool
+    flow: Flow | None
 
 
 class _ReadIndexRound(NamedTuple):
@@ -37,7 +41,14 @@ class LinearizableReads:
     :ivar expired: the number of reads that timed out.
     """
 
-    def __init__(self, read_index: Callable[[int], bool], *, pending_max: int) -> None:
+    def __init__(
+        self,
+        read_index: Callable[[int], bool],
+        scheduler: Scheduler,
+        *,
+        pending_max: int,
+    ) -> None:
+        self._scheduler = scheduler
         self._read_index = read_index
         self._pending_max = pending_max
         self._context = 0
@@ -76,7 +87,9 @@ class LinearizableReads:
                 UnavailableReason.TOO_MANY_REQUESTS, may_take_effect=False
             )
         result: Deferred[int] = Deferred()
-        self._queued.append(_PendingRead(result, now, needs_apply))
+        self._queued.append(
+            _PendingRead(result, now, needs_apply, self._scheduler.current)
+        )
         self._count += 1
         return result
 
@@ -109,25 +122,19 @@ class LinearizableReads:
             if lost.requested_at <= requested_before:
                 self.drop(context)
 
-    def release(self, applied_index: int, *, has_time: Callable[[], bool]) -> bool:
-        """
-        Release confirmed reads whose index is applied, while ``has_time`` allows.
-
-        :returns: whether releasable reads remain for the next reactor iteration.
-        """
+    def release(self, applied_index: int) -> None:
+        """Pass the confirmed reads whose index is applied to the scheduler."""
         while self._releasable:
             index, waiter = self._releasable.popleft()
             self._count -= 1
-            if not waiter.result.called:
-                waiter.result.callback(index)
+            _fire(waiter.result, index)
+        scheduler = self._scheduler
         while self._confirmed and self._confirmed[0][0] <= applied_index:
-            if not has_time():
-                return True
             _, waiter = self._confirmed.popleft()
             self._count -= 1
-            if not waiter.result.called:
-                waiter.result.callback(applied_index)
-        return False
+            # The read may run later. It then sees a newer state, which is as valid.
+            task = partial(_fire, waiter.result, applied_index)
+            scheduler.start(waiter.flow or scheduler.background, task)
 
     def expire(
         self, *, before: float, reason: Callable[[float], UnavailableReason]
@@ -170,3 +177,8 @@ class LinearizableReads:
     def stop(self) -> None:
         """Fail all pending reads because the member is stopping."""
         self.expire(before=float("inf"), reason=lambda _: UnavailableReason.STOPPED)
+
+
+def _fire(result: Deferred[int], index: int) -> None:
+    if not result.called:  # It is called if it was canceled.
+        result.callback(index)

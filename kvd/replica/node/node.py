@@ -136,6 +136,7 @@ class Node:
             removed=self._stop_as_removed,
         )
         self.proposals = ProposalTracker(
+            context.admission,
             member_id=settings.member_id,
             sequence_start=sequence_start,
             pending_max=settings.proposals_pending_max,
@@ -148,7 +149,9 @@ class Node:
     def _make_driver(self, context: NodeContext, snapshot: SnapshotMeta | None) -> None:
         """Create the driver and the read and snapshot components that it uses."""
         self.reads = LinearizableReads(
-            self._raft.read_index, pending_max=self._settings.proposals_pending_max
+            self._raft.read_index,
+            context.admission.scheduler,
+            pending_max=self._settings.proposals_pending_max,
         )
         self.snapshots = Snapshotter(
             context,

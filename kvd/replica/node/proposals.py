@@ -10,6 +10,9 @@ from twisted.internet.defer import Deferred
 
 from kvd.base.value_class import ValueClass
 from kvd.errors import KvdError, Unavailable, UnavailableReason
+from kvd.net.admission.control import AdmissionControl
+from kvd.net.admission.ledger import SMALL_BYTES, Reservation
+from kvd.net.admission.principals import Flow
 from kvd.raft.messages import ENTRIES_MAX, EntryKind, Propose
 from kvd.replica.apply.request import RequestId
 from kvd.replica.node.interfaces import AppliedResult, ApplyObserver, ProposalListener
@@ -21,11 +24,14 @@ OBSERVERS_MAX: Final = 50_000
 
 
 class Waiter(ValueClass):
-    """A listener for a proposal's result, and the time at which it started waiting."""
+    """A listener for a proposal's result, its start time, and the flow that pays."""
 
-    __slots__ = ("listener", "started_at")
+    __slots__ = ("listener", "started_at", "flow")
 
-    def __init__(self, listener: ProposalListener, started_at: float) -> None:
+    def __init__(
+        self, listener: ProposalListener, started_at: float, flow: Flow | None
+    ) -> None:
+        self.flow: Final = flow
         self.listener: Final = listener
         self.started_at: Final = started_at
 
@@ -65,8 +71,16 @@ class ProposalTracker:
     """
 
     def __init__(
-        self, *, member_id: int, sequence_start: int, pending_max: int, bytes_max: int
+        self,
+        admission: AdmissionControl,
+        *,
+        member_id: int,
+        sequence_start: int,
+        pending_max: int,
+        bytes_max: int,
     ) -> None:
+        self._scheduler: Final = admission.scheduler
+        self._ledger: Final = admission.ledger
         self._member_id = member_id
         self._sequence = sequence_start
         self._pending_max = pending_max
@@ -76,6 +90,7 @@ class ProposalTracker:
         # Maps a sequence number to the request's arrival time and data, oldest first.
         self._outbox: dict[int, tuple[float, bytes]] = {}
         self._outbox_bytes = 0
+        self._reservations: dict[int, Reservation] = {}  # of large requests in it
         self.expired = 0
 
     def __len__(self) -> int:
@@ -99,6 +114,10 @@ class ProposalTracker:
         """Queue an encoded request until the Raft core can accept it."""
         self._outbox[request_id.sequence] = now, data
         self._outbox_bytes += len(data)
+        if len(data) > SMALL_BYTES:
+            memory = self._ledger.reserve(self._scheduler.flow, None, is_backlog=True)
+            memory.resize(len(data))
+            self._reservations[request_id.sequence] = memory
 
     def has_capacity(self, size: int) -> bool:
         """Return whether a request of ``size`` bytes fits in the outbox."""
@@ -110,6 +129,8 @@ class ProposalTracker:
         if found is None:
             return False
         self._outbox_bytes -= len(found[1])
+        if sequence in self._reservations:
+            self._reservations.pop(sequence).release()
         return True
 
     def hold(self, message: Propose, *, now: float) -> None:
@@ -147,7 +168,9 @@ class ProposalTracker:
             raise Unavailable(
                 UnavailableReason.TOO_MANY_REQUESTS, may_take_effect=False
             )
-        self._waiters[request_id.sequence] = Waiter(listener, now)
+        self._waiters[request_id.sequence] = Waiter(
+            listener, now, self._scheduler.current
+        )
 
     def observe(self, request_id: RequestId, observer: ApplyObserver) -> None:
         """
@@ -177,16 +200,20 @@ class ProposalTracker:
     def drop_batch(self, count: int) -> None:
         """Remove the oldest ``count`` requests, which the Raft core has accepted."""
         outbox = self._outbox
-        if count == len(outbox):
+        if count == len(outbox) and not self._reservations:
             outbox.clear()
             self._outbox_bytes = 0
             return
         for sequence in list(outbox)[:count]:
             self._remove_from_outbox(sequence)
 
-    def resolve(self, request_id: RequestId, applied: AppliedResult) -> None:
+    def resolve(
+        self, request_id: RequestId, applied: AppliedResult, apply_seconds: float = 0.0
+    ) -> None:
         """
         Deliver the result of an applied request to its local caller, if there is one.
+
+        :param apply_seconds: the time it took to apply, which is charged to the caller.
         """
         if request_id.member_id == self._member_id:
             if self._observers:
@@ -195,7 +222,11 @@ class ProposalTracker:
                     observer(applied.value)
             waiter = self._waiters.pop(request_id.sequence, None)
             if waiter is not None:
+                if waiter.flow is not None:
+                    waiter.flow.apply_seconds = apply_seconds
+                previous = self._scheduler.switch(waiter.flow, apply_seconds)
                 waiter.listener.applied(applied)
+                self._scheduler.switch(previous)
 
     def reject(self, request_id: RequestId, error: KvdError) -> None:
         """Fail the caller of a membership change that Raft has rejected."""

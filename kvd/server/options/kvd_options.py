@@ -145,13 +145,12 @@ KVD_OPTIONS: Final = (
         reached="503, too many connections; the connection is closed",
     ),
     kvd_option(
-        "pipelined-max",
-        Integer(1, 10_000),
-        "maximum number of pipelined requests served from one connection before other "
-        "connections are served",
+        "client-memory-bytes",
+        in_bytes(16 << 20, 1024 * _GIBIBYTE),
+        "memory in bytes for the requests, unsent responses and watchers of all clients",
         reached=(
-            "No error; the remaining requests are served in the next event-loop "
-            "iteration"
+            "Large requests wait. Beyond that, the client that uses the most gets "
+            "RESOURCE_EXHAUSTED or 429"
         ),
     ),
     kvd_option(

@@ -91,6 +91,13 @@ def _missing_feature(name: str, kind: ValueType, *default: str) -> UnsupportedOp
 # Most of these had the prefix ``experimental-`` before etcd 3.6. See
 # ``current_option_name``.
 UNSUPPORTED: Final = (
+    # This was an option of kvd 1.0.
+    UnsupportedOption(
+        "pipelined-max",
+        "it is deprecated, because clients now share CPU time by measurement",
+        ("", "64"),
+        kind=Integer(1, 10_000),
+    ),
     UnsupportedOption(
         "v2-deprecation",
         "kvd always keeps v2 data",

@@ -13,9 +13,9 @@ from twisted.python.failure import Failure
 
 from kvd.base.gocompat import strings
 from kvd.base.histogram import Histogram, exponential_bounds
+from kvd.net.admission.shared_limit import SharedLimit
 from kvd.net.http import common_responses
 from kvd.net.http.chunked_body import TOO_LARGE
-from kvd.net.http.client_shares import ClientShares
 from kvd.net.http.exchange import (
     AnyResponse,
     Request,
@@ -97,7 +97,7 @@ class Forwarder:
 
     endpoints: Endpoints
     _upstream: MemberClient
-    bodies: ClientShares
+    bodies: SharedLimit
     counts: ForwardingStats
     _clock: IReactorTime
     _read_seconds: float
@@ -130,12 +130,12 @@ class Forwarder:
         endless = request.method == "GET" and _is_watch(request.query)
         reservation = request.client.address, len(request.body)
         # A client that exceeds its share may still send requests without a body.
-        if request.body and not self.bodies.take(*reservation):
+        if request.body and not self.bodies.acquire(*reservation):
             counts.dropped[label, DropReason.NO_BODY] += 1
             return _TOO_MANY_BODIES
 
         def release_body(result: AnyResponse | Failure) -> AnyResponse | Failure:
-            self.bodies.give_back(*reservation)
+            self.bodies.release(*reservation)
             return result
 
         forwarding = self._try_endpoints(urls, upstream_request, endless=endless)

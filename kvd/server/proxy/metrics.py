@@ -68,7 +68,7 @@ class ProxyCollector(Collector):
             {
                 "connections-max": (len(port.connections), port.connections_max),
                 "outbox-bytes-max": (
-                    forwarder.bodies.taken,
+                    forwarder.bodies.used,
                     port.settings.outbox_bytes_max,
                 ),
             }

@@ -22,7 +22,7 @@ from kvd.base.reactor import Reactor
 from kvd.config import Config
 from kvd.errors import ConfigError, StorageError
 from kvd.frontend.metrics.exposition import MetricsPage, ProcessMetricsCollector
-from kvd.net.http.client_shares import ClientShares
+from kvd.net.admission.shared_limit import SharedLimit
 from kvd.net.listeners.listeners import ListenerGroup
 from kvd.net.listeners.service import PortService
 from kvd.replica.storage.disk import Disk, RealDisk
@@ -131,7 +131,7 @@ class ProxyService(PortService):
         forwarder = Forwarder(
             endpoints=self._endpoints,
             upstream=self._client,
-            bodies=ClientShares(config.outbox_bytes_max),
+            bodies=SharedLimit(config.outbox_bytes_max),
             counts=ForwardingStats(),
             clock=self.reactor,
             read_seconds=config.proxy_read_timeout / 1000,

@@ -236,7 +236,7 @@ class V3:
             return self._apply_put(request.put)
         if kind == "txn":
             weight = _txn_cost(self._store, request.txn)
-            if weight > _WEIGHT_FREE + _WALKS_MAX * len(self._store.live):
+            if weight > _cost_limit(self._store):
                 return rpc_errors.TOO_MANY_OPS
             return self._run_or_defer(self._apply_txn(request.txn), weight, len(body))
         if kind == "delete_range":
@@ -732,23 +732,28 @@ class V3:
         """
         return _txn_cost(self._store, txn)
 
-    def read_txn(self, txn: TxnRequest) -> ApplyResult | Rejection | None:
+    def read_txn(self, txn: TxnRequest) -> Generator[None, None, ApplyResult]:
         """
-        Execute a read-only transaction on the current state.
+        Choose the ranges of a read-only transaction, in steps, at the current revision.
 
-        :returns: None if the transaction is too large, and must go through the Raft
-            log.
+        :raises RequestRejected: the transaction examines too many keys, or reads a
+            revision that is not available.
         """
-        if not _is_short(_txn_cost(self._store, txn), txn.ByteSize()):
-            return None
-        transaction = Transaction(self._store, self.leases)
-        branch = run_to_completion(transaction.choose_branch(txn))
+        while True:
+            store = self._store
+            if _txn_cost(store, txn) > _cost_limit(store):
+                raise RequestRejected(rpc_errors.TOO_MANY_OPS)
+            revision, pin = store.revision, store.pin(store.revision)
+            transaction = Transaction(store, self.leases)
+            branch = yield from transaction.choose_branch(txn)
+            result = yield from transaction.run(branch)
+            del pin
+            if store is self._store:  # Otherwise, a snapshot or an import replaced it.
+                break
         rejection = transaction.check(branch)
         if rejection is not None:
-            return rejection
-        return ApplyResult(
-            self._store.revision, run_to_completion(transaction.run(branch))
-        )
+            raise RequestRejected(rejection)
+        return ApplyResult(revision, result)
 
     def hash_kv(self, revision: int) -> Generator[None, None, tuple[int, int]]:
         """
@@ -960,6 +965,11 @@ def _is_short(keys: int, size: int) -> bool:
     :param size: the number of bytes that it may compare for each examined key.
     """
     return keys <= STEP_KEYS and keys * size <= _COMPARED_BYTES_PER_STEP
+
+
+def _cost_limit(store: Store) -> int:
+    """Return the most operations and examined keys that a transaction may have."""
+    return _WEIGHT_FREE + _WALKS_MAX * len(store.live)
 
 
 def _txn_cost(store: Store, txn: TxnRequest) -> int:

@@ -32,7 +32,7 @@ from kvd.store.mvcc.messages import (
     TxnRequest,
 )
 from kvd.store.mvcc.put_fast_path import Comparison
-from kvd.store.mvcc.ranges import STEP_BYTES
+from kvd.store.mvcc.ranges import STEP_BYTES, record_batches
 from kvd.store.mvcc.records import (
     encode_deletion,
     encode_record,
@@ -135,24 +135,24 @@ class Transaction:
         return Branch(succeeded, operations, inner)
 
     def _evaluate_compare(self, compare: Compare) -> Generator[None, None, bool]:
-        least, end = interval(compare.key, compare.range_end)
-        live = self._store.live
+        # A read-only transaction runs outside the log, so the store may be ahead of it.
+        store, revision = self._store, self._revision - 1
         if not compare.range_end:
-            return _compare_holds(compare, [live.get(least)])
-        # Examine fewer keys per step for a long value, since each key costs a
-        # comparison.
+            return _compare_holds(compare, [store.record_at(compare.key, revision)])
+        # A step has fewer keys if the value is long, because each is compared with it.
         count = max(min(STEP_KEYS, STEP_BYTES // (len(compare.value) + 1)), 1)
-        keys, records = live.range_items(least, end, count)
-        if not keys:
-            return _compare_holds(compare, [None])
-        while keys:
-            holds = _compare_holds(compare, records)
-            if self._fills_step(len(keys) * STEP_KEYS // count):
-                yield
-            if not holds or len(keys) < count:
-                return holds
-            keys, records = live.range_items(keys[-1] + b"\0", end, count)
-        return True
+        within = interval(compare.key, compare.range_end)
+        is_empty = True
+        for batch in record_batches(store, revision, within):
+            for at in range(0, max(len(batch), 1), count):
+                records = batch[at : at + count]
+                is_empty = is_empty and not records
+                holds = _compare_holds(compare, records)
+                if self._fills_step(max(len(records), 1) * STEP_KEYS // count):
+                    yield
+                if not holds:
+                    return False
+        return not is_empty or _compare_holds(compare, [None])
 
     # -- Validation --------------------------------------------------------------------
 
@@ -168,7 +168,13 @@ class Transaction:
             if kind == "request_put":
                 rejection = self.check_put(operation.request_put)
             elif kind == "request_range":
-                rejection = self._store.check_readable(operation.request_range.revision)
+                revision = operation.request_range.revision
+                is_future = revision >= self._revision
+                rejection = (
+                    rpc_errors.FUTURE_REV
+                    if is_future
+                    else self._store.check_readable(revision)
+                )
             elif kind == "request_txn":
                 rejection = self.check(next(inner))
             if rejection is not None:
@@ -299,7 +305,7 @@ class Transaction:
     def _defer_range(self, request: RangeRequest) -> PendingRange:
         revision, seen = request.revision, len(self._changes)
         if revision > 0 or not seen:
-            view = ReadView(revision if revision > 0 else self._store.revision)
+            view = ReadView(revision if revision > 0 else self._revision - 1)
         else:
             view = ReadView(self._store.revision, self._changes, seen)
         return PendingRange(request, view)

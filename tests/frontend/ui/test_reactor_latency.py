@@ -10,12 +10,12 @@ from kvd.frontend.ui.search import encode_search_events, search_v2, search_v3
 from kvd.frontend.ui.v2_tree import V2Tree
 from kvd.frontend.ui.v3_tree import V3Tree
 from kvd.frontend.ui.viewer import WHOLE_TREE, ReadableTree
-from kvd.net.http.slices import SliceQueue, run_in_slices
 from kvd.store.mvcc.machine import V3
 from kvd.store.mvcc.records import encode_record
 from kvd.store.v2.machine import V2
 from kvd.store.v2.permissions import Permissions
 from kvd.store.v2.tree import Directory, make_file
+from tests.admission import admission_control, ticking_clock
 from tests.frontend.ui.page import UiPort
 from tests.reactor_timing import longest_iteration_ms
 
@@ -50,7 +50,9 @@ def v3():
 def longest(make_steps):
     def run(turn):
         clock = Clock()
-        done = run_in_slices(SliceQueue(clock), make_steps())
+        done = admission_control(clock, ticking_clock(1)).scheduler.run_later(
+            make_steps()
+        )
         while not done.called:
             turn(clock.calls.pop(0).func)
 

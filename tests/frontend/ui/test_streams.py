@@ -75,7 +75,7 @@ def live(page):
     """A web UI whose change history is running, with a fake cluster status."""
     page.overview = FakeOverview()
     page.streams = LiveUpdateStreams(
-        page.site.member, page.site.slices, page.changes, page.overview
+        page.site.member, page.site.scheduler, page.changes, page.overview
     )
     page.ui.api._streams = page.streams
     page.changes.start()

@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kvd.frontend.v2 import key_json
-from kvd.net.http.slices import SLICE_BYTES
+from kvd.net.admission.scheduler import STEP_BYTES
 from kvd.store.v2.events import Event, NodeView
 
 NOW = 1_700_000_000 * 10**9
@@ -132,7 +132,7 @@ def test_event_json_matches_the_reference_implementation(action, node, prev):
 @settings(max_examples=8, deadline=None)
 @given(st.binary(min_size=1, max_size=9) | VALUES.filter(bool), st.integers(0, 4))
 def test_large_value_renders_correctly_at_any_chunk_boundary(part, before):
-    value = b"-" * before + part * (3 * SLICE_BYTES // len(part))
+    value = b"-" * before + part * (3 * STEP_BYTES // len(part))
     node = NodeView("/k", value, False, None, None, 1, 1)
     event = Event("get", node, node, 1, False)
     whole = slow_event(event)

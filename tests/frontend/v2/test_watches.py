@@ -248,7 +248,9 @@ def test_backlog_schedules_only_one_write_slice(port):
         command = Command(Op.SET, "/a", f"{number:04000}")
         port.v2.apply(index=1, time_ns=0, body=encode_command(command))
     port.v2.publish()
-    assert len(port.site.watches.slices._slices) == 2, "one to write, one to forget"
+    assert len(port.site.watches.scheduler._scheduler) == 2, (
+        "one to write, one to forget"
+    )
     port.settle()
     assert client.end == "open"
 
@@ -371,7 +373,7 @@ def test_events_after_a_large_one_keep_their_order(port):
     assert event_values(client.said) == (["1", LONG, "2", LONG, "3"], False)
 
 
-def test_large_event_from_the_history_is_sent_in_slices(port):
+def test_large_event_from_the_history_is_sent_in_scheduler(port):
     set_in_store(port, LONG)
     client = port.connect().send(watch("waitIndex=1"))
     assert client.said.endswith(b"\r\n\r\n")

@@ -36,7 +36,7 @@ class ServiceHarness:
         self.context = service_context(
             self.member, self.v3, self.clock, parts=parts, **options
         )
-        self.slices = self.context.slices
+        self.scheduler = self.context.scheduler
         self.tokens = SimpleTokens(self.context)
         self.authorization = Authorization(self.context, self.tokens)
         self.caller = Caller()

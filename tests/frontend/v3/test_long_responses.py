@@ -13,8 +13,8 @@ from kvd.frontend.v3.calls import Caller, ChunkedMessage
 from kvd.frontend.v3.key_responses import list_response
 from kvd.frontend.v3.long_responses import SHORT_MAX, LongResponses
 from kvd.frontend.v3.permits import Permits
+from kvd.net.admission.scheduler import Scheduler
 from kvd.net.http.exchange import Client
-from kvd.net.http.slices import SliceQueue
 
 LONG = SHORT_MAX + 1
 
@@ -26,7 +26,7 @@ class ResponseHarness:
 
     def __init__(self):
         self.clock = Clock()
-        self.responses = LongResponses(SliceQueue(self.clock), self.clock)
+        self.responses = LongResponses(Scheduler(self.clock), self.clock)
         self.begun = []
         self.made = {}
 

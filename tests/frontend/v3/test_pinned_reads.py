@@ -122,8 +122,8 @@ class Outlet:
 @pytest.mark.parametrize("method", ["Range", "RangeStream", "Txn"])
 def test_read_delayed_by_a_long_slice_queue_is_aborted(store, method):
     queued = []
-    store.slices.later = queued.append
-    store.slices.has_time = lambda _size: False
+    store.scheduler.later = queued.append
+    store.scheduler.has_time = lambda _size: False
     request = pb.RangeRequest(key=b"\0", range_end=b"\0", serializable=True, revision=3)
     if method == "RangeStream":
         outcome = []

@@ -54,7 +54,7 @@ def longest_step_lines(harness):
     """
     Run the queued time slices, and return the most lines that one of them executed.
     """
-    queue, longest = harness.slices._slices, 0
+    queue, longest = harness.scheduler._scheduler, 0
     while queue:
         longest = max(longest, count_executed_lines(queue.popleft()))
     return longest

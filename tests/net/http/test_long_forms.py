@@ -15,7 +15,7 @@ from kvd.net.http import long_forms
 from kvd.net.http.exchange import Request
 from kvd.net.http.headers import HeaderBlockCache
 from kvd.net.http.query import add_fields
-from kvd.net.http.slices import SliceQueue
+from tests.admission import admission_control, ticking_clock
 
 FORM = "Content-Type: application/x-www-form-urlencoded\r\n"
 BLOCK = HeaderBlockCache(count_max=9).parse(
@@ -43,8 +43,10 @@ def test_incremental_form_parser_matches_the_direct_parser(monkeypatch, text, si
     request = Request("PUT", "/v2/keys/a", "", BLOCK)
     request.body = data
     with monkeypatch.context() as patched:
-        patched.setattr(long_forms, "SLICE_BYTES", size)
-        read = long_forms.read_long_form(SliceQueue(clock), request)
+        patched.setattr(long_forms, "STEP_BYTES", size)
+        read = long_forms.read_long_form(
+            admission_control(clock, ticking_clock(1)).scheduler, request
+        )
         clock.advance(0)
     assert read.result is request
     assert request.body == b""

@@ -36,9 +36,9 @@ def large_port(make_port, monkeypatch):
     """
     A port whose store has one large value and a directory with many keys.
 
-    Each reactor iteration renders only two slices.
+    Each reactor iteration renders only two scheduler.
     """
-    monkeypatch.setattr("kvd.net.http.slices.TURN_BYTES", 64 << 10)
+    monkeypatch.setattr("kvd.net.http.scheduler.TURN_BYTES", 64 << 10)
     port = make_port()
     put(port, "/a", LONG)
     for number in range(KEYS):

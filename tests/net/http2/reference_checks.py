@@ -6,8 +6,8 @@ from h2.config import H2Configuration
 from h2.connection import H2Connection
 from h2.exceptions import ProtocolError
 
+from kvd.net.admission.shared_limit import SharedLimit
 from kvd.net.http.admission import Admission
-from kvd.net.http.client_shares import ClientShares
 from kvd.net.http2 import frames
 from kvd.net.http2.answer_memory import AnswerMemory
 from kvd.net.http2.arrivals import Arrivals
@@ -58,7 +58,7 @@ def make_layer(
     return FrameLayer(
         (listener or RecordingReceiver()).route,
         Arrivals(admission, "1"),
-        places=Places(ClientShares(ALL_COUNT), "1", 100),
+        places=Places(SharedLimit(ALL_COUNT), "1", 100),
         memory=AnswerMemory(),
         pipelined_max=100,
         flush=lambda: None,

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from kvd.net.admission.shared_limit import SharedLimit
 from kvd.net.http.admission import BYTES_MAX
-from kvd.net.http.client_shares import ClientShares
 from kvd.net.http2 import frames
 from kvd.net.http2.arrivals import WAITING_BYTES_MAX
 from kvd.net.http2.frames import END_HEADERS, PREFACE, frame, settings
@@ -256,7 +256,7 @@ def test_streaming_rpc_yields_after_64_messages():
 
 
 def test_one_address_cannot_take_all_stream_slots():
-    pool = ClientShares(ALL_COUNT)
+    pool = SharedLimit(ALL_COUNT)
     greedy = [Places(pool, "greedy", 1000) for _ in range(ALL_COUNT // 500)]
     for item in greedy:
         while item.grow():

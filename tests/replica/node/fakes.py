@@ -9,7 +9,9 @@ from twisted.internet.task import Clock
 from twisted.python.failure import Failure
 
 from kvd.base.after_reading import AfterReading
+from kvd.config import Config
 from kvd.errors import InsufficientDiskSpace, PeerError, StorageError
+from kvd.net.admission.control import AdmissionControl
 from kvd.raft.codec import decode_message, encode_message
 from kvd.raft.core import Raft
 from kvd.raft.messages import HardState, InstallSnapshot, RaftConfig, SnapshotMeta
@@ -270,6 +272,7 @@ class FakeMember:
             randbelow=lambda n: (self.member_id * 3 + world.draw()) % n,
         )
         self.link = FakeTransport(world.network, self.member_id)
+        after_reading = AfterReading(world.clock)
         context = NodeContext(
             settings=NodeSettings(
                 member_id=self.member_id,
@@ -287,7 +290,8 @@ class FakeMember:
             persistence=disk,
             transport=self.link,
             clock=world.clock,
-            after_reading=AfterReading(world.clock),
+            after_reading=after_reading,
+            admission=AdmissionControl(world.clock, after_reading, Config()),
             wall_time_ns=lambda: int((1_700_000_000 + world.clock.seconds()) * 1e9),
         )
         self.node = Node(

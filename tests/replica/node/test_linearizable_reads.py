@@ -1,9 +1,11 @@
 """Batching, retrying and releasing of ReadIndex rounds."""
 
 import pytest
+from twisted.internet.task import Clock
 
 from kvd.errors import Unavailable, UnavailableReason
 from kvd.replica.node.linearizable_reads import LinearizableReads
+from tests.admission import admission_control, ticking_clock
 
 
 class FakeRaftCore:
@@ -26,7 +28,9 @@ def core() -> FakeRaftCore:
 
 @pytest.fixture
 def reads(core: FakeRaftCore) -> LinearizableReads:
-    return LinearizableReads(core.start_round, pending_max=3)
+    return LinearizableReads(
+        core.start_round, admission_control(Clock()).scheduler, pending_max=3
+    )
 
 
 def result(deferred):
@@ -36,7 +40,7 @@ def result(deferred):
 
 
 def release(reads, applied_index):
-    assert not reads.release(applied_index, has_time=lambda: True)
+    reads.release(applied_index)
 
 
 def test_reads_of_one_iteration_share_a_read_index_round(core, reads):
@@ -59,14 +63,17 @@ def test_read_waits_for_apply(core, reads):
     assert result(read_result) == 6
 
 
-def test_reads_beyond_the_time_budget_wait_for_the_next_iteration(core, reads):
+def test_reads_beyond_the_quantum_wait_for_the_next_iteration(core):
+    clock = Clock()
+    scheduler = admission_control(clock, ticking_clock(1)).scheduler
+    reads = LinearizableReads(core.start_round, scheduler, pending_max=3)
     first, second = reads.wait(now=0.0), reads.wait(now=0.0)
     reads.start_round(now=0.0)
     reads.confirm(1, 5)
-    assert reads.release(5, has_time=iter([True, False]).__next__)
-    assert (result(first), second.called, len(reads)) == (5, False, 1)
-    release(reads, 6)
-    assert (result(second), len(reads)) == (6, 0)
+    reads.release(5)
+    assert (result(first), second.called) == (5, False)
+    clock.advance(0)
+    assert result(second) == 5
 
 
 def test_read_index_retry_takes_new_index(core, reads):

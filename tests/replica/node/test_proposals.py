@@ -2,6 +2,7 @@
 
 import pytest
 from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.task import Clock
 
 from kvd.errors import Unavailable, UnavailableReason
 from kvd.raft.codec import decode_message, encode_message
@@ -9,10 +10,12 @@ from kvd.raft.messages import ENTRIES_MAX, EntryKind, Propose
 from kvd.replica.apply.request import RequestId
 from kvd.replica.node.interfaces import AppliedResult
 from kvd.replica.node.proposals import BATCH_BYTES_MAX, OBSERVERS_MAX, ProposalTracker
+from tests.admission import admission_control
 
 
 def make_tracker(pending_max: int = 10, bytes_max: int = 100) -> ProposalTracker:
     return ProposalTracker(
+        admission_control(Clock()),
         member_id=7,
         sequence_start=100,
         pending_max=pending_max,

@@ -14,7 +14,7 @@ from twisted.web.http_headers import Headers
 from twisted.web.iweb import UNKNOWN_LENGTH
 
 from kvd.config import Config
-from kvd.net.http.client_shares import ClientShares
+from kvd.net.admission.shared_limit import SharedLimit
 from kvd.server.proxy.client import UpstreamRequest
 from kvd.server.proxy.endpoints import Endpoints
 from kvd.server.proxy.forwarder import Forwarder, ForwardingStats
@@ -153,7 +153,7 @@ class ProxyHarness:
             forwarder=Forwarder(
                 endpoints=self.endpoints,
                 upstream=self.upstream,
-                bodies=ClientShares(config.outbox_bytes_max),
+                bodies=SharedLimit(config.outbox_bytes_max),
                 counts=self.counts,
                 clock=self.clock,
                 read_seconds=0.0,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvd.net.http.address_shares import LOOKS_MAX
+from kvd.net.http.connection_limit import CANDIDATES_MAX
 from kvd.net.http.port import REJECTIONS_MAX
 
 GET = "GET /version HTTP/1.1\r\nHost: k\r\n\r\n"
@@ -108,16 +108,16 @@ def test_answers_that_are_not_taken_keep_nobody_out(make_port):
 
 
 def test_only_some_are_looked_at(make_port):
-    port = make_port(connections_max=3 * LOOKS_MAX)
-    clients = [port.connect("a").send(GET) for _ in range(3 * LOOKS_MAX)]
+    port = make_port(connections_max=3 * CANDIDATES_MAX)
+    clients = [port.connect("a").send(GET) for _ in range(3 * CANDIDATES_MAX)]
     assert port.connect("b").end == "open"
     assert ends(clients).count("closed") == 1
 
 
 def test_those_that_are_answered_do_not_hide_the_others(make_port):
-    port = make_port(connections_max=2 * LOOKS_MAX)
-    clients = [port.connect("a").send(PUT + "1") for _ in range(LOOKS_MAX)]
-    clients += [port.connect("a") for _ in range(LOOKS_MAX)]
+    port = make_port(connections_max=2 * CANDIDATES_MAX)
+    clients = [port.connect("a").send(PUT + "1") for _ in range(CANDIDATES_MAX)]
+    clients += [port.connect("a") for _ in range(CANDIDATES_MAX)]
     for _ in range(2):
         assert port.connect("b").end == "open"
-    assert "closed" in ends(clients[LOOKS_MAX:])
+    assert "closed" in ends(clients[CANDIDATES_MAX:])

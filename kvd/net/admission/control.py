@@ -1,0 +1,134 @@
+"""The admission control of one member: its principals, scheduler and memory ledger."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+from typing import Final
+
+from twisted.internet.interfaces import IReactorTime
+from twisted.logger import Logger
+
+from kvd.base.after_reading import AfterReading
+from kvd.config import Config
+from kvd.net.admission.ledger import Ledger
+from kvd.net.admission.log_budget import LogBudget
+from kvd.net.admission.principals import Flow, Principal, Share, network_of
+from kvd.net.admission.scheduler import Scheduler
+
+_log: Final = Logger(__name__)
+
+SHED: Final = (
+    "etcdserver: request canceled to stay within client-memory-bytes; this client was "
+    "using the most memory"
+)
+"""The error message for a request that is shed."""
+
+_UNAUTHENTICATED_PRICE: Final = 4.0  # That class gets a quarter of one user's share.
+_IDLE_PRINCIPALS_MAX: Final = 1024
+_NAME_LENGTH_MAX: Final = 256
+_LOG_SECONDS: Final = 1.0  # least time between two log messages
+_MESSAGES: Final = {
+    "throttled": "throttling {principal}: its requests wait for memory or for the Raft log",
+    "stalled": "canceling requests of {principal} that have stopped sending or receiving",
+    "shed": "shedding requests of {principal}, the largest user of client-memory-bytes",
+}
+
+
+class AdmissionControl:
+    """
+    Decides whom work is charged to, and reports throttling and shedding.
+
+    :param cost_seconds: the clock that measures work; by default that of ``clock``.
+    :ivar events: how often requests were ``throttled``, ``stalled`` and ``shed``.
+    """
+
+    def __init__(
+        self,
+        clock: IReactorTime,
+        after_reading: AfterReading,
+        config: Config,
+        cost_seconds: Callable[[], float] | None = None,
+    ) -> None:
+        self._clock: Final = clock
+        self.after_reading: Final = after_reading
+        self.scheduler: Final = Scheduler(
+            clock, after_reading, cost_seconds or clock.seconds
+        )
+        self.ledger: Final = Ledger(
+            clock,
+            self.scheduler,
+            budget_bytes=config.client_memory_bytes,
+            progress_seconds=config.body_timeout / 1000,
+            report=self.report,
+        )
+        self.log_budget: Final = LogBudget(self.scheduler, self.report)
+        self.events: Final[Counter[str]] = Counter()
+        self._unauthenticated: Final = Share(
+            self.scheduler.root, _UNAUTHENTICATED_PRICE
+        )
+        self._principals: dict[str, Principal] = {}
+        self._prune_at = _IDLE_PRINCIPALS_MAX
+        self._logged: set[tuple[str, str]] = set()
+        self._logged_at = -_LOG_SECONDS
+
+    @property
+    def principals(self) -> list[Principal]:
+        """The principals that have connections, and some that had them recently."""
+        return list(self._principals.values())
+
+    def open_flow(
+        self, address: str, names: tuple[str, ...] = (), *, needs_user: bool = False
+    ) -> Flow:
+        """
+        Create the flow of a new connection.
+
+        :param names: the names in the client's verified certificate.
+        :param needs_user: whether authentication is enabled. A client without a
+            certificate then has low priority until it authenticates.
+        """
+        root = self.scheduler.root
+        if names:
+            return Flow(self._principal(f"user {names[0]}", root))
+        if needs_user:
+            name = f"unauthenticated {network_of(address)}"
+            return Flow(self._principal(name, self._unauthenticated))
+        return Flow(self._principal(f"address {network_of(address)}", root))
+
+    def identify(self, flow: Flow | None, user: str) -> None:
+        """Charge a flow, if there is one, to a user who has authenticated on it."""
+        if flow is not None and flow.user != user:
+            flow.user = user
+            flow.move_to(self._principal(f"user {user}", self.scheduler.root))
+
+    def _principal(self, name: str, parent: Share) -> Principal:
+        name = name[:_NAME_LENGTH_MAX]
+        principal = self._principals.get(name)
+        if principal is None:
+            if len(self._principals) >= self._prune_at:
+                self._prune()
+            principal = self._principals[name] = Principal(parent, name)
+        return principal
+
+    def _prune(self) -> None:
+        """Forget the principals that have no connections and no memory."""
+        self._principals = {
+            name: principal
+            for name, principal in self._principals.items()
+            if principal.flows or principal.reserved_bytes
+        }
+        self._logged = {entry for entry in self._logged if entry[0] in self._principals}
+        self._prune_at = len(self._principals) + _IDLE_PRINCIPALS_MAX
+
+    def report(self, principal: Principal, event: str) -> None:
+        """Count an event, and log the first one of its kind for each principal."""
+        self.events[event] += 1
+        if event == "throttled":
+            principal.throttled += 1
+        else:
+            principal.shed += 1
+        now, entry = self._clock.seconds(), (principal.name, event)
+        if entry not in self._logged and now - self._logged_at >= _LOG_SECONDS:
+            self._logged.add(entry)
+            self._logged_at = now
+            _log.warn(_MESSAGES[event], principal=principal.name)

@@ -1,0 +1,114 @@
+"""Bounds the apply time that expensive requests can put ahead of other clients' writes."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from twisted.internet.defer import Deferred
+
+from kvd.net.admission.principals import Flow, Principal
+from kvd.net.admission.scheduler import Scheduler
+
+LOG_SECONDS: Final = 0.01
+"""Apply time that the expensive entries in the Raft log may need together."""
+
+_ENTRIES_MAX: Final = 16
+_DECAY: Final = 0.9  # of a principal's measured apply time, with each of its entries
+
+
+class LogBudget:
+    """
+    Admits entries to the Raft log whose cost depends on the store, not on their size.
+
+    Entries are applied in order, so the scheduler cannot run other clients' writes
+    ahead of them. The cost of an entry is known only after it is applied. An entry is
+    therefore expected to take as long as its principal's recent ones did. Principals
+    take turns, and an empty log admits any entry.
+
+    :param report: called with a principal and ``throttled`` when an entry has to wait.
+    """
+
+    def __init__(
+        self, scheduler: Scheduler, report: Callable[[Principal, str], None]
+    ) -> None:
+        self.scheduler: Final = scheduler
+        self._report: Final = report
+        self._admitted: dict[LogTicket, float] = {}  # with their expected apply times
+        self._waiting: dict[Principal, dict[LogTicket, None]] = {}
+
+    def acquire(self, least_seconds: float) -> Deferred[LogTicket]:
+        """
+        Wait until the current flow may propose an entry.
+
+        :param least_seconds: a lower bound for the entry's apply time, if one is known.
+        :returns: fires in the flow. The ticket must be released when the entry has been
+            applied or has failed. Canceling the Deferred leaves the queue.
+        """
+        flow = self.scheduler.flow
+        ticket = LogTicket(self, flow, max(least_seconds, LOG_SECONDS / _ENTRIES_MAX))
+        if not self._waiting and self._admit(ticket):
+            ticket.notify()
+        else:
+            self._waiting.setdefault(ticket.principal, {})[ticket] = None
+            self._report(ticket.principal, "throttled")
+        return ticket.admitted
+
+    def release(self, ticket: LogTicket) -> None:
+        """Implement :meth:`LogTicket.release`."""
+        self._admitted.pop(ticket, None)
+        self._dequeue(ticket)
+        while self._waiting:
+            principal = next(iter(self._waiting))
+            ticket = next(iter(self._waiting[principal]))
+            if not self._admit(ticket):
+                return
+            self._waiting[principal] = self._waiting.pop(principal)
+            self._dequeue(ticket)
+            # Not in the ticket's flow, which may have much work queued ahead of it
+            # while other principals wait for the budget.
+            self.scheduler.later(ticket.notify, self.scheduler.background)
+
+    def _admit(self, ticket: LogTicket) -> bool:
+        seconds = max(ticket.least_seconds, ticket.principal.entry_seconds)
+        if self._admitted and sum(self._admitted.values()) + seconds > LOG_SECONDS:
+            return False
+        self._admitted[ticket] = seconds
+        return True
+
+    def _dequeue(self, ticket: LogTicket) -> None:
+        tickets = self._waiting.get(ticket.principal)
+        if tickets is not None:
+            tickets.pop(ticket, None)
+            if not tickets:
+                del self._waiting[ticket.principal]
+
+
+class LogTicket:
+    """The right to have one expensive entry in the Raft log."""
+
+    def __init__(self, budget: LogBudget, flow: Flow, least_seconds: float) -> None:
+        self._budget: Final = budget
+        self.flow: Final = flow
+        self.principal: Final = flow.principal
+        self.least_seconds: Final = least_seconds
+        self.admitted: Final[Deferred[LogTicket]] = Deferred(self._on_cancel)
+
+    def _on_cancel(self, _: Deferred[LogTicket]) -> None:
+        self._budget.release(self)
+
+    def notify(self) -> None:
+        """Tell the caller that the entry may be proposed, unless it has given up."""
+        if not self.admitted.called:
+            scheduler = self._budget.scheduler
+            previous = scheduler.switch(self.flow)
+            self.admitted.callback(self)
+            scheduler.switch(previous)
+
+    def release(self) -> None:
+        """Record the measured apply time of the entry, and admit the next ones."""
+        principal = self.principal
+        principal.entry_seconds = max(
+            self.flow.apply_seconds, principal.entry_seconds * _DECAY
+        )
+        self._budget.release(self)

@@ -1,0 +1,163 @@
+"""
+The parties that CPU time and memory are charged to.
+
+::
+
+    root --+-- principal "user app" ------+-- flow (one connection)
+           |                              `-- flow
+           +-- principal "address 10.0.0.7" --- flow
+           +-- principal "member" --- flow (work that no client has asked for)
+           `-- unauthenticated --+-- principal "address 10.0.0.8" --- flow
+                                 `-- principal "address 10.0.0.9" --- flow
+
+Siblings in this tree get equal shares of the CPU.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from ipaddress import IPv6Address, IPv6Network
+from typing import Final, TypeAlias
+
+Task: TypeAlias = Callable[[], object]
+"""A unit of work that is short enough to run without interruption."""
+
+
+class Share:
+    """
+    A node of the tree.
+
+    :ivar price: virtual seconds that one second of CPU time costs this node.
+    :ivar virtual_seconds: the CPU time that it used while others waited, times its
+        price. Of the siblings that have work, the one with the lowest value runs next.
+    :ivar floor_seconds: the virtual time of the child that ran last.
+    :ivar queue: a heap of the children that have work.
+    :ivar is_queued: whether the node is in its parent's queue, or running.
+    :ivar reserved_bytes: the memory that is charged to it and its descendants.
+    """
+
+    def __init__(self, parent: Share | None, price: float = 1.0) -> None:
+        self.parent = parent
+        self.price: Final = price
+        self.virtual_seconds = 0.0
+        self.floor_seconds = 0.0
+        self.queue: Final[list[tuple[float, int, Share]]] = []
+        self.is_queued = False
+        self.reserved_bytes = 0
+
+    def add_bytes(self, size: int) -> None:
+        """Charge memory to this node and its ancestors; ``size`` may be negative."""
+        share: Share | None = self
+        while share is not None:
+            share.reserved_bytes += size
+            share = share.parent
+
+
+class Principal(Share):
+    """
+    A user, a certificate name or a client address.
+
+    :ivar name: the kind of principal and its name, such as ``user root``.
+    :ivar flows: its open connections.
+    :ivar entry_seconds: recent apply time of its most expensive transactions.
+    :ivar throttled: number of times that one of its requests had to wait for a budget.
+    :ivar shed: number of its requests and connections that were canceled.
+    """
+
+    def __init__(self, parent: Share, name: str) -> None:
+        super().__init__(parent)
+        self.name: Final = name
+        self.flows: Final[dict[Flow, None]] = {}
+        self.entry_seconds = 0.0
+        self.throttled = 0
+        self.shed = 0
+        # The totals of flows that have closed or moved to another principal.
+        self._cpu_seconds = 0.0
+        self._requests = 0
+
+    @property
+    def account(self) -> Share:
+        """The child of the root that this principal belongs to; usually itself."""
+        parent = self.parent
+        return self if parent is None or parent.parent is None else parent
+
+    @property
+    def cpu_seconds(self) -> float:
+        """Total CPU time charged to the principal, including apply time."""
+        return self._cpu_seconds + sum([flow.cpu_seconds for flow in self.flows])
+
+    @property
+    def requests(self) -> int:
+        """Total number of requests that it has sent."""
+        return self._requests + sum([flow.requests for flow in self.flows])
+
+    @property
+    def watchers(self) -> int:
+        """Number of its open watchers."""
+        return sum([flow.watchers for flow in self.flows])
+
+    def remove(self, flow: Flow) -> None:
+        """Detach a flow, and keep its totals."""
+        self.flows.pop(flow, None)
+        self._cpu_seconds += flow.cpu_seconds
+        self._requests += flow.requests
+        flow.cpu_seconds, flow.requests = 0.0, 0
+
+
+class Flow(Share):
+    """
+    The work of one connection, or of one request that has no connection.
+
+    A flow counts CPU time and requests itself, so that an uncontended request does not
+    have to walk up the tree.
+
+    :ivar user: the user who last authenticated on it; empty if there is none.
+    :ivar tasks: work that waits for CPU time, oldest first.
+    :ivar held: requests that wait for the backlog to shrink, oldest first.
+    :ivar backlog_bytes: memory that the flow will release without further input, such
+        as unsent responses.
+    :ivar is_full: whether the backlog is too large to start another request.
+    :ivar apply_seconds: the time it took to apply the flow's latest write.
+    """
+
+    def __init__(self, principal: Principal) -> None:
+        super().__init__(principal)
+        self.principal = principal
+        self.user = ""
+        self.tasks: Final[deque[Task]] = deque()
+        self.held: Final[dict[Task, None]] = {}
+        self.backlog_bytes = 0
+        self.is_full = False
+        self.cpu_seconds = 0.0
+        self.apply_seconds = 0.0
+        self.requests = 0
+        self.watchers = 0
+        principal.flows[self] = None
+
+    def move_to(self, principal: Principal) -> None:
+        """Charge the flow's memory and its future work to another principal."""
+        is_open = self in self.principal.flows
+        self.principal.remove(self)
+        self.principal.add_bytes(-self.reserved_bytes)
+        self.parent = self.principal = principal
+        principal.add_bytes(self.reserved_bytes)
+        if is_open:
+            principal.flows[self] = None
+
+    def close(self) -> None:
+        """Detach the flow from its principal. Its queued tasks still run."""
+        self.principal.remove(self)
+
+
+def network_of(address: str) -> str:
+    """
+    Return the part of a client address that identifies a principal.
+
+    That is the /64 prefix of an IPv6 address, because one host can use any address in
+    it. Unix sockets and in-process calls have no address, and count as ``local``.
+    """
+    if ":" not in address:
+        return address or "local"
+    host = IPv6Address(address.partition("%")[0])
+    return str(host.ipv4_mapped or IPv6Network((host, 64), strict=False))

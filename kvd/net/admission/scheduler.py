@@ -1,0 +1,315 @@
+"""
+Measures the CPU time of client work, and shares it fairly when there is too much.
+
+Clients get one *quantum* of each reactor iteration. While some of it is left and
+nothing is queued, work runs at once and is charged afterward. Otherwise it is queued,
+and the flow that has used the least runs first (start-time fair queuing; Goyal, Vin
+and Cheng, 1996). Raft ticks, peer traffic and timers run between quanta.
+"""
+
+# Twisted's Failure has no annotations.
+# mypy: allow-untyped-calls
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator
+from functools import partial
+from heapq import heappop, heappush
+from typing import Final, Generic, TypeVar, cast
+
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from kvd.base.after_reading import AfterReading
+from kvd.net.admission.principals import Flow, Principal, Share, Task
+
+T = TypeVar("T")
+
+_log: Final = Logger(__name__)
+
+QUANTUM_SECONDS: Final = 0.003
+"""
+CPU time for clients in one reactor iteration. A write takes two iterations, so this is
+about half of the latency that a busy neighbor adds to it.
+"""
+
+STEP_BYTES: Final = 32 << 10
+"""The most text that one task should parse or render; it takes about a millisecond."""
+
+SHORT_BYTES: Final = 1 << 10
+"""Size up to which rendering a text is cheaper than queuing it."""
+
+# The most that a share's past use counts against it. Without a limit, a client that was
+# busy while the member was otherwise idle would starve once a second client appears.
+_DEBT_SECONDS_MAX: Final = 0.1
+# The least that a queued task costs, so that a quantum ends even on a stopped clock.
+_TASK_SECONDS_MIN: Final = 0.000_01
+_STEPS_AT_ONCE: Final = 5  # enough for most responses
+
+
+class Scheduler:
+    """
+    Runs all work on behalf of clients.
+
+    Work is charged to the :attr:`current` flow, and tasks that it queues inherit that
+    flow. Code that resumes a request from outside a task, such as the Raft driver, must
+    therefore :meth:`switch` to the request's flow.
+
+    :param seconds: the monotonic clock that measures the cost of work.
+    :ivar current: the flow whose work is running, or None between units of work.
+    :ivar background: the flow for work that is not done for any one client.
+    :ivar contended_seconds: total time of the quanta that ended with work left over.
+    """
+
+    def __init__(
+        self,
+        clock: IReactorTime,
+        after_reading: AfterReading,
+        seconds: Callable[[], float],
+    ) -> None:
+        self._clock: Final = clock
+        self._after_reading: Final = after_reading
+        self._seconds: Final = seconds
+        self.root: Final = Share(None)
+        self.background: Final = Flow(Principal(self.root, "member"))
+        self.current: Flow | None = None
+        self.contended_seconds = 0.0
+        self._since = 0.0  # when the current flow started to run
+        self._left_seconds = QUANTUM_SECONDS
+        self._read_count = 0  # of ``after_reading``, when the quantum started
+        self._background_until = 0.0
+        self._is_scheduled = False
+        self._sequence = 0  # orders shares that have the same virtual time
+
+    @property
+    def flow(self) -> Flow:
+        """The current flow, or else the background flow."""
+        return self.current or self.background
+
+    # -- Running work at once ----------------------------------------------------------
+
+    def may_run(self) -> bool:
+        """Return whether new work may run now instead of being queued."""
+        if self.root.queue:
+            return False
+        if self._read_count != self._after_reading.read_count:
+            # The reactor has polled since, which starts a quantum without a timer.
+            self._read_count = self._after_reading.read_count
+            self._left_seconds = QUANTUM_SECONDS
+        return self._left_seconds > 0
+
+    def switch(self, flow: Flow | None, used_seconds: float = 0.0) -> Flow | None:
+        """
+        Charge the current flow for the time it has run, and make ``flow`` current.
+
+        :param used_seconds: time that was already spent for ``flow``, outside the
+            quantum.
+        :returns: the previous flow. The caller must switch back to it.
+        """
+        now, previous = self._seconds(), self.current
+        if previous is not None:
+            seconds = now - self._since
+            previous.cpu_seconds += seconds
+            self._left_seconds -= seconds
+            if self._left_seconds <= 0 or self._is_scheduled:
+                _advance(previous, seconds)
+        if used_seconds and flow is not None:
+            flow.cpu_seconds += used_seconds
+            if self._is_scheduled or used_seconds > QUANTUM_SECONDS:
+                _advance(flow, used_seconds)
+        self.current, self._since = flow, now
+        return previous
+
+    def has_time(self, size: int = STEP_BYTES) -> bool:
+        """
+        Return whether the caller may go on to process ``size`` bytes without yielding.
+
+        Callers outside any flow, such as the delivery of watch events, share a quantum
+        of their own.
+        """
+        if size <= SHORT_BYTES or size > STEP_BYTES:
+            return size <= SHORT_BYTES
+        now = self._seconds()
+        if self.current is not None:
+            return now - self._since < self._left_seconds
+        if not self._background_until:
+            self._background_until = now + QUANTUM_SECONDS
+            self._schedule()
+        return now < self._background_until
+
+    def start(self, flow: Flow, task: Task) -> None:
+        """Start or resume a request: now if possible, else as :meth:`start_later`."""
+        if flow.is_full or not self.may_run():
+            self.start_later(flow, task)
+            return
+        previous = self.switch(flow)
+        try:
+            task()
+        finally:
+            self.switch(previous)
+
+    # -- Queuing work ------------------------------------------------------------------
+
+    def later(self, task: Task, flow: Flow | None = None) -> None:
+        """Queue a task for ``flow``, which defaults to the current flow."""
+        flow = flow or self.flow
+        flow.tasks.append(task)
+        self._enqueue(flow)
+        self._schedule()
+
+    def start_later(self, flow: Flow, task: Task) -> None:
+        """
+        Queue the start of a request, and hold it back while the flow is full.
+
+        The task must not hold anything that other clients need, because the flow's own
+        client decides how long it waits. Remove it from ``flow.held`` to cancel it.
+        """
+        if not flow.held and not flow.is_full:
+            self.later(partial(self._start_held, flow), flow)
+        flow.held[task] = None
+
+    def resume(self, flow: Flow) -> None:
+        """Start the requests that were held back while the flow was full."""
+        if flow.held:
+            self.later(partial(self._start_held, flow), flow)
+
+    def _start_held(self, flow: Flow) -> None:
+        try:
+            while flow.held and not flow.is_full:
+                task = next(iter(flow.held))
+                del flow.held[task]
+                task()
+                if not self.has_time():
+                    break
+        finally:
+            if not flow.is_full:
+                self.resume(flow)
+
+    def wait(self) -> Deferred[None]:
+        """Return a Deferred that fires when the current flow may start a request."""
+        flow = self.flow
+
+        def start() -> None:
+            started.callback(None)
+
+        started: Deferred[None] = Deferred(lambda _: flow.held.pop(start, None))
+        self.start_later(flow, start)
+        return started
+
+    def run_later(
+        self, steps: Generator[None, None, T], flow: Flow | None = None
+    ) -> Deferred[T]:
+        """
+        Run a generator with one task for each step.
+
+        :returns: fires with the generator's result. Canceling it drops the generator.
+        """
+        result: Deferred[T] = Deferred()
+        self.later(_Steps(self, steps, result).step, flow)
+        return result
+
+    def run(self, steps: Generator[None, None, T]) -> T | Deferred[T]:
+        """Run a generator while the quantum lasts, and the rest as :meth:`run_later`."""
+        try:
+            for _ in range(_STEPS_AT_ONCE):
+                next(steps)
+                if not self.has_time():
+                    break
+        except StopIteration as end:
+            return cast(T, end.value)
+        return self.run_later(steps)
+
+    # -- The queue ---------------------------------------------------------------------
+
+    def _enqueue(self, share: Share) -> None:
+        """Put a share, and those of its ancestors that were idle, into their queues."""
+        while share.parent is not None and not share.is_queued:
+            parent = share.parent
+            floor = parent.floor_seconds
+            # An idle share saves up no credit.
+            seconds = min(max(share.virtual_seconds, floor), floor + _DEBT_SECONDS_MAX)
+            share.virtual_seconds, share.is_queued = seconds, True
+            self._sequence += 1
+            heappush(parent.queue, (seconds, self._sequence, share))
+            share = parent
+
+    def _schedule(self) -> None:
+        if not self._is_scheduled:
+            self._is_scheduled = True
+            # As a read, so that the writes of one quantum share a WAL write.
+            self._clock.callLater(0, self._after_reading.read, self._run_quantum)
+
+    def _run_quantum(self) -> None:
+        self._left_seconds = QUANTUM_SECONDS
+        self._read_count = self._after_reading.read_count
+        self._background_until = 0.0
+        while self.root.queue and self._left_seconds > 0:
+            self._run_next()
+        self._is_scheduled = False
+        if self.root.queue:
+            self.contended_seconds += QUANTUM_SECONDS - self._left_seconds
+        if self.root.queue or self._background_until:
+            self._schedule()
+
+    def _run_next(self) -> None:
+        """Run the oldest task of the flow that has had the least CPU time."""
+        path: list[Share] = []
+        share = self.root
+        while share.queue:
+            seconds, _, child = heappop(share.queue)
+            share.floor_seconds = max(share.floor_seconds, seconds)
+            path.append(child)
+            share = child
+        flow = cast(Flow, share)
+        task = flow.tasks.popleft()
+        previous = self.switch(flow)
+        self._since -= _TASK_SECONDS_MIN
+        try:
+            task()
+        except Exception:  # noqa: BLE001 -- reported, and other work continues
+            _log.failure("internal error in a background task")
+        self.switch(previous)
+        # The shares stayed marked as queued until now, so that they reenter their
+        # queues with the cost of this task included.
+        for share in reversed(path):
+            share.is_queued = False
+            if share.queue or (share is flow and flow.tasks):
+                self._enqueue(share)
+
+
+def _advance(flow: Flow, seconds: float) -> None:
+    """Add CPU time to the virtual time of a flow and its ancestors."""
+    share: Share | None = flow
+    while share is not None:
+        share.virtual_seconds += seconds * share.price
+        share = share.parent
+
+
+class _Steps(Generic[T]):
+    """
+    A generator that runs as a series of tasks.
+
+    Only the queue refers to it. After a cancellation, reference counting therefore
+    frees what the generator holds, such as a pinned revision.
+    """
+
+    def __init__(
+        self, scheduler: Scheduler, steps: Generator[None, None, T], result: Deferred[T]
+    ) -> None:
+        self._scheduler = scheduler
+        self._steps = steps
+        self._result = result
+
+    def step(self) -> None:
+        if self._result.called:
+            return
+        try:
+            next(self._steps)
+        except StopIteration as end:
+            self._result.callback(end.value)
+        except Exception:  # noqa: BLE001 -- reported, and other work continues
+            self._result.errback(Failure())
+        else:
+            self._scheduler.later(self.step)

@@ -1,0 +1,39 @@
+"""Divides a configured limit, such as ``watchers-max``, among client addresses."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+
+class SharedLimit:
+    """
+    A limit of which no remote address may use more than it leaves for the others.
+
+    :ivar used: the amount that all clients together are using.
+    """
+
+    def __init__(self, limit: int) -> None:
+        self._limit = limit
+        self._by_address: Counter[str] = Counter()
+        self.used = 0
+
+    def acquire(self, address: str, amount: int) -> bool:
+        """
+        Use part of the limit; return False if too little is left.
+
+        :param address: the client's address. A local client has none, and may use all.
+        """
+        if self.used + self._by_address[address] + amount > self._limit:
+            return False
+        self.used += amount
+        if address:
+            self._by_address[address] += amount
+        return True
+
+    def release(self, address: str, amount: int) -> None:
+        """Undo :meth:`acquire`."""
+        self.used -= amount
+        if address:
+            self._by_address[address] -= amount
+            if not self._by_address[address]:
+                del self._by_address[address]

@@ -1,0 +1,58 @@
+"""Chooses the connection to evict when a port reaches ``connections-max``."""
+
+from __future__ import annotations
+
+from itertools import islice
+from typing import Final
+
+from kvd.net.http.port_connection import PortConnection
+
+CANDIDATES_MAX: Final = 100
+"""Maximum number of connections that one search for a victim examines."""
+
+
+class ConnectionsByAddress:
+    """The open connections of a port, grouped by client address."""
+
+    def __init__(self) -> None:
+        # Each connection maps to its number of completed responses when it was last
+        # examined. The connection that was examined longest ago comes first.
+        self._by_address: dict[str, dict[PortConnection, int]] = {}
+
+    def add(self, connection: PortConnection, address: str) -> None:
+        """Add a new connection."""
+        self._by_address.setdefault(address, {})[connection] = connection.served
+
+    def remove(self, connection: PortConnection, address: str) -> None:
+        """Remove a connection, if it is present."""
+        group = self._by_address.get(address)
+        if group is not None and group.pop(connection, None) is not None and not group:
+            del self._by_address[address]
+
+    def may_grow(self, address: str) -> bool:
+        """Return whether another address would lose a connection to ``address``."""
+        return bool(self._evictable(address))
+
+    def _evictable(self, address: str) -> dict[PortConnection, int]:
+        """Return the largest group, if it has at least two more than ``address``."""
+        largest = max(self._by_address.values(), key=len, default={})
+        is_larger = len(largest) > len(self._by_address.get(address, ())) + 1
+        return largest if is_larger else {}
+
+    def find_victim(self, address: str) -> PortConnection | None:
+        """
+        Return a connection to evict in favor of ``address``, or None.
+
+        The victim belongs to the address with the most connections. The best one has
+        been idle since the last search, and the worst one is serving a request.
+        """
+        group = self._evictable(address)
+        victim = None
+        for connection, served in list(islice(group.items(), CANDIDATES_MAX)):
+            if connection.is_idle and connection.served == served:
+                return connection
+            if victim is None or (victim.is_serving and not connection.is_serving):
+                victim = connection
+            del group[connection]
+            group[connection] = connection.served
+        return victim

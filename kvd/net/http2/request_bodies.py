@@ -1,0 +1,80 @@
+"""
+Reserves memory for HTTP/2 request bodies that span several frames.
+
+A client may always fill a stream's initial flow-control window. The window grows only
+after the memory ledger has granted the rest of the request.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final
+
+from kvd.net.admission.ledger import Ledger
+from kvd.net.admission.principals import Flow
+from kvd.net.http2.stream import Stream
+
+
+class RequestBodies:
+    """
+    The request bodies of one connection, from their first frame until their response.
+
+    :ivar incomplete: the streams whose bodies are still arriving, oldest first.
+    """
+
+    def __init__(self, ledger: Ledger, flow: Flow) -> None:
+        self._ledger: Final = ledger
+        self._flow: Final = flow
+        self.incomplete: Final[dict[Stream, int]] = {}  # with the bytes still missing
+
+    def received(
+        self, stream: Stream, *, size: int, buffered: int, missing: int
+    ) -> None:
+        """
+        Account for part of a body, and let the client send the rest when it may.
+
+        :param size: the bytes that have just arrived.
+        :param buffered: all bytes of the body that are in memory.
+        :param missing: the bytes still to come, as far as is known; 0 if the client does
+            not have to send anything for the request to proceed.
+        """
+        memory = stream.request_memory
+        if memory is None:
+            memory = self._ledger.reserve(self._flow, stream.cancel)
+            stream.request_memory = memory
+        self.incomplete[stream] = missing
+        memory.note_progress(size)
+        memory.resize(max(memory.size, buffered))
+        if missing <= stream.receive_window + stream.credit or memory.request(
+            buffered + missing, partial(self._open_window, stream)
+        ):
+            self._open_window(stream)
+        else:
+            memory.stop_awaiting()
+
+    def _open_window(self, stream: Stream) -> None:
+        missing, memory = self.incomplete.get(stream, 0), stream.request_memory
+        if memory is None:
+            return
+        if not missing:
+            memory.stop_awaiting()
+            return
+        memory.await_client()
+        increment = missing - stream.receive_window - stream.credit
+        if increment > 0:
+            stream.layer.allow(stream, increment, now=True)
+
+    def complete(self, stream: Stream, size: int) -> None:
+        """Record that a body of ``size`` bytes is complete and awaits its response."""
+        self.incomplete.pop(stream, None)
+        memory = stream.request_memory
+        if memory is not None:
+            memory.stop_awaiting()
+            memory.resize(size)
+
+    def release(self, stream: Stream) -> None:
+        """Free the memory of a body that has been processed or abandoned."""
+        memory, stream.request_memory = stream.request_memory, None
+        if memory is not None:
+            self.incomplete.pop(stream, None)
+            memory.release()

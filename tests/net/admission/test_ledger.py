@@ -1,0 +1,176 @@
+"""The memory ledger applies backpressure, cancels stalled streams and sheds load."""
+
+import random
+
+import pytest
+
+from kvd.net.admission.ledger import SCARCE_PROGRESS_SECONDS, SMALL_BYTES
+from tests.net.admission.harness import BUDGET, MIB, PROGRESS_SECONDS
+
+
+def request(member, flow, label, size):
+    reservation = member.reserve(flow, label)
+    if reservation.request(size, member.task(label, 0)):
+        member.ran.append(label)
+    return reservation
+
+
+def test_principal_waits_once_it_has_more_than_is_left_for_others(member):
+    flow = member.flow("10.0.0.1")
+    granted = [request(member, flow, number, MIB) for number in range(100)]
+    assert member.ledger.used_bytes == BUDGET // 2
+    granted[0].release()
+    member.iterate()
+    assert member.ran == list(range(33))
+    assert flow.principal.throttled == 68
+
+
+def test_other_principal_does_not_wait_behind_a_heavy_one(member):
+    for _ in range(100):
+        request(member, member.flow("10.0.0.1"), "heavy", MIB)
+    request(member, member.flow("10.0.0.2"), "other", MIB)
+    assert member.ran[-1] == "other"
+
+
+def test_small_request_never_waits(member):
+    flow = member.flow("10.0.0.1")
+    for _ in range(100):
+        request(member, flow, "large", MIB)
+    request(member, flow, "small", SMALL_BYTES)
+    assert member.ran[-1] == "small"
+
+
+def test_connections_of_one_principal_take_turns_for_memory(member):
+    busy = member.flow("10.0.0.1")
+    granted = [request(member, busy, "busy", MIB) for _ in range(100)]
+    request(member, member.flow("10.0.0.1"), "other", MIB)
+    granted[0].release()
+    granted[1].release()
+    member.iterate()
+    assert "other" in member.ran
+
+
+def test_released_request_is_not_told_that_it_was_granted(member):
+    flow = member.flow("10.0.0.1")
+    first = request(member, flow, "first", BUDGET // 2)
+    second = request(member, flow, "second", MIB)
+    first.release()
+    second.release()
+    member.iterate()
+    assert member.ran == ["first"]
+    assert member.ledger.used_bytes == 0
+
+
+def test_largest_principal_is_shed_instead_of_the_newcomer(member):
+    for _ in range(60):
+        member.reserve(member.flow("10.0.0.1"), "hoarder", MIB)
+    member.reserve(member.flow("10.0.0.2"), "newcomer", 10 * MIB)
+    member.iterate()
+    assert set(member.canceled) == {("hoarder", True)}
+    assert BUDGET // 2 < member.ledger.used_bytes < BUDGET
+
+
+def test_largest_stream_of_the_largest_connection_is_shed_first(member):
+    member.reserve(member.flow("10.0.0.1"), "other connection", 20 * MIB)
+    flow = member.flow("10.0.0.1")
+    member.reserve(flow, "small", 5 * MIB)
+    member.reserve(flow, "large", 40 * MIB)
+    member.iterate()
+    assert member.canceled == [("large", True)]
+
+
+def test_unauthenticated_clients_are_shed_as_one_consumer(member):
+    member.reserve(member.flow("10.0.0.1", names=("app",)), "app", 20 * MIB)
+    for host in range(50):
+        member.reserve(member.flow(f"10.0.1.{host}", needs_user=True), "guest", MIB)
+    member.iterate()
+    assert set(member.canceled) == {("guest", True)}
+
+
+def test_reservation_without_a_cancel_function_is_never_shed(member):
+    flow = member.flow("10.0.0.1")
+    member.ledger.reserve(flow, None).resize(2 * BUDGET)
+    member.iterate(3)
+    assert member.ledger.used_bytes == 2 * BUDGET
+    assert not member.clock.getDelayedCalls()
+
+
+def test_shedding_spares_a_light_principal_while_the_heavy_one_cannot_be_shed(member):
+    member.ledger.reserve(member.flow("10.0.0.1"), None).resize(BUDGET)
+    member.reserve(member.flow("10.0.0.2"), "light", MIB)
+    member.iterate(3)
+    assert member.canceled == []
+
+
+def test_stalled_stream_is_canceled_while_another_on_its_connection_progresses(member):
+    flow = member.flow("10.0.0.1")
+    member.reserve(flow, "stalled", MIB).await_client()
+    reading = member.reserve(flow, "reading", MIB)
+    reading.await_client()
+    for _ in range(int(PROGRESS_SECONDS) + 2):
+        reading.note_progress(MIB // 64)
+        member.wait(1)
+    assert member.canceled == [("stalled", False)]
+
+
+def test_a_byte_now_and_then_is_not_progress(member):
+    trickle = member.reserve(member.flow("10.0.0.1"), "trickle", MIB)
+    trickle.await_client()
+    for _ in range(int(PROGRESS_SECONDS) + 2):
+        trickle.note_progress(1)
+        member.wait(1)
+    assert member.canceled == [("trickle", False)]
+
+
+def test_progress_deadline_is_short_while_requests_wait_for_memory(member):
+    flow = member.flow("10.0.0.1")
+    request(member, flow, "stalled", BUDGET // 2).await_client()
+    request(member, flow, "waiting", MIB)
+    member.wait(int(SCARCE_PROGRESS_SECONDS) + 1)
+    assert member.canceled == [("stalled", False)]
+    assert member.ran[-1] == "waiting"
+
+
+def test_stream_that_waits_for_the_member_has_no_deadline(member):
+    reservation = member.reserve(member.flow("10.0.0.1"), "complete", MIB)
+    reservation.await_client()
+    reservation.stop_awaiting()
+    member.wait(2 * int(PROGRESS_SECONDS))
+    assert member.canceled == []
+    assert not member.clock.getDelayedCalls()
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_random_operations_leave_no_memory_and_no_waiting_request(member, seed):
+    chance = random.Random(seed)
+    flows = [
+        member.flow(f"10.0.0.{number % 3}", needs_user=number > 5)
+        for number in range(9)
+    ]
+    live, waiting = [], set()
+    for number in range(500):
+        flow, size = chance.choice(flows), chance.randrange(8 * MIB)
+        action = chance.random()
+        if action < 0.4:
+            live.append(member.ledger.reserve(flow, None))
+            if not live[-1].request(size, lambda it=live[-1]: waiting.discard(it)):
+                waiting.add(live[-1])
+        elif action < 0.5:
+            live.append(member.reserve(flow, number, size, is_backlog=True))
+        elif action < 0.6:
+            member.control.identify(flow, chance.choice("abc"))
+        elif live:
+            reservation = live.pop(chance.randrange(len(live)))
+            waiting.discard(reservation)
+            reservation.release()
+        member.iterate()
+        assert member.ledger.used_bytes == sum(held.size for held in live)
+    while live:
+        granted = [reservation for reservation in live if reservation not in waiting]
+        assert granted, "the remaining requests wait for nothing"
+        for reservation in granted:
+            live.remove(reservation)
+            reservation.release()
+        member.iterate(3)
+    assert {principal.reserved_bytes for principal in member.control.principals} == {0}
+    assert not any(flow.is_full or flow.backlog_bytes for flow in flows)

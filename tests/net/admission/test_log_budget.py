@@ -1,0 +1,56 @@
+"""The log budget bounds the apply time of expensive entries in the Raft log."""
+
+from twisted.internet.defer import CancelledError
+
+from kvd.net.admission.log_budget import LOG_SECONDS
+
+
+def acquire(member, flow, tickets, count=1, least_seconds=0.0):
+    previous = member.scheduler.switch(flow)
+    waiting = [member.control.log_budget.acquire(least_seconds) for _ in range(count)]
+    member.scheduler.switch(previous)
+    return [deferred.addCallback(tickets.append) for deferred in waiting]
+
+
+def test_several_cheap_entries_are_in_the_log_together(member):
+    tickets = []
+    acquire(member, member.flow("10.0.0.1"), tickets, 100)
+    assert 8 < len(tickets) <= 16
+
+
+def test_entry_longer_than_the_budget_is_admitted_alone(member):
+    tickets = []
+    acquire(member, member.flow("10.0.0.1"), tickets, 3, least_seconds=10 * LOG_SECONDS)
+    assert len(tickets) == 1
+    tickets.pop().release()
+    member.iterate()
+    assert len(tickets) == 1
+
+
+def test_measured_apply_time_shrinks_the_number_of_entries_in_the_log(member):
+    flow, tickets = member.flow("10.0.0.1"), []
+    acquire(member, flow, tickets, 100)
+    flow.apply_seconds = LOG_SECONDS
+    while tickets:
+        tickets.pop().release()
+    member.iterate()
+    assert len(tickets) == 1
+
+
+def test_principals_take_turns_in_the_log(member):
+    heavy, light, tickets = member.flow("10.0.0.1"), member.flow("10.0.0.2"), []
+    acquire(member, heavy, tickets, 100, LOG_SECONDS)
+    acquire(member, light, tickets, 1, LOG_SECONDS)
+    for _ in range(2):
+        tickets.pop().release()
+        member.iterate()
+    assert [ticket.flow for ticket in tickets] == [light]
+
+
+def test_canceled_request_passes_its_turn_on(member):
+    flow, tickets = member.flow("10.0.0.1"), []
+    _, second, _ = acquire(member, flow, tickets, 3, LOG_SECONDS)
+    tickets.pop().release()
+    second.addErrback(lambda failure: failure.trap(CancelledError)).cancel()
+    member.iterate()
+    assert len(tickets) == 1

@@ -1,0 +1,244 @@
+"""The scheduler measures CPU time and shares it among principals and connections."""
+
+import gc
+import weakref
+
+import pytest
+from twisted.internet.defer import CancelledError, Deferred
+
+from kvd.net.admission.ledger import BACKLOG_BYTES_MAX
+from kvd.net.admission.scheduler import QUANTUM_SECONDS, SHORT_BYTES, STEP_BYTES
+
+
+def test_uncontended_request_runs_at_once_without_a_timer(member):
+    flow = member.flow("10.0.0.1")
+    member.scheduler.start(flow, member.task("a"))
+    assert member.ran == ["a"]
+    assert flow.principal.cpu_seconds == pytest.approx(0.001)
+    assert not member.clock.getDelayedCalls()
+
+
+def test_requests_are_queued_once_the_quantum_is_used_up(member):
+    flow = member.flow("10.0.0.1")
+    member.scheduler.start(flow, member.task("long", QUANTUM_SECONDS))
+    member.scheduler.start(flow, member.task("next"))
+    assert member.ran == ["long"]
+    member.iterate()
+    assert member.ran == ["long", "next"]
+
+
+def test_polling_again_starts_a_new_quantum(member):
+    flow = member.flow("10.0.0.1")
+    member.scheduler.start(flow, member.task("long", QUANTUM_SECONDS))
+    member.after_reading.read(lambda: member.scheduler.start(flow, member.task("next")))
+    assert member.ran == ["long", "next"]
+
+
+def test_one_iteration_runs_queued_tasks_for_one_quantum(member):
+    member.queue(member.flow("10.0.0.1"), "a", 100, QUANTUM_SECONDS / 4)
+    member.iterate()
+    assert len(member.ran) == 4
+
+
+def test_quantum_ends_even_if_the_cost_clock_stands_still(member):
+    member.queue(member.flow("10.0.0.1"), "a", 10_000, 0)
+    member.iterate()
+    assert 0 < len(member.ran) < 1000
+
+
+def test_principals_share_cpu_time_equally_whatever_their_task_size(member):
+    member.queue(member.flow("10.0.0.1"), "expensive", 100, 0.01)
+    member.queue(member.flow("10.0.0.2"), "cheap", 1000, 0.001)
+    member.iterate(100)
+    ratio = member.ran.count("cheap") / member.ran.count("expensive")
+    assert ratio == pytest.approx(10, rel=0.1)
+
+
+def test_more_connections_do_not_get_a_principal_more_cpu_time(member):
+    for _ in range(50):
+        member.queue(member.flow("10.0.0.1"), "many", 20)
+    member.queue(member.flow("10.0.0.2"), "one", 1000)
+    member.iterate(100)
+    assert member.ran.count("one") == pytest.approx(member.ran.count("many"), abs=2)
+
+
+def test_addresses_in_one_ipv6_prefix_are_one_principal(member):
+    first, second = member.flow("2001:db8::1"), member.flow("2001:db8::2%eth0")
+    assert first.principal is second.principal
+    assert member.flow("2001:db8:0:1::1").principal is not first.principal
+    assert member.flow("::ffff:10.0.0.1").principal is member.flow("10.0.0.1").principal
+
+
+@pytest.mark.parametrize("address", ["10.0.0.1", "10.0.0.2"])
+def test_new_request_overtakes_the_backlog_of_another_connection(member, address):
+    member.queue(member.flow("10.0.0.1"), "busy", 1000)
+    member.iterate(10)
+    member.ran.clear()
+    member.scheduler.start(member.flow(address), member.task("new"))
+    member.iterate()
+    assert member.ran[0] == "new"
+
+
+def test_unauthenticated_clients_together_get_a_quarter_of_a_users_share(member):
+    for host in range(50):
+        member.queue(member.flow(f"10.0.1.{host}", needs_user=True), "guest", 20)
+    member.queue(member.flow("10.0.0.1", names=("app",), needs_user=True), "app", 1000)
+    member.iterate(100)
+    ratio = member.ran.count("app") / member.ran.count("guest")
+    assert ratio == pytest.approx(4, rel=0.1)
+
+
+def test_authenticating_moves_a_connection_and_its_memory_to_the_user(member):
+    flow = member.flow("10.0.0.1", needs_user=True)
+    before = flow.principal
+    member.reserve(flow, "body", 1000)
+    member.scheduler.later(lambda: member.control.identify(flow, "app"), flow)
+    member.queue(flow, "after", 2)
+    member.iterate(2)
+    assert member.ran == ["after", "after"]
+    assert (flow.principal.name, flow.principal.reserved_bytes) == ("user app", 1000)
+    assert before.reserved_bytes == before.account.reserved_bytes == 0
+    assert flow.principal.cpu_seconds == pytest.approx(0.002, rel=0.05)
+
+
+def test_client_that_was_busy_alone_does_not_starve_when_another_arrives(member):
+    early = member.flow("10.0.0.1")
+    for _ in range(100):
+        member.after_reading.read(
+            lambda: member.scheduler.start(early, member.task("alone", 1.0))
+        )
+    member.queue(member.flow("10.0.0.2"), "late", 1000)
+    member.queue(early, "early", 1000)
+    member.iterate(100)
+    assert member.ran.count("early") > 50
+
+
+def test_apply_time_counts_against_the_proposers_share(member):
+    writer, reader = member.flow("10.0.0.1"), member.flow("10.0.0.2")
+    member.scheduler.switch(member.scheduler.switch(writer, 0.05))
+    member.queue(writer, "writer", 100)
+    member.queue(reader, "reader", 100)
+    member.iterate(10)
+    assert set(member.ran) == {"reader"}
+
+
+def test_queued_task_inherits_the_current_flow(member):
+    flow = member.flow("10.0.0.1")
+    member.scheduler.start(flow, lambda: member.scheduler.later(member.task("a", 0.5)))
+    member.iterate()
+    assert flow.cpu_seconds == pytest.approx(0.5, rel=0.01)
+
+
+def test_failing_task_is_logged_and_the_others_still_run(member, logged_failures):
+    flow = member.flow("10.0.0.1")
+    member.scheduler.later(lambda: 1 / 0, flow)
+    member.queue(flow, "next", 1)
+    member.iterate()
+    assert member.ran == ["next"]
+    assert len(logged_failures) == 1
+    logged_failures.clear()
+
+
+def test_has_time_is_false_after_the_quantum_except_for_short_texts(member):
+    answers = []
+
+    def work():
+        answers.append(member.scheduler.has_time(STEP_BYTES + 1))
+        answers.append(member.scheduler.has_time())
+        member.cost += QUANTUM_SECONDS
+        answers.append(member.scheduler.has_time())
+        answers.append(member.scheduler.has_time(SHORT_BYTES))
+
+    member.scheduler.start(member.flow("10.0.0.1"), work)
+    assert answers == [False, True, False, True]
+
+
+def test_work_outside_any_flow_gets_one_quantum_per_iteration(member):
+    assert member.scheduler.has_time()
+    member.cost += QUANTUM_SECONDS
+    assert not member.scheduler.has_time()
+    member.iterate()
+    assert member.scheduler.has_time()
+
+
+def test_full_connection_starts_no_request_until_its_backlog_shrinks(member):
+    flow = member.flow("10.0.0.1")
+    unsent = member.reserve(flow, "unsent", BACKLOG_BYTES_MAX + 1, is_backlog=True)
+    member.scheduler.start(flow, member.task("first"))
+    member.scheduler.start(flow, member.task("second"))
+    member.queue(flow, "step", 1)
+    member.iterate(3)
+    assert member.ran == ["step"]
+    unsent.release()
+    member.iterate()
+    assert member.ran == ["step", "first", "second"]
+
+
+def test_backlog_is_checked_again_before_each_queued_request(member):
+    flow = member.flow("10.0.0.1")
+
+    def respond():
+        member.reserve(flow, "unsent", BACKLOG_BYTES_MAX + 1, is_backlog=True)
+
+    member.scheduler.start_later(flow, respond)
+    member.scheduler.start_later(flow, member.task("second"))
+    member.iterate(3)
+    assert member.ran == []
+
+
+def test_canceled_wait_leaves_nothing_in_the_flow(member):
+    waiting = member.scheduler.wait()
+    waiting.addErrback(lambda failure: failure.trap(CancelledError)).cancel()
+    assert not member.scheduler.background.held
+    member.iterate()
+
+
+def steps(member, count, result="done"):
+    for _ in range(count):
+        member.cost += QUANTUM_SECONDS
+        yield
+    return result
+
+
+def test_short_generator_completes_at_once(member):
+    assert member.scheduler.run(steps(member, 0)) == "done"
+
+
+def test_long_generator_continues_in_later_iterations(member):
+    results = []
+    running = member.scheduler.run(steps(member, 10))
+    assert isinstance(running, Deferred)
+    running.addCallback(results.append)
+    member.iterate(5)
+    assert results == []
+    member.iterate(5)
+    assert results == ["done"]
+
+
+def test_exception_in_a_step_fails_the_deferred(member):
+    failures = []
+    member.scheduler.run_later(1 / 0 for _ in range(1)).addErrback(failures.append)
+    member.iterate()
+    assert failures[0].check(ZeroDivisionError)
+
+
+def test_canceled_generator_is_freed_without_garbage_collection(member):
+    generator = steps(member, 10)
+    reference = weakref.ref(generator)
+    running = member.scheduler.run_later(generator)
+    del generator
+    gc.disable()
+    try:
+        running.addErrback(lambda _: None).cancel()
+        member.iterate()
+        assert reference() is None
+    finally:
+        gc.enable()
+
+
+def test_principals_without_connections_are_eventually_forgotten(member):
+    kept = member.flow("10.0.0.1")
+    for host in range(5000):
+        member.flow(f"10.1.{host >> 8}.{host & 255}").close()
+    assert len(member.control.principals) < 2000
+    assert kept.principal in member.control.principals
