@@ -278,7 +278,8 @@ class Rpc:
     :ivar is_anonymous: returns whether a caller lacks the credentials that the method
         needs.
     :ivar authenticate: takes the place of ``unary`` for such a caller, with an empty
-        request. It fails, unless the credentials are valid once the member has caught up.
+        request. It fails, unless the credentials are valid once the member has caught
+        up.
     """
 
     def __init__(

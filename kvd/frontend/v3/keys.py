@@ -245,7 +245,9 @@ class Keys:
     def _track_pin(
         self, ranges: list[pb.RangeRequest], result: Deferred[T]
     ) -> Deferred[T]:
-        """Limit how long ranges may pin their revisions, once their evaluation starts."""
+        """
+        Limit how long ranges may pin their revisions, once their evaluation starts.
+        """
         revisions = [request.revision for request in ranges if request.revision > 0]
         oldest = min([*revisions, self._store.revision])
         return self._pinned.track(result, oldest, rpc_errors.COMPACTED)

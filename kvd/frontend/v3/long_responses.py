@@ -70,7 +70,8 @@ class LongResponses:
         :param begin: returns the generator of steps. It is called when the work starts.
         :param track: wraps the result of steps that have started but not completed.
         :param written: for a request that went through the Raft log, the revision that
-            it created, or 0. It already pins a revision, so it does not wait for memory.
+            it created, or 0. It already pins a revision, so it does not wait for
+            memory.
         :raises RequestRejected: or any other error from ``begin``, directly or via the
             Deferred.
         """

@@ -44,8 +44,9 @@ _Request: TypeAlias = tuple[int, Task]  # a size, and what to run when it is gra
 
 _SWEEP_SECONDS: Final = 1.0
 _CANCEL_SECONDS: Final = 0.005  # spent on cancellations in one reactor iteration
-# A client must transfer this part of what is retained for it, up to _PROGRESS_BYTES_MAX,
-# to count as making progress. Otherwise, a byte now and then would retain all of it.
+# A client must transfer this part of what is retained for it, up to
+# _PROGRESS_BYTES_MAX, to count as making progress. Otherwise, a byte now and then would
+# retain all of it.
 _PROGRESS_DIVISOR: Final = 128
 _PROGRESS_BYTES_MAX: Final = 64 << 10
 
@@ -54,12 +55,13 @@ class Reservation:
     """
     Memory that is retained for one stream or connection.
 
-    :param cancel: None if the owner cannot be canceled, as with a write in the Raft log.
+    :param cancel: None if the owner cannot be canceled, as with a write in the Raft
+        log.
     :param is_backlog: whether the memory is released without any further request from
         the client. Only such memory may hold back the flow's requests.
     :ivar size: the bytes that are charged.
-    :ivar progress_at: the time of the last progress, or None unless the owner is waiting
-        for its client.
+    :ivar progress_at: the time of the last progress, or None unless the owner is
+        waiting for its client.
     """
 
     def __init__(
@@ -90,7 +92,9 @@ class Reservation:
         return self._ledger.request(self, size, granted)
 
     def acquire(self, size: int) -> Deferred[None]:
-        """Like :meth:`request`, with a Deferred. Canceling it releases the reservation."""
+        """
+        Like :meth:`request`, with a Deferred. Canceling it releases the reservation.
+        """
         granted: Deferred[None] = Deferred(lambda _: self.release())
         if self.request(size, partial(granted.callback, None)):
             granted.callback(None)
@@ -111,7 +115,8 @@ class Reservation:
         """
         Record that the client has sent or received ``size`` bytes.
 
-        :param of_bytes: all that it has yet to transfer, if that exceeds the reservation.
+        :param of_bytes: all that it has yet to transfer, if that exceeds the
+            reservation.
         """
         self._progress_bytes += size
         needed = max(self.size, of_bytes) // _PROGRESS_DIVISOR
@@ -154,7 +159,8 @@ class Ledger:
         self._progress_seconds: Final = progress_seconds
         self._report: Final = report
         self._by_flow: dict[Flow, dict[Reservation, None]] = {}
-        # Requests that wait, by principal and flow. The flows of a principal take turns.
+        # Requests that wait, by principal and flow. The flows of a principal take
+        # turns.
         self._waiting: dict[Principal, dict[Flow, dict[Reservation, _Request]]] = {}
         # Requests that wait or were granted, with the principal that made them.
         self._requesters: dict[Reservation, Principal] = {}

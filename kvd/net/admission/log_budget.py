@@ -1,4 +1,6 @@
-"""Bounds the apply time that expensive requests can put ahead of other clients' writes."""
+"""
+Bounds the apply time that expensive requests can put ahead of other clients' writes.
+"""
 
 from __future__ import annotations
 

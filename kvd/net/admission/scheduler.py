@@ -211,7 +211,9 @@ class Scheduler:
         return result
 
     def run(self, steps: Generator[None, None, T]) -> T | Deferred[T]:
-        """Run a generator while the quantum lasts, and the rest as :meth:`run_later`."""
+        """
+        Run a generator while the quantum lasts, and the rest as :meth:`run_later`.
+        """
         try:
             for _ in range(_STEPS_AT_ONCE):
                 next(steps)

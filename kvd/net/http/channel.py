@@ -244,7 +244,9 @@ class Connection:
     # -- Admission control -------------------------------------------------------------
 
     def charge_unsent(self, now: float) -> bool:
-        """Charge the data queued for a blocked client; return False if it reads again."""
+        """
+        Charge the data queued for a blocked client; return False if it reads again.
+        """
         since = self._unsent_memory.progress_at
         if since is None:
             return False
@@ -255,7 +257,8 @@ class Connection:
 
     def _cancel_request(self, is_shed: bool) -> None:
         if self._request is not None:
-            self.abort()  # A write may already be in the Raft log, so its outcome is open.
+            # A write may already be in the Raft log, so its outcome is open.
+            self.abort()
         elif is_shed:
             self._reject(RequestRejected("429 Too Many Requests", SHED))
         else:

@@ -21,7 +21,8 @@ class Client:
     :ivar names: the common names of its verified certificate chains. Empty without TLS.
     :ivar authenticated: the credentials last accepted on this connection, and their
         user.
-    :ivar flow: what the work of its connection is charged to; None without a connection.
+    :ivar flow: what the work of its connection is charged to; None without a
+        connection.
     """
 
     def __init__(

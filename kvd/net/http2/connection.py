@@ -381,7 +381,9 @@ class Http2Connection:
             self._port.start_idle_timeout(self)
 
     def _send_queued_data(self) -> None:
-        """Produce a batch of data if it is this connection's turn, and queue the rest."""
+        """
+        Produce a batch of data if it is this connection's turn, and queue the rest.
+        """
         scheduler = self._scheduler
         if scheduler.current is self._flow or scheduler.may_run():
             previous = scheduler.switch(self._flow)

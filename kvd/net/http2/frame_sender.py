@@ -371,7 +371,9 @@ class FrameSender:
         self._charge_unsent(stream, 0)
 
     def _charge_unsent(self, stream: Stream, sent: int) -> None:
-        """Update the reservation of a stream's unsent data after it sent some or none."""
+        """
+        Update the reservation of a stream's unsent data after it sent some or none.
+        """
         memory = stream.response_memory
         if not stream.unsent_bytes:
             stream.response_memory = None

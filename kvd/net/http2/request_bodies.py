@@ -35,8 +35,8 @@ class RequestBodies:
 
         :param size: the bytes that have just arrived.
         :param buffered: all bytes of the body that are in memory.
-        :param missing: the bytes still to come, as far as is known; 0 if the client does
-            not have to send anything for the request to proceed.
+        :param missing: the bytes still to come, as far as is known; 0 if the client
+            does not have to send anything for the request to proceed.
         """
         memory = stream.request_memory
         if memory is None:
