@@ -75,7 +75,7 @@ class Worker:
             except (NoResponse, OutcomeUnknown):
                 await deferLater(self._reactor, RETRY_SECONDS)
 
-    # -- work ---------------------------------------------------------------------------
+    # -- work --------------------------------------------------------------------------
 
     async def _work(self):
         """Run the tasks that are assigned to this worker, or wait for one."""
@@ -95,7 +95,7 @@ class Worker:
         await deferLater(self._reactor, WORK_SECONDS)
         return text.upper()
 
-    # -- lead ---------------------------------------------------------------------------
+    # -- lead --------------------------------------------------------------------------
 
     async def _assign(self):
         """Assign all unassigned tasks, then wait for a change."""
