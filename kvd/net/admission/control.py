@@ -29,8 +29,8 @@ _IDLE_PRINCIPALS_MAX: Final = 1024
 _NAME_LENGTH_MAX: Final = 256
 _LOG_SECONDS: Final = 1.0  # least time between two log messages
 _MESSAGES: Final = {
-    "throttled": "throttling {principal}: its requests wait for memory or for the Raft log",
-    "stalled": "canceling requests of {principal} that have stopped sending or receiving",
+    "throttled": "throttling {principal}: it waits for memory or for the Raft log",
+    "stalled": "canceling requests of {principal} that make no progress",
     "shed": "shedding requests of {principal}, the largest user of client-memory-bytes",
 }
 

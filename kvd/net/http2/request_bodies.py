@@ -62,7 +62,7 @@ class RequestBodies:
         memory.await_client()
         increment = missing - stream.receive_window - stream.credit
         if increment > 0:
-            stream.layer.allow(stream, increment, now=True)
+            stream.layer.grow_receive_window(stream, increment, now=True)
 
     def complete(self, stream: Stream, size: int) -> None:
         """Record that a body of ``size`` bytes is complete and awaits its response."""

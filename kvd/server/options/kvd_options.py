@@ -147,7 +147,7 @@ KVD_OPTIONS: Final = (
     kvd_option(
         "client-memory-bytes",
         in_bytes(16 << 20, 1024 * _GIBIBYTE),
-        "memory in bytes for the requests, unsent responses and watchers of all clients",
+        "memory in bytes for all clients' requests, unsent responses and watchers",
         reached=(
             "Large requests wait. Beyond that, the client that uses the most gets "
             "RESOURCE_EXHAUSTED or 429"
