@@ -23,6 +23,7 @@ from kvd.base.deprecation import renamed
 from kvd.base.reactor import Reactor
 from kvd.client.limits import Limits
 from kvd.client.tls import TLS, ClientTlsPolicy
+from kvd.net.http.headers import CLIENT_CERTIFICATE_OPTION
 from kvd.net.http_client import (
     BytesProducer,
     classify_failures,
@@ -145,6 +146,8 @@ class HttpTransport:
         if auth is not None:
             credentials = base64.b64encode(":".join(auth).encode()).decode("ascii")
             self._headers["Authorization"] = f"Basic {credentials}"
+        if tls is not None and tls.certificate:
+            self._headers["Connection"] = CLIENT_CERTIFICATE_OPTION
         self._pool: HTTPConnectionPool | None = None
         self._http: HttpClientLike = (
             self._make_treq_client(reactor, tls or TLS()) if http is None else http

@@ -147,11 +147,7 @@ class Gateway:
             return common_responses.plain_error(405, "Method Not Allowed")
         try:
             rpc = self._rpc(method)
-            # As in etcd, client certificates do not authenticate gateway requests.
-            caller = Caller(
-                Client(request.client.address, (), request.client.flow),
-                _read_metadata(request),
-            )
+            caller = Caller(_identify_client(request), _read_metadata(request))
             seconds = _timeout_seconds(request)
             _check_body(request)
             call = self._call_unary if rpc.open is None else self._open_stream
@@ -236,6 +232,17 @@ class Gateway:
 def _strip_prefix(path: str) -> str:
     """Return a path without its version prefix, such as ``/v3/``."""
     return path[path.find("/", 1) + 1 :]
+
+
+def _identify_client(request: Request) -> Client:
+    """
+    Return a request's client, with its certificate's names only if it claims them.
+
+    As in etcd, the certificate alone does not authenticate a gateway request.
+    """
+    client = request.client
+    names = client.names if client.names and request.block.claims_certificate() else ()
+    return Client(client.address, names, client.flow)
 
 
 def _read_metadata(request: Request) -> dict[str, bytes]:

@@ -16,6 +16,15 @@ from kvd.base.value_class import ValueClass
 HOST: Final = re.compile(rb"[A-Za-z0-9!$%&()*+,\-.:;='\[\]_~]*")
 """Matches a valid HTTP/1 ``Host`` value. HTTP/2 has no such restriction."""
 
+CLIENT_CERTIFICATE_OPTION: Final = "kvd-client-certificate"
+"""
+The ``Connection`` option by which a client states that the TLS certificate is its own.
+
+Browsers present their certificate on behalf of any page, and proxies on behalf of any
+client. Neither can be made to send this option: scripts may not set ``Connection``
+(Fetch standard, "forbidden request-header"), and proxies remove it (RFC 9110 7.6.1).
+"""
+
 _NOT_IN_VALUE = bytes((*range(0x09), *range(0x0A, 0x20), 0x7F))
 _DIGITS = re.compile(rb"[0-9]+")
 _CONTENT_LENGTH_MAX = 2**63 - 1
@@ -125,6 +134,11 @@ class HeaderBlock(ValueClass):
             if field_name == name:
                 return value
         return b""
+
+    def claims_certificate(self) -> bool:
+        """Return whether ``Connection`` lists :data:`CLIENT_CERTIFICATE_OPTION`."""
+        values = [value for name, value in self.fields if name == b"connection"]
+        return CLIENT_CERTIFICATE_OPTION.encode("ascii") in _parse_tokens(values)
 
 
 class HeaderBlockCache:

@@ -279,6 +279,27 @@ def test_client_certificate_does_not_authenticate_gateway_calls(port, service):
     assert (caller.client.address, caller.client.names) == ("10.0.0.9", ())
 
 
+@pytest.mark.parametrize(
+    ("header", "names"),
+    [
+        ("Connection: kvd-client-certificate", ("root",)),
+        ("Connection: keep-alive, KVD-Client-Certificate", ("root",)),
+        ("Connection: keep-alive\r\nConnection: kvd-client-certificate", ("root",)),
+        ("Connection: not-kvd-client-certificate", ()),
+        # A script can set these headers, and a proxy forwards them.
+        ("Kvd-Client-Certificate: true", ()),
+        ("Grpc-Metadata-Connection: kvd-client-certificate", ()),
+    ],
+)
+def test_connection_option_makes_the_certificate_authenticate_gateway_calls(
+    port, service, header, names
+):
+    port.site.identify = lambda client, _: Client(client.address, ("root",))
+    call(port, "/v3/kv/range", "{}", f"{header}\r\n")
+    ((caller, _),) = service.calls
+    assert caller.client.names == names
+
+
 def test_grpc_metadata_is_read_from_http_headers(port, service):
     headers = (
         "Authorization: a.1\r\nGrpc-Metadata-HasLeader: true\r\nToken: x\r\n"
