@@ -125,7 +125,7 @@ PATHS: dict[str, Callable[[Server], object]] = {
 def measure(directory: Path) -> dict[str, int]:
     """Return the lowest instruction count per request type over several passes."""
     plain = single_member(Implementation.KVD, directory, **OPTIONS)
-    server = CountedServer(plain.make, plain.location, plain.options)
+    server = CountedServer(plain.implementation, plain.location, plain.options)
     counts: dict[str, list[int]] = {path: [] for path in PATHS}
     try:
         server.start()

@@ -190,7 +190,7 @@ def _read_iteration_counts(server: Server) -> Counter[float]:
     time.sleep(SETTLE_SECONDS)
     status = 0
     while status != 200:
-        status, _, metrics = server.ask("/metrics")
+        status, _, metrics = server.fetch("/metrics")
     return iteration_counts(metrics)
 
 

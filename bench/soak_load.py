@@ -76,7 +76,7 @@ class ResourceKind:
         self.idle = [self.prefix + b"%05d" % number for number in range(KEYS_EACH)]
         self.keys = {each: GuardedKey(each) for each in self.idle}
         self.acknowledged: dict[int, tuple[bytes, bytes]] = {}
-        make = servers[0].make.value
+        make = servers[0].implementation.value
         self.watchers = [
             WatchChecker(f"{make}'s watcher {number} of {name}", 1)
             for number in range(WATCHERS_EACH)
@@ -97,7 +97,7 @@ class ControlPlane:
         self._random = random.Random(seed)
         self._kinds = [ResourceKind(name, servers) for name in KINDS]
         self._members = [channel_to([server]) for server in servers]
-        self._is_kvd = servers[0].make is Implementation.KVD
+        self._is_kvd = servers[0].implementation is Implementation.KVD
         # etcd 3.4.23 returns UNKNOWN when it times out waiting for a leader or disk.
         self._unanswered = _UNKNOWN_OUTCOME_CODES | (
             set() if self._is_kvd else {grpc.StatusCode.UNKNOWN}

@@ -78,11 +78,11 @@ class FakeMember:
         self.cluster = ClusterMachine()  # receives membership changes
         self.cancelled = 0
         # if set, proposals fail immediately with it
-        self.refusal: KvdError | None = None
+        self.rejection: KvdError | None = None
 
     def propose(self, machine: str, body: bytes, observer=None) -> Deferred:
-        if self.refusal is not None:
-            return fail(self.refusal)
+        if self.rejection is not None:
+            return fail(self.rejection)
         waiting: Deferred = Deferred(self._cancelled)
         self.observers[waiting] = observer
         self.proposals.append((waiting, machine, body))
@@ -91,8 +91,8 @@ class FakeMember:
     def propose_with_listener(
         self, listener, machine: str, body: bytes, observer=None
     ) -> Deferred:
-        if self.refusal is not None:
-            raise self.refusal
+        if self.rejection is not None:
+            raise self.rejection
         return self.propose(machine, body, observer).addCallbacks(
             listener.applied, lambda failure: listener.failed(failure.value)
         )
@@ -106,8 +106,8 @@ class FakeMember:
         return waiting
 
     def reconfigure(self, change: ConfigChange, observer=None) -> Deferred:
-        if self.refusal is not None:
-            return fail(self.refusal)
+        if self.rejection is not None:
+            return fail(self.rejection)
         waiting: Deferred = Deferred(self._cancelled)
         self.observers[waiting] = observer
         self.changes.append((waiting, change))
@@ -127,7 +127,7 @@ class FakeMember:
             leader_since=0.0,
         )
 
-    def turn(self, *, now_ns: int = NOW_NS) -> None:
+    def iterate(self, *, now_ns: int = NOW_NS) -> None:
         """Apply pending proposals, deliver their results, and notify watchers."""
         proposals, self.proposals = self.proposals, []
         reads, self.reads = self.reads, []
@@ -187,7 +187,7 @@ class FakeThreads:
         self.calls.append((call, done))
         return done
 
-    def turn(self) -> None:
+    def iterate(self) -> None:
         calls, self.calls = self.calls, []
         for call, done in calls:
             self.ran += 1
@@ -264,7 +264,7 @@ class Wire:
         self.written = bytearray()
         self.writes = 0
         # bytes the client will still read, or None for all
-        self.room: int | None = None
+        self.capacity: int | None = None
         self.producer = None
         self.reading = True
         self.end = "open"
@@ -276,13 +276,13 @@ class Wire:
         assert data
         self.writes += 1
         self.written += data
-        if self.room is not None:
-            self.room -= len(data)
-            if self.room < 0 and self.producer is not None:
+        if self.capacity is not None:
+            self.capacity -= len(data)
+            if self.capacity < 0 and self.producer is not None:
                 self.producer.pauseProducing()
 
     def client_reads(self) -> None:
-        self.room = None
+        self.capacity = None
         if self.producer is not None:
             self.producer.resumeProducing()
 
@@ -349,7 +349,7 @@ class Client:
         self.protocol.connectionLost(Failure(ConnectionResetError()))
 
     @property
-    def said(self) -> bytes:
+    def output(self) -> bytes:
         """Return and clear the bytes that the server has written."""
         said = bytes(self.wire.written)
         self.wire.written.clear()
@@ -450,7 +450,7 @@ class Port:
         now = self.clock.seconds()
         return any(call.getTime() <= now for call in self.clock.getDelayedCalls())
 
-    def next_turn(self) -> None:
+    def run_next_call(self) -> None:
         """Run only the next delayed call. ``Clock`` would also run the ones it adds."""
         call = self.clock.calls.pop(0)
         call.func(*call.args, **call.kw)
@@ -466,17 +466,17 @@ class Port:
             or threads.calls
             or self.is_due
         ):
-            threads.turn()
-            member.turn(now_ns=self.wall_time_ns())
+            threads.iterate()
+            member.iterate(now_ns=self.wall_time_ns())
             self.clock.advance(0)
 
-    def ask(self, data: bytes | str) -> tuple[bytes, str]:
+    def fetch(self, data: bytes | str) -> tuple[bytes, str]:
         """
         Send bytes on a new connection. Return the output and the connection state.
         """
         client = self.connect().send(data)
         self.settle()
-        return client.said, client.end
+        return client.output, client.end
 
     def request(
         self,
@@ -491,7 +491,7 @@ class Port:
             headers += "Content-Type: application/x-www-form-urlencoded\r\n"
             headers += f"Content-Length: {len(body)}\r\n"
         head = f"{method} {target} HTTP/1.1\r\nHost: kvd\r\n{headers}\r\n"
-        said, _ = self.ask(head.encode("utf-8", "surrogateescape") + body)
+        said, _ = self.fetch(head.encode("utf-8", "surrogateescape") + body)
         (response,) = parse_responses(said, [method])
         return response
 

@@ -79,17 +79,18 @@ class Server(servers.Server):
         self, make: Implementation, location: ServerLocation, options: dict[str, object]
     ) -> None:
         super().__init__(location, options)
-        self.make = make
+        self.implementation = make
 
     def _command(self, file: Path) -> list[str]:
-        if self.make is Implementation.ETCD:
+        if self.implementation is Implementation.ETCD:
             return [self.program, "--config-file", str(file)]
         return super()._command(file)
 
     def _new_process(self, file: Path, environment: dict[str, str]):
         # Serial runs use the real command. Parallel runs fork members, which is faster.
         is_plain = (
-            type(self)._command is Server._command and self.make is Implementation.KVD
+            type(self)._command is Server._command
+            and self.implementation is Implementation.KVD
         )
         if is_plain and "PYTEST_XDIST_WORKER" in os.environ:
             options = ["--config-file", str(file)]
@@ -97,22 +98,22 @@ class Server(servers.Server):
         return super()._new_process(file, environment)
 
     def _file_options(self) -> dict[str, object]:
-        if self.make is Implementation.ETCD:
+        if self.implementation is Implementation.ETCD:
             return self.options | {"enable-v2": True, "log-level": "error"}
         return self.options
 
     def endpoints(self) -> list[str] | None:
         """Return a proxy's sorted endpoints, or None if the request fails."""
-        status, _, body = self.ask("/v2/config/local/proxy")
+        status, _, body = self.fetch("/v2/config/local/proxy")
         return sorted(json.loads(body)["endpoints"]) if status == 200 else None
 
     def cluster_id(self) -> str:
         """Return the hexadecimal cluster ID, or "" if the server does not respond."""
-        return self.ask("/v2/members")[1].get("X-Etcd-Cluster-Id", "")
+        return self.fetch("/v2/members")[1].get("X-Etcd-Cluster-Id", "")
 
     def leader_name(self) -> str:
         """Return the name of the leader that this server knows, or "" if none."""
-        status, _, body = self.ask("/v2/members/leader")
+        status, _, body = self.fetch("/v2/members/leader")
         if status != 200:
             return ""
         name: str = json.loads(body)["name"]

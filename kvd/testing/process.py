@@ -195,7 +195,7 @@ class MemberProcess:
         :raises ServerFailed: the member rejected a request, for example because
             authentication is enabled.
         """
-        status, _, body = self._started_server().ask(_KEYS)
+        status, _, body = self._started_server().fetch(_KEYS)
         if status != HTTPStatus.OK:
             raise ServerFailed(f"the keys cannot be listed: {status} {body!r}")
         for node in json.loads(body)["node"].get("nodes", []):
@@ -208,7 +208,7 @@ class MemberProcess:
         """
         Call a v3 method through the JSON gateway, and return the decoded response.
         """
-        status, _, body = self._started_server().ask(
+        status, _, body = self._started_server().fetch(
             f"/v3/{method}", "POST", json.dumps(request)
         )
         if (
@@ -223,7 +223,7 @@ class MemberProcess:
 
     def _remove(self, key: str) -> None:
         path = f"{_KEYS}{quote(key.strip('/'))}?recursive=true"
-        status, _, body = self._started_server().ask(path, "DELETE")
+        status, _, body = self._started_server().fetch(path, "DELETE")
         if status not in {HTTPStatus.OK, HTTPStatus.NOT_FOUND}:
             raise ServerFailed(f"{key} cannot be removed: {status} {body!r}")
 
@@ -245,7 +245,7 @@ class MemberProcess:
 
 def _check_server_identity(server: Server) -> None:
     """Raise ServerFailed if a different server is listening on the member's port."""
-    status, _, body = server.ask("/v2/stats/self")
+    status, _, body = server.fetch("/v2/stats/self")
     if status != HTTPStatus.OK or json.loads(body)["name"] != server.name:
         raise ServerFailed(f"port {server.port} is {_IN_USE} by another process")
 

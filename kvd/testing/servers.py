@@ -154,7 +154,7 @@ class Server:
             log.seek(max(0, os.fstat(log.fileno()).st_size - 4000))
             return log.read().decode(errors="replace")
 
-    def ask(
+    def fetch(
         self, path: str, method: str = "GET", form: str | None = None
     ) -> tuple[int, dict[str, str], bytes]:
         """
@@ -175,11 +175,11 @@ class Server:
 
     def healthy(self) -> bool:
         """Return True if ``/health`` responds with status 200."""
-        return self.ask("/health")[0] == 200
+        return self.fetch("/health")[0] == 200
 
     def etcd_index(self) -> int:
         """Return the v2 store's index, or -1 if the server does not respond."""
-        return int(self.ask("/v2/keys/")[1].get("X-Etcd-Index", -1))
+        return int(self.fetch("/v2/keys/")[1].get("X-Etcd-Index", -1))
 
     def stop(self) -> int:
         """

@@ -36,7 +36,7 @@ def write(
 def start_without_health(server: Server) -> None:
     """Start a member that will not become healthy, and wait until it serves the UI."""
     server.start()
-    until(lambda: server.ask("/ui/")[0] == 200, server.log_tail)
+    until(lambda: server.fetch("/ui/")[0] == 200, server.log_tail)
 
 
 def put(server: Server, path: str, value: str, **options: object) -> None:

@@ -167,7 +167,7 @@ def test_markup_stays_text_on_every_screen(visit, member):
 
 def test_raw_value_is_served_as_a_sandboxed_attachment(visit, member):
     """Otherwise, scripts in a value could act with the operator's permissions."""
-    status, headers, _ = member.ask("/ui/api/value?path=/values/markup")
+    status, headers, _ = member.fetch("/ui/api/value?path=/values/markup")
     assert status == 200
     assert headers["Content-Type"] == "application/octet-stream"
     assert headers["Content-Disposition"].startswith("attachment")

@@ -191,7 +191,7 @@ class TestChanges:
         assert not opened.writes()
         shown.get_by_role("button", name="Save").click()
         expect(shown.locator(".lines")).to_contain_text("three")
-        body = member.ask("/v2/keys/edited")[2].decode()
+        body = member.fetch("/v2/keys/edited")[2].decode()
         assert re.search(r'"value":"one\\nthree\\n".*"ttl":(500|4\d\d)\b', body)
         assert "prevIndex" in "".join(opened.writes())
 
@@ -242,7 +242,7 @@ class TestChanges:
         shown.get_by_label("directory name to confirm").fill("yard")
         shown.get_by_role("button", name="Delete").click()
         expect(opened.page).to_have_url(re.compile("#/keys/$"))
-        assert member.ask("/v2/keys/yard")[0] == 404
+        assert member.fetch("/v2/keys/yard")[0] == 404
 
 
 @pytest.fixture(scope="module")

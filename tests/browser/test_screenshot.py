@@ -37,7 +37,7 @@ def use(members: list[Server]) -> None:
             leading.start()
         for number in range(mood.randrange(9, 14)):
             # Writes may time out or fail while there is no leader.
-            writing.ask(f"/v2/keys/orders/{number}/state", "PUT", f"value={second}")
+            writing.fetch(f"/v2/keys/orders/{number}/state", "PUT", f"value={second}")
         time.sleep(max(0.0, began + second + 1 - time.monotonic()))
 
 

@@ -49,13 +49,13 @@ def populated_store():
         ]
         subject.txn(success=puts)
         subject.delete(b"%02d" % round_, b"1")
-    subject.ask(user_add=pb.AuthUserAddRequest(name="ann", hashedPassword="$2a$"))
-    subject.ask(user_add=pb.AuthUserAddRequest(name="nop"))
-    subject.ask(role_add=pb.AuthRoleAddRequest(name="web"))
+    subject.submit(user_add=pb.AuthUserAddRequest(name="ann", hashedPassword="$2a$"))
+    subject.submit(user_add=pb.AuthUserAddRequest(name="nop"))
+    subject.submit(role_add=pb.AuthRoleAddRequest(name="web"))
     permission = pb.Permission(key=b"a", range_end=b"b", permType=2)
     grant = pb.AuthRoleGrantPermissionRequest(name="web", perm=permission)
-    subject.ask(role_grant_permission=grant)
-    subject.ask(user_grant_role=pb.AuthUserGrantRoleRequest(user="ann", role="web"))
+    subject.submit(role_grant_permission=grant)
+    subject.submit(user_grant_role=pb.AuthUserGrantRoleRequest(user="ann", role="web"))
     return subject
 
 

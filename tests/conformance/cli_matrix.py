@@ -164,10 +164,10 @@ class CliMatrix:
         """Delete all keys, and bring all four servers to the same index."""
         servers = list(self.servers.values())
         for server in servers:
-            listed = json.loads(server.ask("/v2/keys")[2])["node"].get("nodes", [])
+            listed = json.loads(server.fetch("/v2/keys")[2])["node"].get("nodes", [])
             for node in listed:
-                server.ask(f"/v2/keys{quote(node['key'])}?recursive=true", "DELETE")
+                server.fetch(f"/v2/keys{quote(node['key'])}?recursive=true", "DELETE")
         self.index = max(server.etcd_index() for server in servers)
         for server in servers:
             while server.etcd_index() < self.index:
-                server.ask("/v2/keys/_filler", "PUT", "value=")
+                server.fetch("/v2/keys/_filler", "PUT", "value=")

@@ -151,8 +151,8 @@ def follower_pair(oracle, tmp_path_factory) -> Iterator[ServerPair]:
 def check(pair: ServerPair, row: Row) -> None:
     """Assert that the servers respond alike, unless the row expects a difference."""
     difference = pair.difference(row)
-    if row.meant and SUBJECT is Implementation.KVD:
-        assert difference, f"no longer differs, though meant: {row.meant}"
+    if row.deviation and SUBJECT is Implementation.KVD:
+        assert difference, f"the deliberate deviation is gone: {row.deviation}"
     else:
         assert not difference, difference
 
@@ -175,8 +175,8 @@ def v3_agree(v3_pair) -> Callable[[V3Row], None]:
 
     def agree(row: V3Row) -> None:
         difference = v3_pair.difference(row.steps(v3_pair.begin()))
-        if row.meant and SUBJECT is Implementation.KVD:
-            assert difference, f"no longer differs, though meant: {row.meant}"
+        if row.deviation and SUBJECT is Implementation.KVD:
+            assert difference, f"the deliberate deviation is gone: {row.deviation}"
         else:
             assert not difference, difference
 

@@ -81,13 +81,13 @@ class Row:
     """
     One conformance case: a description, and the steps that exercise it.
 
-    :ivar meant: why kvd deliberately differs from etcd here, or an empty string.
+    :ivar deviation: why kvd deliberately differs from etcd here, or an empty string.
     :ivar listens: True to compare the remaining events of open watches at the end.
     """
 
     name: str
     steps: tuple[Step, ...]
-    meant: str = ""
+    deviation: str = ""
     listens: bool = False
 
     @property
@@ -107,8 +107,8 @@ class Row:
         )
 
 
-def row(name: str, *steps: Step, meant: str = "") -> Row:
-    return Row(name, steps, meant)
+def row(name: str, *steps: Step, deviation: str = "") -> Row:
+    return Row(name, steps, deviation)
 
 
 def request_bytes(

@@ -68,7 +68,7 @@ class ComparedServer:
             self._main.close()
             self._main = None
 
-    def ask(
+    def fetch(
         self, method: str, target: str, form: str | None = None, *, user: str = ""
     ) -> WireResponse:
         """
@@ -97,7 +97,7 @@ class ComparedServer:
         return response
 
     def etcd_index(self) -> int:
-        return int(self.ask("GET", "/v2/keys/").header("X-Etcd-Index") or -1)
+        return int(self.fetch("GET", "/v2/keys/").header("X-Etcd-Index") or -1)
 
     def counters(self) -> dict[str, int]:
         """
@@ -106,7 +106,7 @@ class ComparedServer:
         Closed connections and expired TTLs update those counters at unpredictable
         times.
         """
-        counters: dict[str, int] = json.loads(self.ask("GET", "/v2/stats/store").body)
+        counters: dict[str, int] = json.loads(self.fetch("GET", "/v2/stats/store").body)
         return {
             name: count
             for name, count in counters.items()
@@ -149,7 +149,7 @@ class ComparedServer:
         self, method: str, target: str, form: str | None = None, *, user: str = ""
     ) -> NormalizedResponse:
         now = time.time()
-        response = self.ask(method, target, form, user=user)
+        response = self.fetch(method, target, form, user=user)
         if method == "HEAD" and "wait" not in target and not user:
             response = self._check_head_length(response, target)
         return self._normalize(response, now, sorted_nodes="sorted=true" in target)
@@ -163,7 +163,7 @@ class ComparedServer:
         """
         Check a HEAD response's length against a GET, since timestamps make it vary.
         """
-        length = self.ask("GET", target).header("Content-Length")
+        length = self.fetch("GET", target).header("Content-Length")
         return answer._replace(
             headers=tuple(
                 (name, "<as the GET's>" if name == "Content-Length" else value)
@@ -200,7 +200,7 @@ class ComparedServer:
     def _until_gone(self, target: str) -> NormalizedResponse:
         deadline = time.monotonic() + WAIT_TIMEOUT_SECONDS
         while True:
-            response = self.ask("GET", target)
+            response = self.fetch("GET", target)
             if response.code == 404 or time.monotonic() > deadline:
                 return self._normalize(response, time.time(), sorted_nodes=False)
             time.sleep(0.02)
@@ -235,12 +235,12 @@ class ComparedServer:
         """Delete the row's keys, once none of them is about to expire."""
         deadline = time.monotonic() + WAIT_TIMEOUT_SECONDS
         while time.monotonic() < deadline:
-            response = self.ask("GET", f"{prefix}?recursive=true")
+            response = self.fetch("GET", f"{prefix}?recursive=true")
             ends = EXPIRATION.findall(response.body)
             if not any(epoch_seconds(*end) < time.time() + 0.1 for end in ends):
                 break
             time.sleep(0.02)
-        self.ask("DELETE", f"{prefix}?recursive=true")
+        self.fetch("DELETE", f"{prefix}?recursive=true")
 
     def listen(self, heard: dict[str, list[NormalizedResponse]]) -> bool:
         """
@@ -311,7 +311,7 @@ class ServerPair:
                 return oracle
             lagging = self.oracle if oracle < subject else self.subject
             for _ in range(abs(oracle - subject)):
-                lagging.ask("PUT", "/v2/keys/_filler", "value=")
+                lagging.fetch("PUT", "/v2/keys/_filler", "value=")
 
     def difference(self, row: Row) -> str:
         """

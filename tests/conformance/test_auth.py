@@ -334,7 +334,7 @@ WHO = [
     row(
         "an empty name is nobody",
         "as :pw GET $/x",
-        meant="etcd's handler panics and drops the connection",
+        deviation="etcd's handler panics and drops the connection",
     ),
     row(
         "the order of checks: method, parameters, credentials",
@@ -492,7 +492,7 @@ MAY = [
         as_root(role("nothing", permissions=kv('[""]'))),
         as_root(user("odd", roles='["nothing"]', password=PASSWORD)),
         "as odd:pw GET /v2/keys",
-        meant="etcd's handler panics and drops the connection",
+        deviation="etcd's handler panics and drops the connection",
     ),
 ]
 
@@ -517,7 +517,7 @@ def guarded_pair(auth_pair):
             user("root", password=PASSWORD),
             f"PUT {SWITCH}",
         ):
-            side.ask(*step.split(maxsplit=2))
+            side.fetch(*step.split(maxsplit=2))
     return auth_pair
 
 
@@ -526,7 +526,7 @@ def fresh_pair(lone_servers):
     """Another server pair, with a root user, for the random sequences."""
     pair = ServerPair(*(ComparedServer(server.port) for server in lone_servers()))
     for side in pair.sides:
-        side.ask(*user("root", password=PASSWORD).split(maxsplit=2))
+        side.fetch(*user("root", password=PASSWORD).split(maxsplit=2))
     yield pair
     pair.close()
 

@@ -224,8 +224,8 @@ def test_user_and_role_commands_print_the_same_as_etcdctl(servers, commands):
             for server in servers:
                 said = run_command(server, program, command, *stdin)
                 reported = expected.setdefault(f"{place}: {command}", said)
-                assert said == reported, (name, server.make, command)
-                assert said[0] == status, (name, server.make, said)
+                assert said == reported, (name, server.implementation, command)
+                assert said[0] == status, (name, server.implementation, said)
 
 
 # Only etcdctl follows redirects, which members never send.

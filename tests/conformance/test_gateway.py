@@ -34,16 +34,16 @@ class Row:
     One conformance case for the JSON gateway.
 
     :ivar steps: each has a path under ``/v3/``, a body, and optional header lines.
-    :ivar meant: why kvd deliberately differs from etcd here, or an empty string.
+    :ivar deviation: why kvd deliberately differs from etcd here, or an empty string.
     """
 
     name: str
     steps: tuple[tuple[str, ...], ...]
-    meant: str = ""
+    deviation: str = ""
 
 
-def row(name: str, *steps: tuple[str, ...], meant: str = "") -> Row:
-    return Row(name, steps, meant)
+def row(name: str, *steps: tuple[str, ...], deviation: str = "") -> Row:
+    return Row(name, steps, deviation)
 
 
 def invalid_request(body: str) -> tuple[str, str]:
@@ -143,7 +143,7 @@ ROWS = [
         "base64 for URLs and without its end is refused",
         invalid_request('{"key":"YQ"}'),
         invalid_request('{"key":"Y-_="}'),
-        meant="newer releases of etcd take both",
+        deviation="newer releases of etcd take both",
     ),
     row(
         "leases are granted, kept alive and revoked",
@@ -240,18 +240,18 @@ ROWS = [
     row(
         "alarms come with a header",
         ("maintenance/alarm", "{}"),
-        meant="as in newer releases of etcd",
+        deviation="as in newer releases of etcd",
     ),
     row("unknown paths", ("kv/range/", "{}"), ("nothing", "{}"), ("", "{}")),
     row(
         "paths of releases to come",
         ("maintenance/hashkv", "{}"),
-        meant="as in newer releases of etcd",
+        deviation="as in newer releases of etcd",
     ),
     row(
         "a null among messages",
         (TXN, '{"compare":[null]}'),
-        meant="etcd closes the connection",
+        deviation="etcd closes the connection",
     ),
 ]
 
@@ -262,7 +262,7 @@ class Member:
     def __init__(self, port: int) -> None:
         self._port = port
 
-    def ask(self, path: str, body: str, *fields: str, method: str = "POST") -> str:
+    def fetch(self, path: str, body: str, *fields: str, method: str = "POST") -> str:
         """Send a request, and return the status, gateway headers and body as text."""
         data = body.encode()
         head = "".join(f"{field}\r\n" for field in fields)
@@ -318,21 +318,21 @@ def members(lone_servers) -> list[Member]:
 @pytest.mark.parametrize("row", ROWS, ids=lambda row: row.name)
 def test_gateway_responses_match_etcd(members, row):
     for path, *rest in row.steps:
-        etcd, kvd = [member.ask(f"/v3/{path}", *rest) for member in members]
-        if row.meant and SUBJECT is Implementation.KVD:
-            assert etcd != kvd, f"no longer differs, though meant: {row.meant}"
+        etcd, kvd = [member.fetch(f"/v3/{path}", *rest) for member in members]
+        if row.deviation and SUBJECT is Implementation.KVD:
+            assert etcd != kvd, f"the deliberate deviation is gone: {row.deviation}"
         else:
             assert kvd == etcd, (path, rest)
 
 
 @pytest.mark.parametrize("method", ["GET", "PUT", "DELETE", "PATCH"])
 def test_gateway_rejects_methods_other_than_post(members, method):
-    etcd, kvd = [member.ask("/v3/kv/range", "", method=method) for member in members]
+    etcd, kvd = [member.fetch("/v3/kv/range", "", method=method) for member in members]
     assert etcd == kvd
 
 
 def test_v3beta_prefix_is_an_alias(members):
-    etcd, kvd = [member.ask("/v3beta/kv/range", f"{{{KEY}}}") for member in members]
+    etcd, kvd = [member.fetch("/v3beta/kv/range", f"{{{KEY}}}") for member in members]
     assert etcd == kvd
     assert json.loads(kvd.partition("] ")[2])["header"]
 
@@ -340,8 +340,8 @@ def test_v3beta_prefix_is_an_alias(members):
 def test_abandoned_lock_request_leaves_no_key(members):
     for member in members:
         for lease in (82, 83):
-            member.ask("/v3/lease/grant", f'{{"ID":{lease},"TTL":600}}')
-        assert "ZC81Mg" in member.ask("/v3/lock/lock", '{"name":"ZA==","lease":82}')
+            member.fetch("/v3/lease/grant", f'{{"ID":{lease},"TTL":600}}')
+        assert "ZC81Mg" in member.fetch("/v3/lock/lock", '{"name":"ZA==","lease":82}')
         waiting = ("/v3/lock/lock", '{"name":"ZA==","lease":83}', "Grpc-Timeout: 200m")
-        assert "context deadline exceeded" in member.ask(*waiting)
-        until(lambda: "kvs" not in member.ask("/v3/kv/range", '{"key":"ZC81Mw=="}'))
+        assert "context deadline exceeded" in member.fetch(*waiting)
+        until(lambda: "kvs" not in member.fetch("/v3/kv/range", '{"key":"ZC81Mw=="}'))

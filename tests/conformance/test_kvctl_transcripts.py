@@ -540,7 +540,7 @@ def test_environment_variables_are_read_like_etcdctl(four):
 
 
 def test_commands_from_the_etcd_guide_give_the_same_results(four):
-    member = json.loads(first_server(four).ask("/v2/members")[2])["members"][0]["id"]
+    member = json.loads(first_server(four).fetch("/v2/members")[2])["members"][0]["id"]
     four.words["member"] = member  # all four servers have the same ID
     four.agree(GUIDE)
 

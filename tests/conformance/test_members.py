@@ -215,7 +215,7 @@ def sides(clusters: list[list[Server]], *, leader: bool) -> tuple[MemberSide, ..
         leads = servers[0].leader_name()
         server = next(item for item in servers if (item.name == leads) == leader)
         common = {server.cluster_id(): "<cluster>"}
-        for member in json.loads(server.ask("/v2/members")[2])["members"]:
+        for member in json.loads(server.fetch("/v2/members")[2])["members"]:
             if not member["name"]:
                 continue  # removed, but this server has not applied that yet
             name = "leader" if member["name"] == leads else "follower"
@@ -317,7 +317,7 @@ def test_member_add_update_and_remove_match_etcd(who, request) -> None:
     steps = member_lifecycle_steps(first)
     check(pair, row("a member's life", *with_pauses(steps)))
     for side in pair.sides:
-        assert side.ask("GET", "/v2/members").body.count(b'"name":""') == 0
+        assert side.fetch("GET", "/v2/members").body.count(b'"name":""') == 0
     pair.close()
 
 
@@ -422,7 +422,7 @@ def test_change_that_would_lose_the_quorum_is_rejected(make_clusters) -> None:
     pair = ServerPair(*sides(clusters, leader=True))
     ids: list[dict[str, str]] = []
     for servers, side in zip(clusters, pair.sides, strict=True):
-        listed = json.loads(servers[0].ask("/v2/members")[2])["members"]
+        listed = json.loads(servers[0].fetch("/v2/members")[2])["members"]
         others = [item for item in servers if item.port != side.port]
         ids.append({item["name"]: item["id"] for item in listed})
         ids[-1]["dead"], ids[-1]["alive"] = (ids[-1][item.name] for item in others)

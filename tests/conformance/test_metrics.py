@@ -220,7 +220,9 @@ def test_watcher_gauge_counts_pending_watches(pair) -> None:
 
 
 def test_debug_vars_match_etcd(pair) -> None:
-    documents = [json.loads(side.ask("GET", "/debug/vars").body) for side in pair.sides]
+    documents = [
+        json.loads(side.fetch("GET", "/debug/vars").body) for side in pair.sides
+    ]
     assert list(documents[0]) == list(documents[1])
     if SUBJECT is Implementation.KVD:
         assert documents[1]["memstats"].keys() <= documents[0]["memstats"].keys()
@@ -277,7 +279,7 @@ def test_metrics_port_responses_match_etcd(oracle, tmp_path) -> None:
         for row in PORT_ROWS:
             assert next(pair.step_differences(row.steps), "") == ""
         for method in ("GET", "PUT", "HEAD"):
-            heads = [side.ask(method, "/metrics") for side in pair.sides]
+            heads = [side.fetch(method, "/metrics") for side in pair.sides]
             assert heads[0].code == heads[1].code == 200
             assert heads[0].header("Content-Type") == heads[1].header("Content-Type")
         pair.close()
@@ -326,4 +328,4 @@ def _wait_for(server, name: str, label: str, count: int) -> None:
         assert all(label in dict(labels) for labels in found)
         return sum(map(bool, found.values())) >= count
 
-    until(told, f"{name} of {server.make.value}")
+    until(told, f"{name} of {server.implementation.value}")

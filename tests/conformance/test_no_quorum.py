@@ -69,7 +69,7 @@ def failing(make_clusters) -> list[list[Server]]:
 def _names(servers: list[Server]) -> dict[str, str]:
     """Map cluster-specific strings, such as IDs and URLs, to shared placeholders."""
     names = {servers[0].cluster_id(): "<cluster>"}
-    for member in json.loads(servers[0].ask("/v2/members")[2])["members"]:
+    for member in json.loads(servers[0].fetch("/v2/members")[2])["members"]:
         names[member["id"]] = f"<id of {member['name']}>"
         for url in member["peerURLs"] + member["clientURLs"]:
             names[url] = f"<a URL of {member['name']}>"
@@ -83,7 +83,7 @@ def test_three_member_cluster_starts_at_index_seven(clusters) -> None:
 
 def test_ids_are_derived_from_peer_urls_and_token(clusters) -> None:
     for servers in clusters:
-        members = json.loads(servers[0].ask("/v2/members")[2])["members"]
+        members = json.loads(servers[0].fetch("/v2/members")[2])["members"]
         for member in members:
             digest = hashlib.sha1(f"{member['peerURLs'][0]}etcd-cluster".encode())
             assert member["id"] == f"{int(digest.hexdigest()[:16], 16):x}"
@@ -97,7 +97,7 @@ def test_ids_are_derived_from_peer_urls_and_token(clusters) -> None:
 def test_all_members_report_the_same_members_leader_and_machines(clusters) -> None:
     for servers in clusters:
         for path in ("/v2/members", "/v2/members/leader", "/v2/machines"):
-            bodies = {server.ask(path)[2] for server in servers}
+            bodies = {server.fetch(path)[2] for server in servers}
             assert len(bodies) == 1
         assert bodies == {", ".join(sorted(item.url for item in servers)).encode()}
 
@@ -107,7 +107,7 @@ def test_only_the_leader_reports_follower_statistics(clusters) -> None:
     for servers in clusters:
         leader = servers[0].leader_name()
         for server in sorted(servers, key=lambda each: each.name != leader):
-            status, _, body = server.ask("/v2/stats/leader")
+            status, _, body = server.fetch("/v2/stats/leader")
             shapes.append((status, _shape(json.loads(body))))
     half = len(shapes) // 2
     assert shapes[:half] == shapes[half:]
@@ -145,7 +145,7 @@ def test_writes_are_counted_on_all_members_and_gets_only_locally(clusters) -> No
         members = (pending, *others)
         before = [_store_counters(member) for member in members]
         for method, path, form in AT_A_FOLLOWER:
-            assert pending.ask(path, method, form)[0]
+            assert pending.fetch(path, method, form)[0]
         until(
             lambda: all(
                 _store_counters(each)["expireCount"] == was["expireCount"] + 1
@@ -188,9 +188,9 @@ def test_self_stats_of_leader_and_followers_match_etcd(clusters) -> None:
         names = _names(servers)
         leader = servers[0].leader_name()
         for _ in range(3):
-            servers[0].ask("/v2/keys/traffic", "PUT", "value=1")
+            servers[0].fetch("/v2/keys/traffic", "PUT", "value=1")
         for server in sorted(servers, key=lambda each: each.name != leader):
-            about = json.loads(server.ask("/v2/stats/self")[2])
+            about = json.loads(server.fetch("/v2/stats/self")[2])
             assert list(about["leaderInfo"]) == ["leader", "uptime", "startTime"]
             reported.append(
                 (
@@ -211,7 +211,7 @@ def test_self_stats_of_leader_and_followers_match_etcd(clusters) -> None:
 
 
 def _store_counters(server: Server) -> dict[str, int]:
-    counted: dict[str, int] = json.loads(server.ask("/v2/stats/store")[2])
+    counted: dict[str, int] = json.loads(server.fetch("/v2/stats/store")[2])
     return counted
 
 
@@ -231,7 +231,7 @@ def test_member_without_quorum_responds_like_etcd(failing) -> None:
     last = []
     for servers in failing:
         leader = servers[0].leader_name()
-        assert servers[0].ask("/v2/keys/a", "PUT", "value=1")[0] == 201
+        assert servers[0].fetch("/v2/keys/a", "PUT", "value=1")[0] == 201
         last.append(next(at for at, item in enumerate(servers) if item.name == leader))
     names = [_names(servers) for servers in failing]
     for servers, survivor in zip(failing, last, strict=True):
@@ -275,18 +275,18 @@ def _check_statistics_without_a_leader(server: Server) -> None:
     """
     Without a quorum, etcd still claims to lead, whereas kvd reports its real state.
     """
-    about = json.loads(server.ask("/v2/stats/self")[2])
-    if server.make is Implementation.KVD:
+    about = json.loads(server.fetch("/v2/stats/self")[2])
+    if server.implementation is Implementation.KVD:
         assert about["state"] == "StateFollower"
         assert about["leaderInfo"]["leader"] == ""
         assert about["leaderInfo"]["uptime"] == "0s"
     else:
         assert about["state"] == "StateLeader"
         assert about["leaderInfo"]["leader"] == about["id"]
-    status = json.loads(server.ask("/debug/vars")[2])["raft.status"]
+    status = json.loads(server.fetch("/debug/vars")[2])["raft.status"]
     assert (status["lead"], status["progress"]) == ("0", {})
     assert status["raftState"] != "StateLeader"
-    assert server.ask("/metrics")[2].count(b"\netcd_server_has_leader 0") == 1
+    assert server.fetch("/metrics")[2].count(b"\netcd_server_has_leader 0") == 1
 
 
 def _timed_step(side: ComparedServer, step: Step) -> tuple[str, float]:
@@ -315,6 +315,6 @@ def test_cluster_recovers_when_a_second_member_returns(failing) -> None:
         down = next(server for server in servers if not server.running)
         down.start()
         down.wait_ready(index=1)
-        responses.append(down.ask("/v2/keys/back", "PUT", "value=1")[0])
-        responses.append(down.ask("/v2/keys/back?quorum=true")[0])
+        responses.append(down.fetch("/v2/keys/back", "PUT", "value=1")[0])
+        responses.append(down.fetch("/v2/keys/back?quorum=true")[0])
     assert responses == [201, 200] * 2

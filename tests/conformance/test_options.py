@@ -31,23 +31,23 @@ class InvalidOptionCase:
     """
     An invalid command line, and the expected error.
 
-    :ivar said: text that both must print, compared case-insensitively.
+    :ivar output: text that both must print, compared case-insensitively.
     :ivar file: the content of ``options.yml``, passed as the config file if not empty.
-    :ivar meant: why kvd's message or exit status deliberately differs.
+    :ivar deviation: why kvd's message or exit status deliberately differs.
     """
 
     name: str
     flags: tuple[str, ...]
     status: int
-    said: tuple[str, ...]
+    output: tuple[str, ...]
     file: str = ""
     environ: tuple[tuple[str, str], ...] = ()
-    meant: str = ""
+    deviation: str = ""
 
 
-def flags(name: str, *arguments: str, status: int, said: str | tuple[str, ...]):
+def flags(name: str, *arguments: str, status: int, output: str | tuple[str, ...]):
     return InvalidOptionCase(
-        name, arguments, status, (said,) if isinstance(said, str) else said
+        name, arguments, status, (output,) if isinstance(output, str) else output
     )
 
 
@@ -57,34 +57,37 @@ def value(option: str, text: str) -> InvalidOptionCase:
         f"{option} {text}",
         f"--{option}={text}",
         status=2,
-        said=(option, f'"{text}"'),
+        output=(option, f'"{text}"'),
     )
 
 
-def url(option: str, text: str, said: str, status: int = 2) -> InvalidOptionCase:
-    return flags(f"{option} {text}", f"--{option}", text, status=status, said=said)
+def url(option: str, text: str, output: str, status: int = 2) -> InvalidOptionCase:
+    return flags(f"{option} {text}", f"--{option}", text, status=status, output=output)
 
 
-def file(name: str, content: str, *said: str) -> InvalidOptionCase:
-    return InvalidOptionCase(name, (), 1, said, content)
+def file(name: str, content: str, *output: str) -> InvalidOptionCase:
+    return InvalidOptionCase(name, (), 1, output, content)
 
 
 ADVERTISED = ("--advertise-client-urls", "http://127.0.0.1:1")
 ROWS = [
-    flags("a word", "word", status=1, said="'word' is not a valid flag"),
-    flags("a lone dash", "-", status=1, said="'-' is not a valid flag"),
-    flags("three dashes", "---name=x", status=2, said="bad flag syntax: ---name=x"),
-    flags("no name", "--=x", status=2, said="bad flag syntax: --=x"),
-    flags("no value", "--name", status=2, said="flag needs an argument: -name"),
+    flags("a word", "word", status=1, output="'word' is not a valid flag"),
+    flags("a lone dash", "-", status=1, output="'-' is not a valid flag"),
+    flags("three dashes", "---name=x", status=2, output="bad flag syntax: ---name=x"),
+    flags("no name", "--=x", status=2, output="bad flag syntax: --=x"),
+    flags("no value", "--name", status=2, output="flag needs an argument: -name"),
     flags(
-        "no such flag", "--nme=x", status=2, said="flag provided but not defined: -nme"
+        "no such flag",
+        "--nme=x",
+        status=2,
+        output="flag provided but not defined: -nme",
     ),
     flags(
         "a boolean and a word",
         "--pre-vote",
         "false",
         status=1,
-        said="'false' is not a valid flag",
+        output="'false' is not a valid flag",
     ),
     *(
         value(option, text)
@@ -128,7 +131,7 @@ ROWS = [
         "--initial-cluster=default=http://127.0.0.1:1",
         "--discovery=http://127.0.0.1:1/v2/keys/t",
         status=1,
-        said='multiple discovery or bootstrap flags are set. Choose one of "initial-'
+        output='multiple discovery or bootstrap flags are set. Choose one of "initial-'
         'cluster", "discovery" or "discovery-srv"',
     ),
     url("listen-client-urls", "x", "URL scheme must be http, https, unix, or unixs: x"),
@@ -170,35 +173,37 @@ ROWS = [
         "an election in less than five heartbeats",
         "--election-timeout=400",
         status=1,
-        said="--election-timeout[400ms] should be at least as 5 times as "
+        output="--election-timeout[400ms] should be at least as 5 times as "
         "--heartbeat-interval[100ms]",
     ),
     flags(
         "an election after a minute",
         "--election-timeout=60000",
         status=1,
-        said="--election-timeout[60000ms] is too long, and should be set less than "
+        output="--election-timeout[60000ms] is too long, and should be set less than "
         "50000ms",
     ),
     flags(
         "no heartbeat",
         "--heartbeat-interval=0",
         status=1,
-        said="--heartbeat-interval must be >0 (set to 0ms)",
+        output="--heartbeat-interval must be >0 (set to 0ms)",
     ),
     flags(
         "no election",
         "--election-timeout=0",
         "--heartbeat-interval=100",
         status=1,
-        said="--election-timeout must be >0 (set to 0ms)",
+        output="--election-timeout must be >0 (set to 0ms)",
     ),
-    flags("a logger", "--logger=log4j", status=1, said='unknown logger option "log4j"'),
+    flags(
+        "a logger", "--logger=log4j", status=1, output='unknown logger option "log4j"'
+    ),
     flags(
         "a compaction",
         "--auto-compaction-mode=never",
         status=1,
-        said='unknown auto-compaction-mode "never"',
+        output='unknown auto-compaction-mode "never"',
     ),
     flags(
         "another name",
@@ -207,7 +212,7 @@ ROWS = [
         "--listen-peer-urls",
         ANY_PORT,
         status=1,
-        said='couldn\'t find local name "a" in the initial cluster configuration',
+        output='couldn\'t find local name "a" in the initial cluster configuration',
     ),
     flags(
         "other peer URLs",
@@ -216,7 +221,7 @@ ROWS = [
         "--listen-peer-urls",
         ANY_PORT,
         status=1,
-        said="--initial-cluster has default=http://127.0.0.1:2 but missing from "
+        output="--initial-cluster has default=http://127.0.0.1:2 but missing from "
         "--initial-advertise-peer-urls=http://127.0.0.1:1",
     ),
     flags(
@@ -226,7 +231,7 @@ ROWS = [
         "--listen-peer-urls",
         ANY_PORT,
         status=1,
-        said="initial cluster b=http://127.0.0.1:1,default=http://127.0.0.1:1 has "
+        output="initial cluster b=http://127.0.0.1:1,default=http://127.0.0.1:1 has "
         "duplicate url",
     ),
     flags(
@@ -236,14 +241,14 @@ ROWS = [
         "--listen-peer-urls",
         ANY_PORT,
         status=1,
-        said="TLS key/cert (--cert-file, --key-file) must be provided for client url "
+        output="TLS key/cert (--cert-file, --key-file) must be provided for client url "
         "https://127.0.0.1:0 with HTTPS scheme",
     ),
     flags(
         "no such file",
         "--config-file=none.yml",
         status=1,
-        said=("none.yml", "no such file or directory"),
+        output=("none.yml", "no such file or directory"),
     ),
     file("a file that is no mapping", "- x\n"),
     file("a file that is no YAML", "a: b: c\n", "yaml: "),
@@ -267,7 +272,7 @@ ROWS = [
         ("--log-level=loud",),
         2,
         ('"loud"',),
-        meant="etcd panics",
+        deviation="etcd panics",
     ),
 ]
 
@@ -297,12 +302,12 @@ def test_invalid_option_is_reported_as_in_etcd(
     reported = capsys.readouterr().err
     assert etcd.returncode == wrong.status
     assert ended.value.code == wrong.status
-    for words in wrong.said:
+    for words in wrong.output:
         assert words.lower() in (etcd.stdout + etcd.stderr).lower()
         assert words.lower() in reported.lower()
     assert all(line.startswith("kvd: ") for line in reported.splitlines())
     assert "Traceback" not in reported
-    if wrong.meant:
+    if wrong.deviation:
         assert "panic" in etcd.stderr
 
 

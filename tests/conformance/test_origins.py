@@ -91,7 +91,7 @@ ALLOWED = [
 ]
 
 MISDIRECTED = [
-    row(sentence, request, meant="the text of 421 is kvd's own")
+    row(sentence, request, deviation="the text of 421 is kvd's own")
     for sentence, request in (
         ("another host is misdirected", ask(b"/version", host=b"bad.example")),
         (
@@ -130,7 +130,7 @@ BY_DEFAULT = row(
     ask(b"/version"),
     from_(A, b"/v2/keys"),
     from_(A, b"/v2/keys", b"OPTIONS"),
-    meant="etcd lets the pages of all sites read",
+    deviation="etcd lets the pages of all sites read",
 )
 
 

@@ -227,7 +227,8 @@ SOURCES = [
         "a form of a byte more is too large",
         put("application/x-www-form-urlencoded", b"value=" + b"x" * (10 * MIB - 5)),
         "GET $/a",
-        meant="the same answer; kvd then closes the connection, etcd reads up to 256 "
+        deviation="the same answer; kvd then closes the connection, etcd reads up "
+        "to 256 "
         "KiB "
         "more away and keeps it",
     ),

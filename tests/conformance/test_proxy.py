@@ -85,7 +85,7 @@ def stands(oracle, tmp_path_factory) -> Iterator[list[ProxySetup]]:
             if not server.running:
                 server.start()
         for server in servers:
-            until(lambda server=server: server.ask(LOCAL)[0])
+            until(lambda server=server: server.fetch(LOCAL)[0])
         yield instance
     finally:
         kill_all(servers)
@@ -148,7 +148,8 @@ FORWARDED = [
         "a watch that hits the history",
         "PUT $/a value=1",
         "GET $/a?wait=true&waitIndex=@1",
-        meant="what comes in pieces is passed on in pieces, not held back for its end",
+        deviation="what comes in pieces is passed on in pieces, not held back for "
+        "its end",
     ),
     row("a watch that is none", "GET $/a?wait=true&waitIndex=x", "GET $/a?wait=x"),
     row(
@@ -246,7 +247,7 @@ FORWARDED = [
     row(
         "no request",
         RawStep(b"GET /a b HTTP/1.1\r\nHost: s\r\n\r\n"),
-        meant="what is no HTTP at all gets no answer, as at the port of a member",
+        deviation="what is no HTTP at all gets no answer, as at the port of a member",
     ),
 ]  # fmt: skip
 
@@ -305,7 +306,7 @@ def test_proxy_with_a_dead_member_matches_etcd(stands) -> None:
         # After the first failure, the endpoint is skipped for five seconds.
         steps = ("PUT /v2/keys/a value=1", "PUT /v2/keys/a value=1", "GET /v2/keys/a")
         assert not list(pair.step_differences((*steps, f"GET {LOCAL}")))
-        status, _, body = stands[1].forwarding.ask("/v2/keys/a")
+        status, _, body = stands[1].forwarding.fetch("/v2/keys/a")
         assert status == 503
         assert "zero endpoints" in json.loads(body)["message"]
     finally:

@@ -154,7 +154,7 @@ def test_key_whose_ttl_elapsed_during_downtime_expires_after_restart(
 
 def _statistics(side: ComparedServer) -> dict[str, int]:
     """Return the store's statistics in etcd's order, including the watchers."""
-    return json.loads(side.ask("GET", "/v2/stats/store").body)
+    return json.loads(side.fetch("GET", "/v2/stats/store").body)
 
 
 def _without_gets(counters: dict[str, int]) -> list[tuple[str, int]]:

@@ -126,11 +126,11 @@ def test_client_certificate_names_the_user(servers):
     guest, root = ComparedServer(kvd.port), ComparedServer(kvd.tls_port)
     try:
         account = '{"user":"root","password":"pw"}'
-        assert guest.ask("PUT", f"{USERS}/root", account).code == 201
-        assert guest.ask("PUT", SWITCH).code == 200
-        assert guest.ask("GET", USERS).code == 401
-        assert root.ask("GET", USERS).code == 200
-        assert root.ask("DELETE", SWITCH).code == 200
+        assert guest.fetch("PUT", f"{USERS}/root", account).code == 201
+        assert guest.fetch("PUT", SWITCH).code == 200
+        assert guest.fetch("GET", USERS).code == 401
+        assert root.fetch("GET", USERS).code == 200
+        assert root.fetch("DELETE", SWITCH).code == 200
     finally:
         guest.close()
         root.close()

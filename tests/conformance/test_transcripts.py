@@ -49,7 +49,7 @@ class Operator:
             ): "<no URL>",
         }
         self.ids: dict[str, str] = {}
-        members = json.loads(servers[0].ask("/v2/members")[2])["members"]
+        members = json.loads(servers[0].fetch("/v2/members")[2])["members"]
         by_name = {member["name"]: member for member in members}
         for word, server in zip(
             ("first", "second", "third"), self.servers, strict=True

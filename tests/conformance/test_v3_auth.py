@@ -177,11 +177,11 @@ USELESS_PERMISSIONS = [(b"/a", b"/0"), (b"/a", b"/a"), (b"", b"/a")]
 
 def run_table(pair, rows):
     """Make the calls of a table. Those with a stated reason are expected to differ."""
-    for path, fields, *meant in rows:
+    for path, fields, *deviation in rows:
         full = path if path.startswith("/") else f"/etcdserverpb.Auth/{path}"
-        if meant:
+        if deviation:
             oracle, subject = (side.call(full, **fields) for side in pair.sides)
-            assert oracle != subject, f"{full} {fields}: {meant[0]}?"
+            assert oracle != subject, f"{full} {fields}: {deviation[0]}?"
         else:
             pair.agree(full, **fields)
 

@@ -50,21 +50,21 @@ def sample_puts(_at):
     ]
 
 
-def row(name, steps, meant=""):
+def row(name, steps, deviation=""):
     """
     Build a row. ``steps`` is a list, or a function of the row's starting revision.
     """
-    return Row(name, steps if callable(steps) else lambda _at: steps, meant)
+    return Row(name, steps if callable(steps) else lambda _at: steps, deviation)
 
 
-def row_with_sample_keys(name, steps, meant=""):
+def row_with_sample_keys(name, steps, deviation=""):
     """
     Build a row that first writes the sample keys, ending at the base revision + 9.
     """
     return row(
         name,
         lambda at: sample_puts(at) + (steps(at) if callable(steps) else steps),
-        meant,
+        deviation,
     )
 
 
@@ -142,7 +142,9 @@ RANGES = [
         "revisions that are not kept, or not yet",
         lambda at: [get("a", revision=each) for each in (1, at - 1, at + 10, -5)],
     ),
-    row("an unknown sort order", [get("a", sort_order=7)], meant="refused since 3.6"),
+    row(
+        "an unknown sort order", [get("a", sort_order=7)], deviation="refused since 3.6"
+    ),
 ]
 
 PUTS = [
@@ -267,12 +269,12 @@ COMPARISONS = [
     row(
         "an unknown result",
         [txn([pb.Compare(key=b"a", result=9)])],
-        meant="refused instead of passed",
+        deviation="refused instead of passed",
     ),
     row(
         "an unknown target",
         [txn([pb.Compare(key=b"a", target=9)])],
-        meant="refused instead of passed",
+        deviation="refused instead of passed",
     ),
 ]
 
@@ -358,12 +360,12 @@ TRANSACTIONS = [
     row(
         "a key that is put in an inner transaction, and deleted in the next one",
         [txn([], [txn([], [put("a")]), txn([], [delete("a")])])],
-        meant="etcd finds the overlap in the other order only",
+        deviation="etcd finds the overlap in the other order only",
     ),
     row(
         "a key that is put, and in a deletion without an end",
         [txn([], [delete("a", "\0"), put("b")])],
-        meant="etcd does not see the overlap",
+        deviation="etcd does not see the overlap",
     ),
     row(
         "one refusal, and nothing is done",
@@ -396,7 +398,7 @@ TRANSACTIONS = [
     row(
         "a range of a negative revision",
         [txn([], [get("a", revision=-1)])],
-        meant="the newest one, as outside of transactions",
+        deviation="the newest one, as outside of transactions",
     ),
     row(
         "too many operations",
@@ -414,7 +416,7 @@ TRANSACTIONS = [
     row(
         "very many operations in inner transactions",
         [txn([], [txn([], [get("a")] * 64)] * 64)],
-        meant="etcd has no limit to all of them together",
+        deviation="etcd has no limit to all of them together",
     ),
     row(
         "errors in their order",
@@ -464,7 +466,7 @@ COMPACTIONS = [
     row_with_sample_keys(
         "the checksum at the compaction itself",
         lambda at: [compact(at + 5), pb.HashKVRequest(revision=at + 5)],
-        meant="etcd answers it from 3.5 on",
+        deviation="etcd answers it from 3.5 on",
     ),
     row(
         "places in a transaction outlive its compaction",

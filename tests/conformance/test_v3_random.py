@@ -190,7 +190,7 @@ def final_checks(pair):
     yield pb.PutRequest(key=b"end")
     yield ExpectEventFor(b"end")
     yield pb.RangeRequest(**EVERYTHING)
-    newest = pair.sides[0].ask(pb.HashKVRequest())
+    newest = pair.sides[0].fetch(pb.HashKVRequest())
     for revision in range(newest.compact_revision + 1, newest.header.revision + 1):
         yield pb.HashKVRequest(revision=revision)
 

@@ -29,11 +29,11 @@ ONE = ExpectResponses(1)
 NOTHING = ExpectResponses(0)  # expect no response for a moment
 
 
-def row(name, steps, meant=""):
+def row(name, steps, deviation=""):
     """
     Build a row. ``steps`` is a list, or a function of the row's starting revision.
     """
-    return Row(name, steps if callable(steps) else lambda _at: steps, meant)
+    return Row(name, steps if callable(steps) else lambda _at: steps, deviation)
 
 
 ROWS = [
@@ -163,7 +163,7 @@ ROWS = [
             watch("a", start_revision=at + 2, prev_kv=True),
             ExpectResponses(2),
         ],
-        meant="etcd leaves it out, though it knows it",
+        deviation="etcd leaves it out, though it knows it",
     ),
     row(
         "a deletion at the compaction",
@@ -176,7 +176,7 @@ ROWS = [
             ONE,
             NOTHING,
         ],
-        meant="etcd before 3.4.34 loses it",
+        deviation="etcd before 3.4.34 loses it",
     ),
     row(
         "ids in their order, none of them twice",
@@ -202,11 +202,11 @@ ROWS = [
         ],
     ),
     row("an id in use", [watch("a", watch_id=7), ONE, watch("b", watch_id=7), ONE]),
-    row("a negative id", [watch("a", watch_id=-3), ONE], meant="-1 has a meaning"),
+    row("a negative id", [watch("a", watch_id=-3), ONE], deviation="-1 has a meaning"),
     row(
         "a negative revision",
         [watch("a", start_revision=-3), ONE],
-        meant="refused, as since 3.4.38",
+        deviation="refused, as since 3.4.38",
     ),
     row(
         "an empty interval, and others live on",
@@ -242,7 +242,7 @@ ROWS = [
             put("a"),
             ONE,
         ],
-        meant="a response ends with a revision where it can",
+        deviation="a response ends with a revision where it can",
     ),
     row(
         "a transaction in fragments",

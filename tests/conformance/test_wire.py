@@ -320,7 +320,8 @@ REFUSALS = [
             + b"7\r\nvalue=1\r\n0\r\n\r\n"
         ),
         "GET $/a",
-        meant="both take the chunked body; kvd then closes the connection, as RFC 9112 "
+        deviation="both take the chunked body; kvd then closes the connection, as "
+        "RFC 9112 "
         "6.1 "
         "asks, because two lengths are how requests are smuggled past a proxy",
     ),
@@ -401,7 +402,7 @@ REFUSALS = [
     row(
         "a first request line above 4096 bytes",
         RawStep(get(b"/v2/keys/" + b"n" * 5000)),
-        meant=(
+        deviation=(
             "etcd drops the connection (its protocol sniffer reads 4096 bytes); kvd "
             "answers, as on any later line"
         ),

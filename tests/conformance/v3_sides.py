@@ -65,12 +65,12 @@ class Row:
     One conformance case for the v3 API.
 
     :ivar steps: a function of the store's revision at the start of the row.
-    :ivar meant: why kvd deliberately differs from etcd here, or an empty string.
+    :ivar deviation: why kvd deliberately differs from etcd here, or an empty string.
     """
 
     name: str
     steps: Callable[[int], Sequence[Step]]
-    meant: str = ""
+    deviation: str = ""
 
 
 class WatchStream:
@@ -147,7 +147,7 @@ class V3Side:
         }
         self._watching: dict[str, WatchStream] = {}
 
-    def ask(self, request: Any) -> Any:
+    def fetch(self, request: Any) -> Any:
         """
         Send a unary request, and return the response.
 
@@ -169,7 +169,7 @@ class V3Side:
         if isinstance(step, ExpectEventFor):
             return self._call(step.call).until(step.key)
         try:
-            return format_response(self.ask(step))
+            return format_response(self.fetch(step))
         except grpc.RpcError as error:
             return format_response(error)
 
@@ -224,14 +224,14 @@ class V3Pair:
         Their history is compacted, so that it does not affect the hashes.
         """
         revisions = [
-            side.ask(pb.DeleteRangeRequest(**EVERYTHING)).header.revision
+            side.fetch(pb.DeleteRangeRequest(**EVERYTHING)).header.revision
             for side in self.sides
         ]
         for side, revision in zip(self.sides, revisions, strict=True):
             for _ in range(max(revisions) - revision + 1):
-                side.ask(pb.PutRequest(key=b"filler"))
-            now = side.ask(pb.DeleteRangeRequest(key=b"filler")).header.revision
-            side.ask(pb.CompactionRequest(revision=now))
+                side.fetch(pb.PutRequest(key=b"filler"))
+            now = side.fetch(pb.DeleteRangeRequest(key=b"filler")).header.revision
+            side.fetch(pb.CompactionRequest(revision=now))
         return max(revisions) + 2
 
     def difference(self, steps: Iterable[Step], *, listens: bool = True) -> str:

@@ -30,7 +30,7 @@ def test_client_created_before_startup_waits_for_the_member(harness):
     read = client.get("/a", quorum=True)
     harness.run(0.1)
     assert result(read).node.value == "1"
-    assert b'"value":"1"' in harness.ask(
+    assert b'"value":"1"' in harness.fetch(
         b"GET /v2/keys/a HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"
     )
     harness.stop()
@@ -112,7 +112,7 @@ def test_failed_startup_rejects_queued_requests(harness):
     harness.run(0.1)
     with pytest.raises(NoResponse, match="the member has stopped"):
         result(late)
-    assert harness.process.said == ["prepare", 1]
+    assert harness.process.output == ["prepare", 1]
 
 
 def test_fatal_error_gives_a_pending_write_an_unknown_outcome(harness):

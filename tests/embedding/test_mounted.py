@@ -51,7 +51,7 @@ class MountedMember(EmbeddedMember):
         channel.makeConnection(transport)
         return channel, transport
 
-    def ask(self, data):
+    def fetch(self, data):
         """Send raw bytes to the site, and return its raw response."""
         channel, transport = self.connect()
         channel.dataReceived(data)
@@ -60,12 +60,12 @@ class MountedMember(EmbeddedMember):
 
     def request_port(self, *asked, **options):
         """Send a request to the member's own port, and return the response."""
-        said, _ = self.port.ask(_request("", *asked, **options))
+        said, _ = self.port.fetch(_request("", *asked, **options))
         return _without_date(said)
 
     def request_site(self, *asked, **options):
         """Send a request to the site under the mount point, and return the response."""
-        return _without_date(self.ask(_request(self.place, *asked, **options)))
+        return _without_date(self.fetch(_request(self.place, *asked, **options)))
 
     def request_both(self, *asked, **options):
         return self.request_port(*asked, **options), self.request_site(
@@ -75,7 +75,7 @@ class MountedMember(EmbeddedMember):
     def put(self, key, value):
         command = Command(Op.SET, f"/{key}", value=value)
         self.member.propose("v2", encode_command(command))
-        self.member.turn()
+        self.member.iterate()
 
 
 def _request(place, method, target, head="", body="", version="1.1"):
@@ -219,7 +219,7 @@ def test_http2_request_needs_no_host_header():
 
     outer = MountedMember()
     outer.web.requestFactory = Http2Request
-    said = outer.ask(b"GET /kvd/health HTTP/1.1\r\n\r\n")
+    said = outer.fetch(b"GET /kvd/health HTTP/1.1\r\n\r\n")
     assert b'{"health":"true"}' in said
 
 
@@ -308,7 +308,7 @@ def test_long_poll_gets_headers_immediately_and_the_event_later():
     date = re.compile(rb"Date: [^\r]+")
     assert transport.value().startswith(b"HTTP/1.1 200 OK\r\n")
     outer.put("w", "1")
-    own = date.sub(b"", client.said)
+    own = date.sub(b"", client.output)
     assert b'"value":"1"' in own
     assert date.sub(b"", transport.value()) == own
     transport.clear()
@@ -430,7 +430,7 @@ def test_client_certificates_count_only_when_enabled(monkeypatch, enabled, statu
 def test_a_body_above_the_limit_is_not_read():
     outer = MountedMember(request_bytes_max=100)
     size = 300_000  # twisted.web buffers this in a file
-    said = outer.ask(
+    said = outer.fetch(
         f"PUT /kvd/v2/keys/a HTTP/1.1\r\nHost: x\r\n{FORM}Content-Length: {size}\r\n"
         "\r\n".encode()
         + b"value="

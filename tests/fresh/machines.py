@@ -56,7 +56,7 @@ class Machines:
 
     def __init__(self, root: Path, folder: Path) -> None:
         self._root = root
-        self._folder = folder
+        self._directory = folder
         self._lan = Lan()
         self._machines: dict[int, subprocess.Popen[bytes]] = {}
 
@@ -72,7 +72,7 @@ class Machines:
                     *("nsenter", f"--net=/run/netns/{self._lan.host(number)}"),
                     *("unshare", "--mount", "--uts", "--ipc", "--pid", "--cgroup"),
                     *("--fork", "--kill-child", "bash", "-c", _BOOT, "boot"),
-                    *(self._root, self._folder / f"kvd{number}", f"kvd{number}"),
+                    *(self._root, self._directory / f"kvd{number}", f"kvd{number}"),
                 ],
                 stdin=subprocess.DEVNULL,
             )

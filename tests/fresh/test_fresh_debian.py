@@ -51,7 +51,7 @@ class FreshInstallReader(DocsRunner):
     def __init__(self, root: Path, enter: list[str], home: str, logs: Path) -> None:
         self._enter = enter
         self._home = home
-        self.folder = root / home[1:] / "kvd"
+        self.directory = root / home[1:] / "kvd"
         self.ports = {port: port for port in PORTS}
         self.servers = []
         self.waiting = []
@@ -317,7 +317,7 @@ def test_release_artifacts_can_be_installed(newcomer, root):
         reader.type([Line(install, "...\n")])
         running = reader.start("/opt/kvd/bin/kvd --data-dir /tmp/release.kvd")
         reader.wait_ready()
-        assert (", compiled;" in running.said()) == compiled, install
+        assert (", compiled;" in running.output()) == compiled, install
         assert reader.stop() == [0]
     reader.type([Line("apt-get purge -y kvd", "...\n")])
 
@@ -339,7 +339,7 @@ def test_live_etcd_is_migrated_to_kvd_and_back(newcomer, root):
 def follow_migration_guide(reader: FreshInstallReader, number: int) -> None:
     """Migrate to kvd and back, with ``number`` keys and some active clients."""
     old, new = (
-        Server(Implementation.ETCD, ServerLocation(reader.folder, port, 0), {})
+        Server(Implementation.ETCD, ServerLocation(reader.directory, port, 0), {})
         for port in (2379, 12379)
     )
     ways = [(old, new), (new, old)]

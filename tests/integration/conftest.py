@@ -121,7 +121,7 @@ def etcdctl(etcdctl_installed, shared_cluster):
 def watchers(*servers: Server) -> int:
     """Return the total number of v2 watchers on the given members."""
     return sum(
-        json.loads(server.ask("/v2/stats/store")[2])["watchers"] for server in servers
+        json.loads(server.fetch("/v2/stats/store")[2])["watchers"] for server in servers
     )
 
 

@@ -50,7 +50,7 @@ class DocsRunner:
     """
 
     def __init__(self, folder: Path) -> None:
-        self.folder = folder
+        self.directory = folder
         # Keep the ports in the same order, because some output is sorted by URL.
         ports = map(str, sorted(free_ports(len(PORTS))))
         self.ports = dict(zip(PORTS, ports, strict=True))
@@ -84,7 +84,7 @@ class DocsRunner:
         return ["bash"]
 
     def _log(self) -> Path:
-        return self.folder / f"log{next(self._logs)}"
+        return self.directory / f"log{next(self._logs)}"
 
     def remap_ports(self, text: str) -> str:
         return _PORT.sub(lambda found: self.ports[found[0]], text)
@@ -96,15 +96,15 @@ class DocsRunner:
         for step in all_steps:
             self.do(step)
         for running in self.waiting:
-            running.wait_shown()
+            running.wait_for_documented_output()
 
     def do(self, step: Step) -> None:
         match step:
             case File(name=name, text=text):
-                (self.folder / name).write_text(self.remap_ports(text))
+                (self.directory / name).write_text(self.remap_ports(text))
             case ProcessAction(how="seen", word=word):
                 for running in self._matching(self.waiting, word):
-                    running.wait_shown()
+                    running.wait_for_documented_output()
             case ProcessAction(how=how, word=word):
                 self.end(word, signal.SIGKILL if how == "killed" else signal.SIGINT)
             case Commands(how="servers", lines=lines):
@@ -113,12 +113,12 @@ class DocsRunner:
                 self.wait_ready()
             case Commands(how="runs", lines=lines):
                 for line in lines:
-                    self.run(line).wait_shown()
+                    self.run(line).wait_for_documented_output()
             case Commands(how="waits", lines=lines):
                 for line in lines:
                     before = self._watches()
                     running = self.run(line)
-                    until(lambda: self._watches() > before, running.said)
+                    until(lambda: self._watches() > before, running.output)
             case Commands(lines=lines):
                 self.type(lines)
 
@@ -155,7 +155,7 @@ class DocsRunner:
         if Path(words[0]).name == "kvd" and "PYTEST_XDIST_WORKER" in os.environ:
             log = self._log()
             merged = {**self.environment, **environment}
-            member = ForkedMember(self.folder, words[1:], merged, log.name)
+            member = ForkedMember(self.directory, words[1:], merged, log.name)
             running = BackgroundProcess(line, member, log)
         else:
             running = self._run(line, environment)
@@ -176,7 +176,7 @@ class DocsRunner:
         with open(log, "wb") as out:
             process = subprocess.Popen(
                 [*self.shell(), "-c", f"exec {line.command}"],
-                cwd=self.folder,
+                cwd=self.directory,
                 env={**self.environment, **environment},
                 stdin=subprocess.DEVNULL,
                 stdout=out,
@@ -204,7 +204,7 @@ class DocsRunner:
 
     def wait_ready(self) -> None:
         for running in self.servers:
-            running.wait_said("ready to serve")
+            running.wait_for_output("ready to serve")
 
     def end(self, word: str, how: signal.Signals = signal.SIGINT) -> None:
         """
@@ -214,7 +214,7 @@ class DocsRunner:
         servers = self._matching(self.servers, word)
         assert waiting or servers, word
         for running in waiting:
-            running.wait_shown()
+            running.wait_for_documented_output()
         for running in (*waiting, *servers):
             os.killpg(running.process.pid, how)
         for running in waiting:
@@ -227,7 +227,7 @@ class DocsRunner:
             if how is signal.SIGINT and not running.line.command.startswith("make"):
                 # An application run by twistd -y dies from the signal.
                 theirs = " -y " in running.line.command
-                assert status == (-how if theirs else 0), running.said()
+                assert status == (-how if theirs else 0), running.output()
 
     @staticmethod
     def _matching(
@@ -279,7 +279,7 @@ class Chapter:
         """Start the member in the next block, and wait until it is ready."""
         (line,) = self._next(word).lines
         running = self._reader.start(line.command)
-        running.wait_said("ready to serve")
+        running.wait_for_output("ready to serve")
         return running
 
     def _next(self, word: str) -> Commands:

@@ -42,7 +42,7 @@ class DynamicCluster:
         self, make: Implementation, directory: Path, size: int, **options: object
     ) -> None:
         self._make = make
-        self._folder = directory
+        self._directory = directory
         self._options = options
         self.servers = {
             server.name: server for server in cluster(make, directory, size, **options)
@@ -63,7 +63,7 @@ class DynamicCluster:
         """
         Return the member list keyed by ID, from the given server or any running one.
         """
-        _, _, body = (by or self.any_running()).ask("/v2/members")
+        _, _, body = (by or self.any_running()).fetch("/v2/members")
         return {item["id"]: item for item in json.loads(body)["members"]}
 
     def any_running(self, but: Sequence[Server] = ()) -> Server:
@@ -146,7 +146,7 @@ class DynamicCluster:
         return self._added(name, location, f"{int(document['member']['ID']):x}")
 
     def _free_location(self, name: str) -> ServerLocation:
-        return ServerLocation(self._folder / name, *free_ports(2))
+        return ServerLocation(self._directory / name, *free_ports(2))
 
     def _added(self, name: str, location: ServerLocation, member_id: str) -> Server:
         """Create the unstarted server for a member that was just added."""
@@ -232,7 +232,7 @@ def call_v3(server: Server, path: str, **request: object) -> dict:
 
 def is_voter(server: Server) -> bool:
     """Return whether the member is a voter rather than a learner."""
-    _, _, body = server.ask("/metrics")
+    _, _, body = server.fetch("/metrics")
     return b"\netcd_server_is_learner 0" in body
 
 
@@ -265,7 +265,7 @@ def background_writes(servers: Sequence[Server]) -> Iterator[WriteLog]:
         while not stop.is_set():
             server = servers[number % len(servers)]
             key, value = f"/w/{number % 300}", str(number)
-            status, _, _ = server.ask(f"/v2/keys{key}", "PUT", f"value={value}")
+            status, _, _ = server.fetch(f"/v2/keys{key}", "PUT", f"value={value}")
             written.statuses[status] = written.statuses.get(status, 0) + 1
             if status in {200, 201}:
                 written.values[key] = value
@@ -285,7 +285,7 @@ def background_writes(servers: Sequence[Server]) -> Iterator[WriteLog]:
 
 def check_writes_present(written: WriteLog, server: Server) -> None:
     """Check with a linearizable read that every acknowledged write is present."""
-    status, _, body = server.ask("/v2/keys/w?quorum=true")
+    status, _, body = server.fetch("/v2/keys/w?quorum=true")
     assert status == 200
     nodes = json.loads(body)["node"]["nodes"]
     there = {node["key"]: node["value"] for node in nodes}

@@ -29,7 +29,7 @@ class AttackConnection:
     """One attacking connection and its random generator."""
 
     def __init__(self, port: int, chance: random.Random, seconds: float = 3.0) -> None:
-        self.chance = chance
+        self.random = chance
         self.socket = socket.create_connection((HOST, port), timeout=seconds)
 
     def say(self, *pieces: bytes) -> None:
@@ -63,13 +63,13 @@ class AttackConnection:
 
 
 def random_bytes(visit: AttackConnection) -> str:
-    visit.say(visit.chance.randbytes(visit.chance.randrange(1, 5000)))
+    visit.say(visit.random.randbytes(visit.random.randrange(1, 5000)))
     visit.socket.shutdown(socket.SHUT_WR)
     return visit.answer()
 
 
 def request_smuggling(visit: AttackConnection) -> str:
-    head = visit.chance.choice(
+    head = visit.random.choice(
         [
             b"Content-Length: 5\r\nTransfer-Encoding: chunked\r\n",
             b"Content-Length: 5\r\nContent-Length: 6\r\n",
@@ -90,7 +90,7 @@ def request_smuggling(visit: AttackConnection) -> str:
 
 
 def malformed_target(visit: AttackConnection) -> str:
-    chance = visit.chance
+    chance = visit.random
     target = chance.choice(
         [
             b"/v2/keys/%zz",
@@ -177,7 +177,7 @@ def pipelined(visit: AttackConnection) -> str:
 def wrong_password(visit: AttackConnection) -> str:
     visit.say(
         b"GET /v2/keys/ HTTP/1.1\r\nHost: h\r\nConnection: close\r\n"
-        b"Authorization: Basic %b\r\n\r\n" % visit.chance.randbytes(40).hex().encode()
+        b"Authorization: Basic %b\r\n\r\n" % visit.random.randbytes(40).hex().encode()
     )
     return visit.answer()
 
@@ -186,15 +186,15 @@ def wrong_password(visit: AttackConnection) -> str:
 
 
 def no_handshake(visit: AttackConnection) -> str:
-    visit.say(visit.chance.randbytes(visit.chance.randrange(1, 2000)))
+    visit.say(visit.random.randbytes(visit.random.randrange(1, 2000)))
     return "closed" if len(visit.hear()) < 100 else "told"
 
 
 def truncated_client_hello(visit: AttackConnection) -> str:
-    hello = b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03" + visit.chance.randbytes(
+    hello = b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03" + visit.random.randbytes(
         200
     )
-    visit.say(hello[: visit.chance.randrange(1, len(hello))])
+    visit.say(hello[: visit.random.randrange(1, len(hello))])
     visit.socket.shutdown(socket.SHUT_WR)
     visit.hear()
     return "closed"
@@ -213,7 +213,7 @@ def _box(**values: bytes) -> bytes:
 
 
 def malformed_amp_box(visit: AttackConnection) -> str:
-    chance = visit.chance
+    chance = visit.random
     number = struct.pack(">Q", chance.randrange(1 << 64))
     box = chance.choice(
         [
@@ -266,16 +266,16 @@ class Attacker(threading.Thread):
         super().__init__()
         self._port = port
         self._attacks = attacks
-        self._chance = random.Random(seed)
+        self._random = random.Random(seed)
         self._ending = threading.Event()
         self.counts: Counter[str] = Counter()
-        self.trouble: list[str] = []
+        self.errors: list[str] = []
 
     def run(self) -> None:
-        while not self._ending.is_set() and not self.trouble:
-            attack = self._chance.choice(self._attacks)
+        while not self._ending.is_set() and not self.errors:
+            attack = self._random.choice(self._attacks)
             try:
-                visit = AttackConnection(self._port, self._chance)
+                visit = AttackConnection(self._port, self._random)
             except OSError:
                 self.counts["not let in"] += 1
                 continue
@@ -286,7 +286,7 @@ class Attacker(threading.Thread):
             except OSError as problem:
                 self.counts[f"{attack.__name__}: {problem.strerror}"] += 1
             except AssertionError as problem:
-                self.trouble.append(f"{attack.__name__}: {problem}")
+                self.errors.append(f"{attack.__name__}: {problem}")
             finally:
                 visit.socket.close()
 

@@ -100,7 +100,7 @@ class Client:
         self._port = secure_port(server)
         self._connection: http.client.HTTPSConnection | None = None
 
-    def ask(
+    def fetch(
         self, path: str, method: str = "GET", form: str | None = None, **headers: str
     ) -> tuple[int, object]:
         """
@@ -142,23 +142,23 @@ class LoadThread(threading.Thread):
         self._key = key
         self._ending = threading.Event()
         self.done = 0
-        self.trouble: list[str] = []
+        self.errors: list[str] = []
 
     def run(self) -> None:
-        while not self._ending.is_set() and not self.trouble:
+        while not self._ending.is_set() and not self.errors:
             try:
-                wrote, _ = self._client.ask(
+                wrote, _ = self._client.fetch(
                     f"/v2/keys/{self._key}", "PUT", f"value={self.done}"
                 )
-                read, event = self._client.ask(f"/v2/keys/{self._key}?quorum=true")
+                read, event = self._client.fetch(f"/v2/keys/{self._key}?quorum=true")
             except (OSError, http.client.HTTPException) as problem:
-                self.trouble.append(repr(problem))
+                self.errors.append(repr(problem))
                 break
             seen = event["node"]["value"] if read == 200 else ""
             if {wrote, read} & {500, 503}:
                 continue  # brief loss of the leader on a busy machine
             if wrote not in {200, 201} or seen != str(self.done):
-                self.trouble.append(f"{wrote} {read} {seen} after {self.done}")
+                self.errors.append(f"{wrote} {read} {seen} after {self.done}")
             self.done += 1
             time.sleep(0.02)
         self._client.close()

@@ -25,26 +25,26 @@ class BackgroundProcess:
     process: subprocess.Popen[bytes] | ForkedMember
     log: Path
 
-    def said(self) -> str:
+    def output(self) -> str:
         return self.log.read_text(encoding="utf-8")
 
-    def wait_said(self, text: str) -> None:
+    def wait_for_output(self, text: str) -> None:
         """Wait until the output contains ``text``. Fail if the process exits first."""
 
         def said() -> bool:
             ended = self.process.poll() is not None
-            found = text in self.said()
-            assert found or not ended, self.said()
+            found = text in self.output()
+            assert found or not ended, self.output()
             return found
 
-        until(said, self.said)
+        until(said, self.output)
 
-    def wait_shown(self) -> None:
+    def wait_for_documented_output(self) -> None:
         """Wait until the output matches the documented output."""
         pattern = self.line.pattern()
         until(
-            lambda: pattern.fullmatch(trimmed(self.said())) is not None,
-            lambda: f"$ {self.line.command}\n{self.said()}\nnot\n{self.line.shown}",
+            lambda: pattern.fullmatch(trimmed(self.output())) is not None,
+            lambda: f"$ {self.line.command}\n{self.output()}\nnot\n{self.line.shown}",
         )
 
 

@@ -80,7 +80,7 @@ def token(service: Server, size: object = 3) -> str:
     """Create a discovery token and return its URL."""
     path = f"/v2/keys/_etcd/registry/token{next(_tokens)}"
     if size is not None:
-        status, _, _ = service.ask(f"{path}/_config/size", "PUT", f"value={size}")
+        status, _, _ = service.fetch(f"{path}/_config/size", "PUT", f"value={size}")
         assert status == 201
     return f"{service.url}{path}"
 
@@ -90,13 +90,13 @@ def check_one_cluster(members: list[Server]) -> None:
     for item in members:
         item.wait_ready(index=2 * len(members) + 1)
     assert len({item.cluster_id() for item in members}) == 1
-    _, _, body = members[0].ask("/v2/members")
+    _, _, body = members[0].fetch("/v2/members")
     assert {item["name"] for item in json.loads(body)["members"]} == {
         item.name for item in members
     }
-    assert members[0].ask("/v2/keys/found", "PUT", "value=yes")[0] in {200, 201}
+    assert members[0].fetch("/v2/keys/found", "PUT", "value=yes")[0] in {200, 201}
     for item in members:
-        assert b'"value":"yes"' in item.ask("/v2/keys/found?quorum=true")[2]
+        assert b'"value":"yes"' in item.fetch("/v2/keys/found?quorum=true")[2]
 
 
 def log_of(server: Server) -> str:
@@ -113,7 +113,7 @@ def failed_start_log(server: Server) -> str:
 def discovered_cluster(service, tmp_path_factory) -> Iterator[list[Server]]:
     """Three members bootstrapped by discovery. One joined late, and one restarted."""
     members = initial_members(Implementation.KVD, tmp_path_factory.mktemp("found"), 3)
-    status, _, body = service.ask("/new?size=3")
+    status, _, body = service.fetch("/new?size=3")
     assert status == 200
     url = body.decode()
     assert url.startswith(f"{service.url}/v2/keys/_etcd/registry/")
@@ -136,7 +136,7 @@ def discovered_cluster(service, tmp_path_factory) -> Iterator[list[Server]]:
 def check_entries(service: Server, members: list[Server]) -> None:
     """Check that each member registered its name and peer URL under the expected ID."""
     url = str(members[0].options["discovery"])
-    _, _, body = service.ask(url.removeprefix(service.url))
+    _, _, body = service.fetch(url.removeprefix(service.url))
     nodes = json.loads(body)["node"]["nodes"]
     peers = {item.name: str(item.options[PEERS]) for item in members}
     assert {node["key"].rpartition("/")[2]: node["value"] for node in nodes} == {
@@ -169,7 +169,7 @@ def test_extra_member_falls_back_to_proxy_mode(discovered_cluster, start_members
     assert "discovery: cluster is full; falling back to proxy" in log_of(late)
     for proxy in (late, asked_to):
         proxy.wait_ready()
-        assert b'"value":"yes"' in proxy.ask("/v2/keys/found")[2]
+        assert b'"value":"yes"' in proxy.fetch("/v2/keys/found")[2]
         assert "running as a proxy for the cluster at peer URLs" in log_of(proxy)
     assert late.stop() == 0
     late.start()  # its data directory now marks it as a proxy
@@ -204,7 +204,7 @@ def test_a_member_with_data_needs_no_discovery_service(discovered_cluster, servi
         first.start()
         first.wait_ready()
         assert f"ignoring {first.options['discovery']}" in log_of(first)
-        assert b'"value":"yes"' in first.ask("/v2/keys/found?quorum=true")[2]
+        assert b'"value":"yes"' in first.fetch("/v2/keys/found?quorum=true")[2]
     finally:
         service.start()
         service.wait_ready()

@@ -63,7 +63,7 @@ def test_example_prints_expected_output(alone, word):
         timeout=30,
         check=False,
     )
-    version = re.search(rb'"etcdserver":"([^"]+)', alone.ask("/version")[2])
+    version = re.search(rb'"etcdserver":"([^"]+)', alone.fetch("/version")[2])
     assert (done.returncode, done.stderr) == (0, "")
     assert done.stdout == EXPECTED_OUTPUT[word].format(version=version[1].decode())
 

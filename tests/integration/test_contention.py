@@ -87,7 +87,7 @@ def node_of(members, key):
 
     def read():
         for member in members:
-            status, _, body = member.ask(f"/v2/keys{key}?quorum=true")
+            status, _, body = member.fetch(f"/v2/keys{key}?quorum=true")
             if status in (200, 404):
                 return json.loads(body)
         return None

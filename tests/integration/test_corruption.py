@@ -22,7 +22,7 @@ KVD = str(Path(sys.executable).with_name("kvd"))
 
 def call(server, method, **fields):
     body = {name: base64.b64encode(data).decode() for name, data in fields.items()}
-    status, _, response = server.ask(f"/v3/kv/{method}", "POST", json.dumps(body))
+    status, _, response = server.fetch(f"/v3/kv/{method}", "POST", json.dumps(body))
     assert status == 200, response
     return json.loads(response)
 

@@ -99,7 +99,7 @@ def test_a_value_of_nine_megabytes_reaches_every_member(curl, shared_cluster, tm
     status, _, _ = curl("/v2/keys/huge", "-XPUT", "--data-urlencode", option)
     assert status in (200, 201)
     for server in shared_cluster:
-        status, _, body = server.ask("/v2/keys/huge?quorum=true")
+        status, _, body = server.fetch("/v2/keys/huge?quorum=true")
         assert status == 200
         assert len(json.loads(body)["node"]["value"]) == 9 << 20
     status, _, _ = curl("/v2/keys/huge", "-XDELETE")
@@ -125,7 +125,7 @@ def test_statistics(curl, shared_cluster):
     assert json.loads(body)["setsSuccess"] >= 0
     leaders = []
     for server in shared_cluster:
-        status, _, body = server.ask("/v2/stats/leader")
+        status, _, body = server.fetch("/v2/stats/leader")
         if status == 200:
             leaders.append(json.loads(body))
     assert len(leaders) == 1

@@ -90,7 +90,7 @@ def test_one_contender_at_a_time_holds_the_lock(
     def all_have_tried():
         if (tmp_path / "rejected").exists() or len(journal.read_text().split()) > 1:
             return True
-        v2_keys = server.ask("/v2/keys/locks/report")[2].count(b"/locks/report/")
+        v2_keys = server.fetch("/v2/keys/locks/report")[2].count(b"/locks/report/")
         listed = run(
             *("etcdctl", "--endpoints", server.url, "get", "--prefix", "/locks/"),
             ETCDCTL_API="3",

@@ -138,8 +138,8 @@ def test_cluster_health_finds_every_member_healthy(etcdctl, shared_cluster):
 
 def test_write_to_one_member_is_readable_on_all_members(etcdctl, shared_cluster, key):
     for number, server in enumerate(shared_cluster):
-        status, _, _ = server.ask(f"/v2/keys{key}/{number}", "PUT", f"value={number}")
+        status, _, _ = server.fetch(f"/v2/keys{key}/{number}", "PUT", f"value={number}")
         assert status == 201
         for other in shared_cluster:
-            status, _, body = other.ask(f"/v2/keys{key}/{number}?quorum=true")
+            status, _, body = other.fetch(f"/v2/keys{key}/{number}?quorum=true")
             assert status == 200, body

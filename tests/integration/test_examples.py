@@ -37,25 +37,25 @@ class Programs:
     """The example processes of one test, which are killed when it finishes."""
 
     def __init__(self, folder):
-        self.folder = folder
+        self.directory = folder
         self.running = {}
 
     def start(self, name, *command, **environment):
-        with open(self.folder / f"{name}.out", "ab") as out:
+        with open(self.directory / f"{name}.out", "ab") as out:
             self.running[name] = subprocess.Popen(
                 [sys.executable, *command],
-                cwd=self.folder,
+                cwd=self.directory,
                 env={**os.environ, "PYTHONUNBUFFERED": "1", **environment},
                 stdin=subprocess.DEVNULL,
                 stdout=out,
                 stderr=out,
             )
 
-    def said(self, name):
-        return (self.folder / f"{name}.out").read_text()
+    def output(self, name):
+        return (self.directory / f"{name}.out").read_text()
 
     def all_said(self):
-        return "\n".join(f"{name}:\n{self.said(name)}" for name in self.running)
+        return "\n".join(f"{name}:\n{self.output(name)}" for name in self.running)
 
     def kill(self, name):
         self.running[name].kill()
@@ -152,7 +152,7 @@ def _is_listening(port):
 
 def tree(server, path):
     """Return a directory's contents as nested dicts."""
-    status, _, body = server.ask(f"/v2/keys{path}?recursive=true&quorum=true")
+    status, _, body = server.fetch(f"/v2/keys{path}?recursive=true&quorum=true")
     return _tree(json.loads(body)["node"]) if status == 200 else {}
 
 
@@ -177,7 +177,7 @@ def test_worker_pool_continues_when_its_leader_dies(programs, alone):
     texts = [f"task {number}" for number in range(45)]
     for text in texts:
         form = f"value={text.replace(' ', '+')}"
-        assert alone.ask("/v2/keys/pool/tasks", "POST", form)[0] == 201
+        assert alone.fetch("/v2/keys/pool/tasks", "POST", form)[0] == 201
     # Wait until every worker has completed a task, while tasks still remain.
     until(lambda: workers(alone) == {*names}, programs.all_said)
     programs.kill(until(lambda: leader_of(programs), programs.all_said))
@@ -188,7 +188,7 @@ def test_worker_pool_continues_when_its_leader_dies(programs, alone):
     }
     until(lambda: not tree(alone, "/pool/tasks"), programs.all_said)
     until(lambda: leader_of(programs), programs.all_said)
-    assert all("Traceback" not in programs.said(name) for name in programs.running)
+    assert all("Traceback" not in programs.output(name) for name in programs.running)
 
 
 def workers(server):
@@ -199,7 +199,7 @@ def workers(server):
 
 def leader_of(programs):
     """The running process that reported its leadership last."""
-    last = {name: programs.said(name).splitlines()[-1:] for name in programs.running}
+    last = {name: programs.output(name).splitlines()[-1:] for name in programs.running}
     leaders = [name for name, said in last.items() if said == [f"{name} leads"]]
     return leaders[0] if len(leaders) == 1 else None
 
@@ -218,12 +218,12 @@ def reporters(programs, alone):
             "--pidfile=",
             "kvd-when-leader",
             f"--endpoints={alone.url}",
-            f"--election=/elections/{programs.folder.name}",
+            f"--election=/elections/{programs.directory.name}",
             f"--name={name}",
             f"--ttl={TTL}",
             f"--margin={MARGIN}",
             *what,
-            REPORT=str(programs.folder / "report"),
+            REPORT=str(programs.directory / "report"),
         )
 
     return start
@@ -231,7 +231,7 @@ def reporters(programs, alone):
 
 def report(programs):
     """Return the (token, PID, event) fields of each line in the report file."""
-    file = programs.folder / "report"
+    file = programs.directory / "report"
     lines = file.read_text().splitlines() if file.exists() else []
     return [line.split() for line in lines]
 
@@ -255,7 +255,7 @@ def test_service_fails_over_when_leader_stops_or_dies(programs, reporters):
     reporters("a", "--", tac)
     assert wait_for_leader(programs, 1) == "a"
     reporters("b", "--", tac)
-    until(lambda: "current leader: a" in programs.said("b"), programs.all_said)
+    until(lambda: "current leader: a" in programs.output("b"), programs.all_said)
     # After SIGTERM, the next leader starts once this one has stopped.
     assert programs.end("a") in {0, -signal.SIGTERM}
     assert wait_for_leader(programs, 2) == "b"
@@ -263,7 +263,7 @@ def test_service_fails_over_when_leader_stops_or_dies(programs, reporters):
     assert lines == ["begins", "ends", "begins"]
     # After SIGKILL, the next leader starts once the leadership has expired.
     reporters("c", "--", tac)
-    until(lambda: "current leader: b" in programs.said("c"), programs.all_said)
+    until(lambda: "current leader: b" in programs.output("c"), programs.all_said)
     programs.kill("b")
     assert wait_for_leader(programs, 3) == "c"
     tokens = [int(line[0]) for line in report(programs)]
@@ -299,10 +299,10 @@ Stuck().setServiceParent(application)
 
 
 def test_blocked_leader_is_killed_before_another_is_elected(programs, reporters):
-    stuck = programs.folder / "stuck.tac"
+    stuck = programs.directory / "stuck.tac"
     stuck.write_text(STUCK)
     reporters("a", "--", str(stuck))
-    until(lambda: "begins" in programs.said("a"), programs.all_said)
+    until(lambda: "begins" in programs.output("a"), programs.all_said)
     reporters("b", "--", str(EXAMPLES / "reporter.tac"))
     process = programs.running["a"]
     until(
@@ -318,21 +318,21 @@ def test_blocked_leader_is_killed_before_another_is_elected(programs, reporters)
 
 def test_twistd_plugin_runs_on_the_leader(programs, reporters):
     (port,) = free_ports(1)
-    (programs.folder / "index.html").write_text("here")
+    (programs.directory / "index.html").write_text("here")
     web = (
         "--",
         "web",
         f"--listen=tcp:{port}:interface={HOST}",
-        f"--path={programs.folder}",
+        f"--path={programs.directory}",
     )
     reporters("a", *web)
     until(lambda: _is_listening(port), programs.all_said)
     assert http_get(port)[0] == 200
     reporters("b", *web)
-    until(lambda: "current leader: a" in programs.said("b"), programs.all_said)
+    until(lambda: "current leader: a" in programs.output("b"), programs.all_said)
     programs.end("a")
     until(
-        lambda: "elected leader with fencing token" in programs.said("b"),
+        lambda: "elected leader with fencing token" in programs.output("b"),
         programs.all_said,
     )
     until(lambda: _is_listening(port), programs.all_said)

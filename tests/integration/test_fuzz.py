@@ -53,7 +53,7 @@ def member(tmp_path):
 
 
 def test_hostile_input_harms_no_other_client(member, capsys):
-    assert member.ask("/v2/keys/kept", "PUT", "value=intact")[0] == 201
+    assert member.fetch("/v2/keys/kept", "PUT", "value=intact")[0] == 201
     port, peer = member.port, member.location.peer_port
     before = member.resident_bytes()
     attackers = [
@@ -77,18 +77,18 @@ def test_hostile_input_harms_no_other_client(member, capsys):
         print(f"\nfuzz, seed {SEED}: {sum(counts.values())} visits")
         for name, count in sorted(counts.items()):
             print(f"  {name}: {count}")
-    assert [each.trouble for each in attackers] == [[]] * len(attackers), SEED
-    assert honest.trouble == [], SEED
+    assert [each.errors for each in attackers] == [[]] * len(attackers), SEED
+    assert honest.errors == [], SEED
     assert honest.done > SECONDS, SEED
     for attack in (*CLIENT, *SECURE, *PEER):
         assert any(name.startswith(attack.__name__) for name in counts), counts
     assert member.resident_bytes() - before < GROWTH_BYTES_MAX, SEED
-    assert b'"value":"intact"' in member.ask("/v2/keys/kept")[2]
+    assert b'"value":"intact"' in member.fetch("/v2/keys/kept")[2]
     assert "Traceback" not in log_of(member), SEED
     member.stop()
     member.start()
     member.wait_ready()
-    assert b'"value":"intact"' in member.ask("/v2/keys/kept")[2]
+    assert b'"value":"intact"' in member.fetch("/v2/keys/kept")[2]
 
 
 def log_of(member):
@@ -124,7 +124,7 @@ def test_idle_watchers_survive_a_connection_flood(member):
         for each in flood:
             each.close()
         assert refused >= 200
-        until(lambda: member.ask("/v2/keys/w", "PUT", "value=now")[0] == 201)
+        until(lambda: member.fetch("/v2/keys/w", "PUT", "value=now")[0] == 201)
         for each in watchers:
             answer = each.recv(4096)
             assert b'"value":"now"' in answer

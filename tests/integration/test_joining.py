@@ -73,20 +73,20 @@ def add(first: Server, second: Server) -> str:
 
 def test_a_new_member_joins_and_catches_up(first, second):
     for number in range(100):  # enough to require a snapshot
-        assert first.ask(f"/v2/keys/{number}", "PUT", "value=x")[0] == 201
+        assert first.fetch(f"/v2/keys/{number}", "PUT", "value=x")[0] == 201
     member_id = add(first, second)
     second.start()
     second.wait_ready()
-    assert second.ask("/v2/keys/99?quorum=true")[0] == 200
-    members = json.loads(first.ask("/v2/members")[2])["members"]
+    assert second.fetch("/v2/keys/99?quorum=true")[0] == 200
+    members = json.loads(first.fetch("/v2/members")[2])["members"]
     assert {each["name"]: each["id"] for each in members}["second"] == member_id
     assert second.cluster_id() == first.cluster_id()
     # After a restart, its identity comes from the data directory, not the options.
     second.kill()
     second.start()
     second.wait_ready()
-    until(lambda: second.ask("/v2/keys/a", "PUT", "value=1")[0] in {200, 201})
-    assert first.ask("/v2/keys/a?quorum=true")[0] == 200
+    until(lambda: second.fetch("/v2/keys/a", "PUT", "value=1")[0] in {200, 201})
+    assert first.fetch("/v2/keys/a?quorum=true")[0] == 200
 
 
 def test_a_member_that_was_not_added_does_not_start(first, second):

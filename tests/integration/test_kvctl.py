@@ -87,7 +87,7 @@ def wait_watchers(server, count):
 
 
 def put(server, key, value):
-    assert server.ask(f"/v2/keys{key}", "PUT", f"value={value}")[0] in {200, 201}
+    assert server.fetch(f"/v2/keys{key}", "PUT", f"value={value}")[0] in {200, 201}
 
 
 def test_watch_prints_changes_immediately_and_exits_zero_on_ctrl_c(
@@ -120,7 +120,7 @@ def test_exec_watch_runs_its_command_for_each_change(program, server, key):
             put(server, f"{key}/a", "1")
             assert watch.stdout.readline() == f"set {key}/a 1\n".encode()
             wait_watchers(server, 1)
-            server.ask(f"/v2/keys{key}/d?dir=true", "PUT", "ttl=")
+            server.fetch(f"/v2/keys{key}/d?dir=true", "PUT", "ttl=")
             assert watch.stderr.readline() == f"Ignored dir {key}/d change\n".encode()
             wait_watchers(server, 1)
             put(server, f"{key}/b", "2")

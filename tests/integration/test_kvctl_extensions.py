@@ -270,9 +270,9 @@ def fill(servers):
         ("/tree/b/d e", "späť\n<&>"),
         ("/tree/slash?#%41", "x"),
     ):
-        run_ok(servers, "set", key, stdin=value.encode()) if value else servers[0].ask(
-            f"/v2/keys{key}", "PUT", "value="
-        )
+        run_ok(servers, "set", key, stdin=value.encode()) if value else servers[
+            0
+        ].fetch(f"/v2/keys{key}", "PUT", "value=")
     run_ok(servers, "mkdir", "/tree/empty")
     run_ok(servers, "mkdir", "--ttl", "500", "/tree/short")
     run_ok(servers, "set", "/tree/short/x", "1")
@@ -348,7 +348,7 @@ def test_import_keeps_existing_keys_unless_overwrite_is_given(servers, tmp_path)
 
 def test_non_utf8_values_are_marked_lossy_and_not_overwritten(servers):
     server = servers[0]
-    assert server.ask("/v2/keys/raw/bytes", "PUT", "value=%ff%fe")[0] == 201
+    assert server.fetch("/v2/keys/raw/bytes", "PUT", "value=%ff%fe")[0] == 201
     result = run_kvctl(*endpoint_flags(servers), "export", "-", "--prefix", "/raw")
     assert result.status == 0
     assert "1 records are marked as lossy" in result.err
@@ -425,13 +425,13 @@ def test_interrupted_import_can_be_resumed(three, tmp_path):
     lines += [f'{{"key":"/long/{n}","value":"{n}"}}' for n in range(count)]
     file.write_text("\n".join([*lines, f'{{"end":{count}}}', ""]))
     process = start_kvctl(three, "import", "--jobs", "2", str(file))
-    until(lambda: three[0].ask("/v2/keys/long/40")[0] == 200, "a first key")
+    until(lambda: three[0].fetch("/v2/keys/long/40")[0] == 200, "a first key")
     status, out, err = stop_with_signal(process, signal.SIGINT)
     assert status == 130
     assert "Traceback" not in err
     far = int(err.partition("stopped after line ")[2].split(";")[0])
     assert 2 < far < count
-    assert three[0].ask(f"/v2/keys/long/{far - 2}?quorum=true")[0] == 200
+    assert three[0].fetch(f"/v2/keys/long/{far - 2}?quorum=true")[0] == 200
     done = int(out.split()[0])
     assert far - 1 <= done < count
     # Resume with the same file, shortened to 50 records beyond the imported part.
@@ -450,7 +450,7 @@ def test_interrupted_import_can_be_resumed(three, tmp_path):
 
 
 def keys_of(server):
-    _, _, body = server.ask("/v2/keys/?quorum=true")
+    _, _, body = server.fetch("/v2/keys/?quorum=true")
     return {node["key"] for node in json.loads(body)["node"].get("nodes", [])}
 
 

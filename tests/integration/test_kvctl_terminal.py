@@ -41,7 +41,7 @@ class Terminal:
         )
         os.close(theirs)
 
-    def wait_shown(self, text):
+    def wait_for_documented_output(self, text):
         """Wait for ``text`` to appear. Fail if the program exits first."""
         deadline = time.monotonic() + END_SECONDS
         while text not in self.shown:
@@ -110,7 +110,7 @@ def run_with_prompts(server, program, line, *answers):
     """Run a command, respond to each prompt, and return the output and exit status."""
     with start_on_terminal(server, program, line) as terminal:
         for question, answer in answers:
-            terminal.wait_shown(question)
+            terminal.wait_for_documented_output(question)
             terminal.wait_hidden()
             terminal.type(f"{answer}\n")
         return terminal.end()
@@ -145,7 +145,7 @@ def test_password_prompts_do_not_echo_input(server, program):
 
 def test_ctrl_c_at_password_prompt_restores_echo(server):
     with start_on_terminal(server, KVCTL, "user add ann") as terminal:
-        terminal.wait_shown("New password: ")
+        terminal.wait_for_documented_output("New password: ")
         terminal.wait_hidden()
         terminal.type("half a pass\x03")
         assert terminal.end() == ("New password: \r\n", 130)

@@ -292,7 +292,7 @@ class Terminal(io.StringIO):
 
 def test_missing_key_hints_at_other_api_on_a_terminal(member):
     assert kvctl(member, "put", "/hint/three", "3")[0] == 0
-    assert member.ask("/v2/keys/hint/two", "PUT", "value=2")[0] == 201
+    assert member.fetch("/v2/keys/hint/two", "PUT", "value=2")[0] == 201
     for api, key, other in (("2", "/hint/three", "3"), ("3", "/hint/two", "2")):
         words = [*LONG_TIMEOUTS, "--no-sync", "--api", api, "--endpoints", member.url]
         for name, run_cases in ((key, True), ("/hint/none", False)):

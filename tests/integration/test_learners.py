@@ -43,7 +43,7 @@ def test_a_learner_copies_the_data_and_votes_once_it_is_promoted(growing):
         asked = call_v3(learner, "kv/range", key=KEY, serializable=True)
         return "kvs" in asked
 
-    until(lambda: learner.ask("/version")[0] == 200, "the learner answers")
+    until(lambda: learner.fetch("/version")[0] == 200, "the learner answers")
     until(copied, "the learner's copy")
     assert call_v3(learner, "maintenance/status")["isLearner"]
     for path, request in (

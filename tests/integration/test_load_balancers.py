@@ -112,25 +112,25 @@ def test_clients_behind_load_balancers_survive_member_failure(reader):
         stream = reader.run(
             Line(f"curl -sN http://{HOST}:{number}/v3/watch -d '{watch}'")
         )
-        stream.wait_said(b64encode(b"first").decode())
+        stream.wait_for_output(b64encode(b"first").decode())
     followers = [LongPollWatcher(reader.ports[number]) for number in (HAPROXY, NGINX)]
     for follower in followers:
         follower.start()
-    assert "code: 400" not in haproxy.said()  # a health check lacking Host gets 400
+    assert "code: 400" not in haproxy.output()  # a health check lacking Host gets 400
 
     reader.end_one(members[0], how=signal.SIGKILL)
     write(reader, "second")
     write(reader, "end")
-    haproxy.wait_said("members/etcd-1 is DOWN")
+    haproxy.wait_for_output("members/etcd-1 is DOWN")
     for watcher in watchers:
-        watcher.wait_said("end")
-        assert in_order(watcher.said().split())
+        watcher.wait_for_output("end")
+        assert in_order(watcher.output().split())
     for follower in followers:
         follower.join(WAIT_TIMEOUT_SECONDS)
         assert in_order(follower.heard)
 
     reader.start(members[0].line.command)
-    haproxy.wait_said("members/etcd-1 is UP")
+    haproxy.wait_for_output("members/etcd-1 is UP")
 
 
 def in_order(words: list[str]) -> bool:

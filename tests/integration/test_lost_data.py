@@ -21,7 +21,7 @@ def start_expecting_exit(server: Server) -> tuple[int, str]:
 
 
 def values(servers, key):
-    return [server.ask(f"/v2/keys{key}?quorum=true")[2] for server in servers]
+    return [server.fetch(f"/v2/keys{key}?quorum=true")[2] for server in servers]
 
 
 def test_member_that_lost_its_data_cannot_rejoin(make_cluster):
@@ -29,7 +29,7 @@ def test_member_that_lost_its_data_cannot_rejoin(make_cluster):
     # entries that it has lost.
     servers = make_cluster(3)
     first, second, third = servers
-    assert first.ask("/v2/keys/kept", "PUT", "value=1")[0] == 201
+    assert first.fetch("/v2/keys/kept", "PUT", "value=1")[0] == 201
     first.kill()
     shutil.rmtree(first.options["data-dir"])
     for _ in range(2):  # the failed start must not leave usable data behind
@@ -42,7 +42,7 @@ def test_member_that_lost_its_data_cannot_rejoin(make_cluster):
         others = [(each.location.directory / "log").read_text() for each in servers[1:]]
         assert any(BOOTSTRAPPED in other for other in others)
     until(
-        lambda: second.ask("/v2/keys/kept", "PUT", "value=2")[0] == 200,
+        lambda: second.fetch("/v2/keys/kept", "PUT", "value=2")[0] == 200,
         "a leader of the two that are left",
     )
     assert all(b'"value":"2"' in said for said in values([second, third], "/kept"))
@@ -50,7 +50,7 @@ def test_member_that_lost_its_data_cannot_rejoin(make_cluster):
 
 def test_cluster_without_any_data_bootstraps_again(make_cluster):
     servers = make_cluster(3)
-    assert servers[0].ask("/v2/keys/gone", "PUT", "value=1")[0] == 201
+    assert servers[0].fetch("/v2/keys/gone", "PUT", "value=1")[0] == 201
     for server in servers:
         server.kill()
     for server in servers:
@@ -59,7 +59,7 @@ def test_cluster_without_any_data_bootstraps_again(make_cluster):
         server.start()
     for server in servers:
         server.wait_ready()
-    assert servers[1].ask("/v2/keys/gone")[0] == 404
+    assert servers[1].fetch("/v2/keys/gone")[0] == 404
 
 
 def log_of(server: Server) -> str:
@@ -76,7 +76,7 @@ def cluster_with_lost_replica(make_cluster) -> list[Server]:
     first, second, third = servers
     second.kill()
     until(
-        lambda: first.ask("/v2/keys/precious", "PUT", "value=1")[0] == 201,
+        lambda: first.fetch("/v2/keys/precious", "PUT", "value=1")[0] == 201,
         first.log_tail,
     )
     third.kill()
@@ -87,7 +87,7 @@ def cluster_with_lost_replica(make_cluster) -> list[Server]:
 def check_write_survived(*servers: Server) -> None:
     for server in servers:
         server.wait_ready()
-        status, _, body = server.ask("/v2/keys/precious?quorum=true")
+        status, _, body = server.fetch("/v2/keys/precious?quorum=true")
         assert (status, b'"value":"1"' in body) == (200, True), body
 
 

@@ -57,10 +57,10 @@ def check_counts_toward_quorum(growing: DynamicCluster, server: Server) -> None:
     missing = others[0] if others else growing.leader()
     missing.kill()
     until(
-        lambda: server.ask("/v2/keys/needed", "PUT", "value=1")[0] in {200, 201},
+        lambda: server.fetch("/v2/keys/needed", "PUT", "value=1")[0] in {200, 201},
         "a write without the other one",
     )
-    assert growing.leader().ask("/v2/keys/needed?quorum=true")[0] == 200
+    assert growing.leader().fetch("/v2/keys/needed?quorum=true")[0] == 200
     missing.start()
     missing.wait_ready()
 
@@ -96,7 +96,7 @@ def test_a_cluster_grows_to_five_and_shrinks_to_one_under_writes(grow) -> None:
     growing.gone[0].start()
     assert exit_status(growing.gone[0]) == 1
     assert log_of(growing.gone[0]).count("stopping this member permanently") == 2
-    assert survivor.ask("/v2/keys/after", "PUT", "value=1")[0] == 201
+    assert survivor.fetch("/v2/keys/after", "PUT", "value=1")[0] == 201
 
 
 def test_a_dead_member_is_replaced(three) -> None:
@@ -139,7 +139,7 @@ def test_cluster_survives_leader_stopping_during_its_own_removal(
     other.kill()
     other.start()
     until(
-        lambda: other.ask("/v2/keys/after", "PUT", "value=1")[0] in {200, 201},
+        lambda: other.fetch("/v2/keys/after", "PUT", "value=1")[0] in {200, 201},
         "a write without the removed one",
     )
 
@@ -177,7 +177,8 @@ def test_member_joins_forced_cluster_with_a_long_log(grow) -> None:
     (forced,) = growing.servers.values()
     for number in range(30):
         assert (
-            forced.ask(f"/v2/keys/{number}", "PUT", f"value={'x' * 500_000}")[0] == 201
+            forced.fetch(f"/v2/keys/{number}", "PUT", f"value={'x' * 500_000}")[0]
+            == 201
         )
     for is_forced in (True, False):
         forced.stop()
@@ -185,7 +186,7 @@ def test_member_joins_forced_cluster_with_a_long_log(grow) -> None:
         forced.start()
         forced.wait_ready()
     new = growing.join("m2")
-    until(lambda: new.ask("/v2/keys/29")[0] == 200, "the end of the log")
+    until(lambda: new.fetch("/v2/keys/29")[0] == 200, "the end of the log")
 
 
 def test_a_member_moves_to_another_address(three) -> None:

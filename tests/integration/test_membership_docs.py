@@ -16,7 +16,7 @@ def wait_removed(reader: DocsRunner, member: BackgroundProcess) -> None:
     """Wait for a removed member to exit."""
     reader.servers.remove(member)
     assert member.process.wait(WAIT_TIMEOUT_SECONDS) == 1
-    assert "stopping this member permanently" in member.said()
+    assert "stopping this member permanently" in member.output()
 
 
 def is_healthy(port: str) -> bool:
@@ -37,7 +37,7 @@ def test_documented_membership_changes_work(reader):
     start = chapter.left[0]
     four = chapter.start("--name etcd-4")
     chapter.type("cluster-health")
-    one.wait_said("voters=4 learners=0")
+    one.wait_for_output("voters=4 learners=0")
 
     removal, erasure = chapter.left[:2]
     chapter.type("member remove")
@@ -49,13 +49,13 @@ def test_documented_membership_changes_work(reader):
     four = reader.servers[-1]
     chapter.type("member list")
     chapter.type("member promote")
-    until(lambda: one.said().count("voters=4 learners=0") == 2, "its vote")
+    until(lambda: one.output().count("voters=4 learners=0") == 2, "its vote")
     reader.do(removal)
     wait_removed(reader, four)
     reader.do(erasure)
 
     reader.end_one(three, signal.SIGKILL)
-    shutil.rmtree(reader.folder / "etcd-3.kvd")
+    shutil.rmtree(reader.directory / "etcd-3.kvd")
     # It may have been the leader.
     for shown in ("12379", "22379"):
         until(lambda port=reader.ports[shown]: is_healthy(port), "a leader of the rest")
@@ -63,7 +63,7 @@ def test_documented_membership_changes_work(reader):
     chapter.type("member add etcd-3")
     three = chapter.start("etcd-3.yml")
     # Logged at the first start, after both removals of etcd-4, and for the new etcd-3.
-    until(lambda: one.said().count("voters=3 learners=0") == 4, "its vote")
+    until(lambda: one.output().count("voters=3 learners=0") == 4, "its vote")
 
     chapter.type("member update")
     assert reader.end_one(two) == 0

@@ -87,18 +87,18 @@ def check_revisions(source, target):
     for api in (2, 3):
         (seen, before), (now, after) = revisions(source, api), revisions(target, api)
         assert now > seen
-        if target.make is Implementation.KVD:
+        if target.implementation is Implementation.KVD:
             assert after == before
         for field in (0, 1):
             ordered = sorted((before[key][field], after[key][field]) for key in before)
             assert all(a[0] == b[0] or a[1] < b[1] for a, b in pairwise(ordered))
             assert all(old <= new for old, new in ordered)
         if api == 2:
-            body = target.ask(f"/v2/keys/live?wait=true&waitIndex={seen + 1}")[2]
+            body = target.fetch(f"/v2/keys/live?wait=true&waitIndex={seen + 1}")[2]
             assert json.loads(body)["errorCode"] == 401
         else:
             read = json.dumps({"key": "AA==", "revision": seen + 1})
-            assert "compacted" in str(target.ask("/v3/kv/range", "POST", read)[2])
+            assert "compacted" in str(target.fetch("/v3/kv/range", "POST", read)[2])
 
 
 @pytest.mark.parametrize("release", KEYS)
@@ -132,7 +132,11 @@ def test_live_cluster_migrates_both_ways_while_leaders_are_killed(
             assert count < SMALL_STORE_KEYS or (again and int(again[1]) < count // 5), (
                 log()
             )
-            print(release, source[0].make.value, re.search("keys.* match.*", log())[0])
+            print(
+                release,
+                source[0].implementation.value,
+                re.search("keys.* match.*", log())[0],
+            )
             assert ("and revisions match" in log()) == (target is new), log()
             keys = stored_keys(source[0])
             assert {api for api, _ in keys} == {2, 3}
@@ -182,7 +186,7 @@ def test_migration_after_restore_keeps_passwords_with_tls_and_auth(
     try:
         start_all([old])
         fill(old, 300)
-        old.ask("/v2/keys/color", "PUT", "value=red")
+        old.fetch("/v2/keys/color", "PUT", "value=red")
         for words in ("user add root:old", "user add ann:hers", "auth enable"):
             etcdctl(old, *words.split())
         file = str(tmp_path / "old.db")

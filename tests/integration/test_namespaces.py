@@ -53,22 +53,22 @@ class Cluster:
 
     def __init__(self, lan: Lan, folder: Path) -> None:
         self.lan = lan
-        self.folder = folder
+        self.directory = folder
         for number in HOSTS:
             file = folder / f"etcd-{number}.yml"
             file.write_text(FILE.format(number=number, folder=folder))
 
     def start(self, number):
-        file = self.folder / f"etcd-{number}.yml"
+        file = self.directory / f"etcd-{number}.yml"
         self.lan.start(
             number,
             [*KVD, "--config-file", str(file)],
-            self.folder / f"log-{number}",
-            self.folder,
+            self.directory / f"log-{number}",
+            self.directory,
         )
 
     def log(self, number):
-        return (self.folder / f"log-{number}").read_text()
+        return (self.directory / f"log-{number}").read_text()
 
     def put(self, number, key, value, where=None):
         url = f"http://10.10.0.{number}:2379/v2/keys{key}"
@@ -218,7 +218,7 @@ def test_large_write_on_slow_link_does_not_cause_an_election(guide):
     shape = ("tbf", "rate", "8mbit", "burst", "64kb", "latency", "100ms")
     slowed = guide.lan.run(host, "tc", "qdisc", "add", "dev", "eth0", "root", *shape)
     assert slowed.returncode == 0, slowed
-    file = guide.folder / "big"
+    file = guide.directory / "big"
     file.write_text("y" * (4 << 20))
     url = "http://127.0.0.1:2379/v2/keys/big"
     guide.lan.curl(host, url, "-XPUT", "--data-urlencode", f"value@{file}")

@@ -184,6 +184,6 @@ def test_single_member_example_starts_twice_with_pid_file(reader):
     for _ in range(2):
         running = reader.start("twistd -n kvd --config conf/single.yml")
         reader.wait_ready()
-        assert (reader.folder / "twistd.pid").exists()
+        assert (reader.directory / "twistd.pid").exists()
         assert reader.end_one(running) == 0
-        assert not (reader.folder / "twistd.pid").exists()
+        assert not (reader.directory / "twistd.pid").exists()

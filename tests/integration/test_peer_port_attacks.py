@@ -33,7 +33,7 @@ class PeerAttacker:
     def __exit__(self, *_: object) -> None:
         self.socket.close()
 
-    def ask(self, command: type[amp.Command], **values: object) -> dict[str, object]:
+    def fetch(self, command: type[amp.Command], **values: object) -> dict[str, object]:
         box = command.makeArguments(values, None)
         box[b"_command"], box[b"_ask"] = command.commandName, b"1"
         self.socket.sendall(box.serialize())
@@ -54,7 +54,7 @@ def folder_id(server: Server) -> int:
 def check_writable(servers: list[Server], value: str) -> None:
     for server in servers:
         server.wait_ready()
-    status, _, _ = servers[0].ask("/v2/keys/still", "PUT", f"value={value}")
+    status, _, _ = servers[0].fetch("/v2/keys/still", "PUT", f"value={value}")
     assert status in {200, 201}
 
 
@@ -63,7 +63,7 @@ def test_peer_port_attacker_causes_no_lasting_damage(make_cluster):
     first, second, _ = servers
     versions = {"newest": PROTOCOL_VERSION, "oldest": PROTOCOL_VERSION}
     with PeerAttacker(first) as stranger:
-        piece = stranger.ask(Members, **versions, start=0)["piece"]
+        piece = stranger.fetch(Members, **versions, start=0)["piece"]
     assert b"folder" not in piece
     facts = decode_cluster_info(piece)
     ids = {record.name: record.member_id for record in facts.members}
@@ -78,10 +78,10 @@ def test_peer_port_attacker_causes_no_lasting_damage(make_cluster):
     }
     for folder in (None, 1):
         with PeerAttacker(first) as stranger:
-            assert stranger.ask(Hello, **hello, folder=folder)["refusal"]
+            assert stranger.fetch(Hello, **hello, folder=folder)["refusal"]
     # An attacker who knows the directory ID gets in, but cannot exhaust the terms.
     with PeerAttacker(first) as insider:
-        assert not insider.ask(Hello, **hello, folder=folder_id(second))["refusal"]
+        assert not insider.fetch(Hello, **hello, folder=folder_id(second))["refusal"]
         vote = RequestVote(you, me, LAST_TERM, LAST_TERM, LAST_TERM, False, True)
         insider.socket.sendall(batch_box(frame(encode_message(vote))))
         log = first.location.directory / "log"

@@ -45,13 +45,13 @@ def log_of(server):
 
 
 def put(server, key, value):
-    status, _, body = server.ask(f"/v2/keys{key}", "PUT", f"value={value}")
+    status, _, body = server.fetch(f"/v2/keys{key}", "PUT", f"value={value}")
     assert status in (200, 201), body
     return json.loads(body)["node"]["modifiedIndex"]
 
 
 def value_of(server, key):
-    status, _, body = server.ask(f"/v2/keys{key}?quorum=true")
+    status, _, body = server.fetch(f"/v2/keys{key}?quorum=true")
     return json.loads(body)["node"]["value"] if status == 200 else status
 
 
@@ -75,7 +75,7 @@ def test_a_start_logs_the_member_its_urls_and_that_it_is_ready(started, tmp_path
     assert (", compiled;" in output) == is_compiled()
     assert "Traceback" not in output
     level = '{"Level":"ERROR"}'
-    assert server.ask("/config/local/log", "PUT", level)[0] == 204
+    assert server.fetch("/config/local/log", "PUT", level)[0] == 204
     assert server.stop() == 0
     assert log_of(server) == output
 
@@ -135,7 +135,7 @@ def test_sigterm_transfers_leadership_and_completes_in_flight_requests(
         while not over.is_set():
             serial += 1
             key = f"/flow/{name}/{serial}"
-            status, _, _ = server.ask(f"/v2/keys{key}", "PUT", "value=x")
+            status, _, _ = server.fetch(f"/v2/keys{key}", "PUT", "value=x")
             results.append((name, key, status))
             time.sleep(0.01)
             if status == 0 and server is leader:
@@ -163,7 +163,7 @@ def test_sigterm_transfers_leadership_and_completes_in_flight_requests(
         thread.join(WAIT_TIMEOUT_SECONDS)
     taken = [key for _, key, status in results if status == 201]
     for server in others:
-        listed = server.ask("/v2/keys/flow?recursive=true&quorum=true")[2].decode()
+        listed = server.fetch("/v2/keys/flow?recursive=true&quorum=true")[2].decode()
         assert set(taken) <= set(re.findall(r'"key":"([^"]+)","value":"x"', listed))
     # A request that a follower has just forwarded may be lost, and cannot be resent
     # safely. Each writer therefore loses at most one request.
@@ -308,9 +308,9 @@ def test_cluster_survives_one_failure_and_recovers_from_two(started, tmp_path):
     start_all(servers)
     put(servers[0], "/a", 1)
     servers[2].kill()
-    until(lambda: servers[0].ask("/v2/keys/b", "PUT", "value=2")[0] in (200, 201))
+    until(lambda: servers[0].fetch("/v2/keys/b", "PUT", "value=2")[0] in (200, 201))
     servers[1].kill()
-    assert json.loads(servers[0].ask("/v2/keys/b")[2])["node"]["value"] == "2"
+    assert json.loads(servers[0].fetch("/v2/keys/b")[2])["node"]["value"] == "2"
     assert write_without_quorum(servers[0]) in (500, 503)
     servers[1].start()
     servers[1].wait_ready()

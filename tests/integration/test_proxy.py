@@ -67,7 +67,7 @@ def get(target: str) -> bytes:
 
 
 def put(server: Server, key: str, value: object) -> int:
-    return server.ask(f"/v2/keys{key}", "PUT", f"value={value}")[0]
+    return server.fetch(f"/v2/keys{key}", "PUT", f"value={value}")[0]
 
 
 @pytest.fixture
@@ -159,13 +159,13 @@ def test_proxy_fails_over_to_surviving_members(started, open_watch, tmp_path):
 
     def is_left_out() -> bool:
         # Each refresh shuffles the members, so the dead one may not be tried at once.
-        assert proxy.ask("/v2/keys/a")[0] == 200
+        assert proxy.fetch("/v2/keys/a")[0] == 200
         return proxy.endpoints() == sorted(each.url for each in rest)
 
     # Reads never fail, and writes fail only during an election.
     until(is_left_out, proxy.log_tail)
     until(lambda: put(proxy, "/b", 2) in {200, 201}, proxy.log_tail)
-    index = json.loads(proxy.ask("/v2/keys/b")[2])["node"]["modifiedIndex"]
+    index = json.loads(proxy.fetch("/v2/keys/b")[2])["node"]["modifiedIndex"]
     again = open_watch(proxy, f"/v2/keys/b?wait=true&waitIndex={index}")
     assert value_of(again.read_chunk()) == "2"
     assert "Traceback" not in log_of(proxy)
@@ -360,7 +360,7 @@ def test_member_data_dir_ignores_proxy_option_and_mixed_dir_is_rejected(
     member.options["proxy"] = "on"
     start_all([member])
     assert "proxy: on is ignored" in log_of(member)
-    assert member.ask("/v2/keys/a")[0] == 200
+    assert member.fetch("/v2/keys/a")[0] == 200
     assert member.stop() == 0
     (tmp_path / "data" / "proxy").mkdir()
     member.start()

@@ -29,7 +29,7 @@ FORCE = "force-new-cluster: "
 class Operator(DocsRunner):
     """A documentation runner that can also query the members over HTTP."""
 
-    def ask(self, port, path, method="GET", form=None):
+    def fetch(self, port, path, method="GET", form=None):
         connection = HTTPConnection(
             HOST, int(self.ports[port]), timeout=WAIT_TIMEOUT_SECONDS
         )
@@ -67,7 +67,7 @@ class Writer:
             number += 1
             time.sleep(0.01)
             try:
-                status, _, _ = self.operator.ask(
+                status, _, _ = self.operator.fetch(
                     self.port, "/v2/keys/queue", "POST", f"value={number}"
                 )
             except (OSError, HTTPException):
@@ -82,7 +82,7 @@ class Writer:
 
 def content(operator, port, *, quorum="true"):
     path = f"/v2/keys/?recursive=true&sorted=true&quorum={quorum}"
-    status, headers, body = operator.ask(port, path)
+    status, headers, body = operator.fetch(port, path)
     assert status == 200
     nodes = {}
 
@@ -99,14 +99,14 @@ def content(operator, port, *, quorum="true"):
 
 
 def cluster_id(operator, port):
-    return operator.ask(port, "/v2/members")[1]["X-Etcd-Cluster-Id"]
+    return operator.fetch(port, "/v2/members")[1]["X-Etcd-Cluster-Id"]
 
 
 def add_one(chapter, first, voters):
     """Run the documented steps that add a member, and wait until it is a voter."""
     chapter.type("member add")
     added = chapter.start("--initial-cluster-state existing")
-    first.wait_said(f"voters={voters} learners=0")
+    first.wait_for_output(f"voters={voters} learners=0")
     return added
 
 
@@ -162,7 +162,7 @@ def test_documented_backup_restore_move_and_quorum_recovery_work(operator):
     page.left += steps("docs/clusters.rst", "Moving a member to another host")
     page.left += steps("docs/recovery.rst")
     operator.three()
-    put = operator.ask
+    put = operator.fetch
     assert put("12379", "/v2/keys/motto", "PUT", "value=two+of+three")[0] == 201
     assert put("22379", "/v2/keys/soon", "PUT", "value=1&ttl=3600")[0] == 201
     # Back up a running member.
@@ -181,7 +181,7 @@ def test_documented_backup_restore_move_and_quorum_recovery_work(operator):
     page.type("mv etcd-1.kvd")
     page.type("cp -a backups/monday")
     forced = page.start("--force-new-cluster")
-    assert forced.said().count(FORCE) == 6
+    assert forced.output().count(FORCE) == 6
     new_index, restored = content(operator, "12379")
     assert restored.items() <= nodes.items(), "every index is what it was"
     queue = {node["value"] for key, node in restored.items() if "/queue/" in key}
@@ -189,20 +189,20 @@ def test_documented_backup_restore_move_and_quorum_recovery_work(operator):
     assert "/soon" in restored
     assert index < new_index < 2**53
     page.type("/v2/keys/motto")
-    event = operator.ask(
+    event = operator.fetch(
         "12379", f"/v2/keys/queue?recursive=true&wait=true&waitIndex={index + 1}"
     )
     assert event[2]["errorCode"] == 401
     assert operator.end_one(forced) == 0
     again = list(page.left)
     first = page.start("etcd-1.yml")
-    assert FORCE not in first.said()
+    assert FORCE not in first.output()
 
     # A member of the old cluster cannot disrupt the new one.
     ghost = operator.start(
         "kvd --config conf/cluster/etcd-2.yml --data-dir old/etcd-2.kvd"
     )
-    first.wait_said(f"cluster {old_cluster} tried to connect to")
+    first.wait_for_output(f"cluster {old_cluster} tried to connect to")
     assert put("12379", "/v2/keys/alone", "PUT", "value=1")[0] == 201
     assert operator.end_one(ghost) == 0
 
@@ -226,10 +226,10 @@ def test_documented_backup_restore_move_and_quorum_recovery_work(operator):
     for member in (second, third, first):
         operator.end_one(member, signal.SIGKILL)
     writer.stop()
-    (operator.folder / "etcd-2.kvd").rename(operator.folder / "ghost.kvd")
+    (operator.directory / "etcd-2.kvd").rename(operator.directory / "ghost.kvd")
     survivor = page.start("--force-new-cluster")
     assert page.left == []
-    assert survivor.said().count(FORCE) == 4
+    assert survivor.output().count(FORCE) == 4
     _, nodes = content(operator, "12379")
     queue = {node["value"] for key, node in nodes.items() if "/queue/" in key}
     assert set(writer.acknowledged) <= queue
@@ -239,7 +239,7 @@ def test_documented_backup_restore_move_and_quorum_recovery_work(operator):
     first = page.start("etcd-1.yml")
     # A removed member is notified, but one member's report is not enough to stop it.
     ghost = operator.start("kvd --config conf/cluster/etcd-2.yml --data-dir ghost.kvd")
-    ghost.wait_said(
+    ghost.wait_for_output(
         "reports that this member was removed from the cluster; 2 of 3 voting members"
     )
     assert operator.end_one(ghost) == 0

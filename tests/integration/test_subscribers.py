@@ -88,7 +88,7 @@ def at_rest(record):
 
 def configuration(members, root):
     """The configuration at the end."""
-    _, _, body = members[0].ask(f"/v2/keys{root}/config?recursive=true&quorum=true")
+    _, _, body = members[0].fetch(f"/v2/keys{root}/config?recursive=true&quorum=true")
     found, waiting = {}, [json.loads(body)["node"]]
     while waiting:
         node = waiting.pop()

@@ -57,7 +57,7 @@ def members(files, tmp_path):
 def is_rejected(server, context):
     """Return whether a client with this TLS context is rejected."""
     try:
-        Client(server, context, keep=False).ask("/v2/keys/")
+        Client(server, context, keep=False).fetch("/v2/keys/")
     except OSError:
         return True
     return False
@@ -102,7 +102,7 @@ def test_certificate_rotation_and_revocation_do_not_disrupt_other_clients(
     )
     for each in busy:
         each.end()
-    assert [each.trouble for each in others] == [[]] * len(others)
+    assert [each.errors for each in others] == [[]] * len(others)
     follower.start()
     follower.wait_ready()
     assert any(
@@ -196,7 +196,7 @@ def test_the_common_name_is_the_user(files, members, make):
     json_type = {"Content-Type": "application/json"}
 
     def put(client, path, body, **headers):
-        return client.ask(path, "PUT", body, **{**json_type, **headers})[0]
+        return client.fetch(path, "PUT", body, **{**json_type, **headers})[0]
 
     assert put(root, "/v2/auth/users/root", '{"user":"root","password":"r"}') == 201
     assert put(root, "/v2/auth/users/anna", '{"user":"anna","password":"a"}') == 201
@@ -204,7 +204,7 @@ def test_the_common_name_is_the_user(files, members, make):
     assert put(root, "/v2/auth/roles/r", role) == 201
     grant = '{"user":"anna","grant":["r"]}'
     assert put(root, "/v2/auth/users/anna", grant) == 200
-    server.ask("/v2/auth/enable", "PUT", "x")
+    server.fetch("/v2/auth/enable", "PUT", "x")
     assert (
         put(
             root,
@@ -216,7 +216,7 @@ def test_the_common_name_is_the_user(files, members, make):
 
     def write(client, key, **headers):
         form = {"Content-Type": "application/x-www-form-urlencoded", **headers}
-        return client.ask(f"/v2/keys{key}", "PUT", "value=1", **form)[0]
+        return client.fetch(f"/v2/keys{key}", "PUT", "value=1", **form)[0]
 
     assert write(anna, "/a") == 201
     assert write(anna, "/b") == 401
@@ -228,7 +228,7 @@ def test_the_common_name_is_the_user(files, members, make):
     assert write(anna, "/b", Authorization=right) == 200
     assert write(root, "/b", Authorization=wrong) == 401
     assert put(anna, "/v2/auth/roles/x", '{"role":"x"}') == 401
-    assert anna.ask("/v2/stats/self")[0] == 200
+    assert anna.fetch("/v2/stats/self")[0] == 200
 
 
 def test_a_stop_does_not_wait_for_hanging_clients(files, members):
@@ -294,8 +294,8 @@ def test_cluster_works_with_peer_auto_tls(tmp_path):
         server.options["peer-auto-tls"] = True
     try:
         start_all(servers)
-        assert servers[0].ask("/v2/keys/a", "PUT", "value=1")[0] == 201
-        assert servers[2].ask("/v2/keys/a?quorum=true")[0] == 200
+        assert servers[0].fetch("/v2/keys/a", "PUT", "value=1")[0] == 201
+        assert servers[2].fetch("/v2/keys/a?quorum=true")[0] == 200
     finally:
         kill_all(servers)
 

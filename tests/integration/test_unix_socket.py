@@ -87,13 +87,13 @@ def test_systemd_is_notified_when_ready_to_serve(reader, name):
     # Use a relative socket path, since an absolute one would be too long.
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as supervisor:
         mine = f"{name}-{reader.ports['2379']}"
-        with contextlib.chdir(reader.folder):
+        with contextlib.chdir(reader.directory):
             supervisor.bind(f"\0{mine[1:]}" if mine.startswith("@") else mine)
         supervisor.settimeout(WAIT_TIMEOUT_SECONDS)
         running = reader.start("kvd --config conf/single.yml", NOTIFY_SOCKET=mine)
         assert supervisor.recv(100) == b"STATUS=waiting for a quorum of members"
         assert supervisor.recv(100) == b"READY=1\nSTATUS=serving client requests"
-        assert "ready to serve" in running.said()
+        assert "ready to serve" in running.output()
     assert reader.end_one(running) == 0
 
 

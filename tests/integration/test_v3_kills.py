@@ -113,7 +113,7 @@ class Clients:
 
     def __init__(self, servers, chance) -> None:
         self._servers = servers
-        self._chance = chance
+        self._random = chance
         self.ending, self.heard_last = threading.Event(), threading.Event()
         self.acknowledged: dict[bytes, int] = {}
         self.events: list[tuple[int, bytes]] = []
@@ -147,7 +147,7 @@ class Clients:
                         self.events.append((each.kv.mod_revision, each.kv.value))
                         if each.kv.value == LAST:
                             self.heard_last.set()
-                    if self.heard_last.is_set() or self._chance.random() < 0.01:
+                    if self.heard_last.is_set() or self._random.random() < 0.01:
                         break
                 self.resumed += 1
 
@@ -160,7 +160,7 @@ class Clients:
                 if lock is not None:
                     self._holders += 1
                     assert self._holders == 1
-                    time.sleep(self._chance.random())
+                    time.sleep(self._random.random())
                     found = client.insist("/etcdserverpb.KV/Range", key=lock.key)
                     assert [each.lease for each in found.kvs] == [lease_id]
                     assert self._holders == 1

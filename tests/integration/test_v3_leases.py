@@ -100,7 +100,7 @@ def test_a_lease_that_is_kept_alive_survives_a_leader_with_a_slow_disk(
     keep_alive = ("--endpoints", follower.url, "lease", "keep-alive", lease_id)
 
     def write():
-        follower.ask("/v2/keys/load", "PUT", "value=1")
+        follower.fetch("/v2/keys/load", "PUT", "value=1")
 
     with background("etcdctl", *keep_alive) as client, slow_disk(leader, 1200):
         # The followers commit without the leader's disk, so its apply always lags. They

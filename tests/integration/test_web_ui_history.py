@@ -12,13 +12,13 @@ pytestmark = pytest.mark.slow
 
 
 def put(member: Server, path: str, value: str) -> None:
-    assert member.ask(f"/v2/keys{path}", "PUT", f"value={value}")[0] in {200, 201}
+    assert member.fetch(f"/v2/keys{path}", "PUT", f"value={value}")[0] in {200, 201}
 
 
 def ui_history(member: Server) -> list[object]:
     """Return the web UI's history of one key and its list of all recent changes."""
     key, events = (
-        json.loads(member.ask(f"/ui/api/{question}")[2])
+        json.loads(member.fetch(f"/ui/api/{question}")[2])
         for question in ("key?path=/config/a", "events?below=/")
     )
     return [

@@ -50,20 +50,20 @@ class Client:
 
     def __init__(self, ports: Sequence[int], chance: random.Random) -> None:
         self._ports = list(ports)
-        self._chance = chance
+        self._random = chance
         self._port = chance.choice(self._ports)
         self._connection: HTTPConnection | None = None
 
     def hop(self) -> None:
         self.close()
-        self._port = self._chance.choice(self._ports)
+        self._port = self._random.choice(self._ports)
 
     def close(self) -> None:
         if self._connection is not None:
             self._connection.close()
             self._connection = None
 
-    def ask(
+    def fetch(
         self, method: str, path: str, seconds: float = RESPONSE_SECONDS, **form: object
     ) -> HttpResult:
         """Send a request once, without retries, which could duplicate a write."""
@@ -135,12 +135,12 @@ class Torture:
         self.servers = list(servers)
         self.seed = seed
         self.seconds = seconds
-        self.book = ClientHistory()
+        self.history = ClientHistory()
         self._ports = [server.port for server in servers]
         self._over = threading.Event()
         self._clients: list[Client] = []
 
-    def chance(self, role: str) -> random.Random:
+    def random(self, role: str) -> random.Random:
         return random.Random(f"{self.seed} {role}")
 
     def run(self) -> ClientHistory:
@@ -162,7 +162,7 @@ class Torture:
         for thread in threads:
             thread.start()
         try:
-            self._inject_faults(self.chance("nemesis"))
+            self._inject_faults(self.random("nemesis"))
         finally:
             self._over.set()
             for thread in threads:
@@ -170,22 +170,22 @@ class Torture:
         assert not any(thread.is_alive() for thread in threads)
         for client in self._clients:
             client.close()
-        return self.book
+        return self.history
 
     def _guard(self, name: str, act: Callable[[random.Random], None]) -> None:
         try:
-            act(self.chance(name))
+            act(self.random(name))
         except Exception as problem:
-            self.book.problem(f"{name} broke: {problem!r}")
+            self.history.problem(f"{name} broke: {problem!r}")
 
     # -- Fault injection ---------------------------------------------------------------
 
     def _inject_faults(self, chance: random.Random) -> None:
         end = time.monotonic() + self.seconds
         latest = end + WAIT_TIMEOUT_SECONDS  # extra time for a busy machine
-        while not self.book.problems and (
+        while not self.history.problems and (
             time.monotonic() < end
-            or (time.monotonic() < latest and not self.book.has_enough())
+            or (time.monotonic() < latest and not self.history.has_enough())
         ):
             time.sleep(chance.uniform(0.2, 1.0))
             leader = next(
@@ -201,8 +201,8 @@ class Torture:
             count = 2 if chance.random() < 0.2 else 1
             for victim in victims[:count]:
                 victim.kill()
-                self.book.kills += 1
-                self.book.leader_kills += victim is leader
+                self.history.kills += 1
+                self.history.leader_kills += victim is leader
             time.sleep(chance.uniform(0.0, 1.5))
             for victim in victims[:count]:
                 victim.start()
@@ -222,7 +222,7 @@ class Torture:
             time.sleep(seconds)
         finally:
             os.kill(victim.pid, signal.SIGCONT)
-        self.book.freezes += 1
+        self.history.freezes += 1
 
     # -- Client workloads --------------------------------------------------------------
 
@@ -241,19 +241,21 @@ class Torture:
                 serial += 1
                 key = f"/torture/w{number}/{serial}"
                 value = f"{number}-{serial}-" + "x" * chance.randrange(4000)
-                self.book.note(lambda book: book.tried.update({key: value}))
-                response = client.ask("PUT", f"/v2/keys{key}", value=value)
+                self.history.note(lambda book: book.tried.update({key: value}))
+                response = client.fetch("PUT", f"/v2/keys{key}", value=value)
                 if response.status not in (200, 201):
                     continue
                 index = response.node["modifiedIndex"]
-                self.book.note(lambda book: book.writes.update({key: (value, index)}))
+                self.history.note(
+                    lambda book: book.writes.update({key: (value, index)})
+                )
                 if serial % 5 == 0:
                     other.hop()
-                    seen = other.ask("GET", f"/v2/keys{key}?quorum=true")
+                    seen = other.fetch("GET", f"/v2/keys{key}?quorum=true")
                     if seen.status not in (0, 200, 500, 503, 504):
-                        self.book.problem(f"{key} acknowledged, then read as {seen}")
+                        self.history.problem(f"{key} acknowledged, then read as {seen}")
                     if seen.status == 200 and seen.node["value"] != value:
-                        self.book.problem(f"{key} acknowledged, then read as {seen}")
+                        self.history.problem(f"{key} acknowledged, then read as {seen}")
                 if serial % 20 == 0:
                     client.hop()
 
@@ -264,13 +266,13 @@ class Torture:
         client = self._client(chance)
         path = "/v2/keys/torture-counter"
         while self._keep_running():
-            seen = client.ask("GET", f"{path}?quorum=true")
+            seen = client.fetch("GET", f"{path}?quorum=true")
             if seen.status == 404:
-                client.ask("PUT", f"{path}?prevExist=false", value=0)
+                client.fetch("PUT", f"{path}?prevExist=false", value=0)
             if seen.status != 200:
                 continue
             now = int(seen.node["value"])
-            response = client.ask("PUT", f"{path}?prevValue={now}", value=now + 1)
+            response = client.fetch("PUT", f"{path}?prevValue={now}", value=now + 1)
             if response.status == 200:
                 index = response.node["modifiedIndex"]
 
@@ -281,14 +283,14 @@ class Torture:
                         book.problems.append(f"the counter reached {reached} twice")
                     book.swaps[reached] = index
 
-                self.book.note(note)
+                self.history.note(note)
 
     def _post(self, chance: random.Random) -> None:
         client = self._client(chance)
         serial = 0
         while self._keep_running():
             serial += 1
-            response = client.ask("POST", "/v2/keys/torture-queue", value=serial)
+            response = client.fetch("POST", "/v2/keys/torture-queue", value=serial)
             if response.status == 201:
                 key, index = response.node["key"], response.node["modifiedIndex"]
 
@@ -302,14 +304,14 @@ class Torture:
                         book.problems.append(f"{key} was given out twice")
                     book.posts[key] = (str(value), index)
 
-                self.book.note(note)
+                self.history.note(note)
 
     def _watch(self, chance: random.Random) -> None:
         """Watch one writer's keys with long polls, on any member that responds."""
         client = self._client(chance)
         wanted = 1
         while not self._over.is_set():
-            response = client.ask(
+            response = client.fetch(
                 "GET",
                 f"/v2/keys/torture/w0?wait=true&recursive=true&waitIndex={wanted}",
                 seconds=1.0,
@@ -317,13 +319,13 @@ class Torture:
             if response.status == 0 or response.status >= 500:
                 continue
             if response.status != 200:
-                self.book.problem(f"the watch from {wanted} was answered {response}")
+                self.history.problem(f"the watch from {wanted} was answered {response}")
                 return
             index = response.node["modifiedIndex"]
             if index < wanted:
-                self.book.problem(f"the watch from {wanted} got {index}")
-            self.book.watched[index] = response.node["key"]
-            self.book.watch_passed = index
+                self.history.problem(f"the watch from {wanted} got {index}")
+            self.history.watched[index] = response.node["key"]
+            self.history.watch_passed = index
             wanted = index + 1
 
     def _stream(self, chance: random.Random) -> None:
@@ -343,7 +345,7 @@ class Torture:
                     continue
                 seen: list[int] = []
                 start = int(response.getheader("X-Etcd-Index") or 0)
-                self.book.streams.append((start, seen))
+                self.history.streams.append((start, seen))
                 while not self._over.is_set() and (line := response.readline()):
                     seen.append(json.loads(line)["node"]["modifiedIndex"])
 

@@ -57,7 +57,7 @@ class Writer:
     def _send(self, *request):
         """Send an idempotent write, trying each member until one responds."""
         for server in cycle(self._servers):
-            status = server.ask(*request)[0]
+            status = server.fetch(*request)[0]
             if 0 < status < 500:
                 return
             time.sleep(0.05)  # the only member of a cluster may be starting
@@ -90,7 +90,7 @@ def fill(server, number):
     """Write ``number`` v3 keys with binary names and values, some with leases."""
     for lease in range(10**9, 10**9 + 10):
         grant = json.dumps({"ID": lease, "TTL": 3600})
-        assert server.ask("/v3/lease/grant", "POST", grant)[0] == 200
+        assert server.fetch("/v3/lease/grant", "POST", grant)[0] == 200
     for first in range(0, number, _OPERATIONS_MAX):
         operations = [
             {
@@ -105,14 +105,14 @@ def fill(server, number):
             for each in range(first, min(first + _OPERATIONS_MAX, number))
         ]
         body = json.dumps({"success": operations})
-        assert server.ask("/v3/kv/txn", "POST", body)[0] == 200
+        assert server.fetch("/v3/kv/txn", "POST", body)[0] == 200
 
 
 def stored_keys(server):
     """Return a cluster's v2 and v3 test keys, except the short-lived ones."""
 
     def fetch_json(*request):
-        return json.loads(until(lambda: server.ask(*request)[2], "an answer"))
+        return json.loads(until(lambda: server.fetch(*request)[2], "an answer"))
 
     found = fetch_json("/v3/kv/range", "POST", json.dumps(ALL))
     keys = {
@@ -128,7 +128,7 @@ def revisions(server, api):
     """Return the revision or index of a cluster, and those of its lasting keys."""
 
     def fetch_json(*request):
-        return json.loads(until(lambda: server.ask(*request)[2], "a response"))
+        return json.loads(until(lambda: server.fetch(*request)[2], "a response"))
 
     if api == 2:
         nodes = fetch_json("/v2/keys/live?recursive=true&quorum=true")["node"]["nodes"]

@@ -19,7 +19,7 @@ def responses(config, *requests):
     harness = MemberHarness()
     harness.start(config)
     harness.run()
-    bodies = [harness.ask(request).partition(b"\r\n\r\n")[2] for request in requests]
+    bodies = [harness.fetch(request).partition(b"\r\n\r\n")[2] for request in requests]
     harness.stop()
     return bodies
 

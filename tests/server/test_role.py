@@ -88,7 +88,7 @@ def test_unreadable_data_directory_is_reported():
 
 class QuietProcess(Process):
     def prepare(self, *, sockets_each=1):
-        self.said.append("prepare")
+        self.output.append("prepare")
 
 
 class FakeService(Service):
@@ -129,7 +129,7 @@ def daemon(config, disk, *, member=FakeMemberService, proxy=FakeProxyService):
 def test_role_is_not_chosen_before_startup(config, kind):
     instance, process = daemon(config, disk_with())
     assert instance.inner is None
-    assert process.said == []
+    assert process.output == []
     instance.startService()
     inner = instance.inner
     assert type(inner) is kind
@@ -152,7 +152,7 @@ def test_role_override_is_passed_on_as_a_warning():
 def test_process_exits_if_the_directory_has_data_of_both_roles():
     instance, process = daemon(CONFIG, disk_with(MEMBER, KEPT))
     instance.startService()
-    assert process.said == ["prepare", 1]
+    assert process.output == ["prepare", 1]
     assert instance.inner is None
 
 
@@ -193,7 +193,7 @@ def test_member_becomes_a_proxy_if_its_cluster_is_full():
     assert proxy.given["warnings"] == ()  # the member already logged them
     assert proxy.starts == 1
     assert list(instance) == [proxy]
-    assert process.said == []
+    assert process.output == []
 
 
 def test_stop_during_proxy_fallback_waits_for_the_member():

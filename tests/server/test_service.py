@@ -165,34 +165,34 @@ class Process:
     turns = None
 
     def __init__(self, room=None):
-        self.said = []
-        self.room = room
+        self.output = []
+        self.capacity = room
 
     def set_log_level(self, level):
-        self.said.append(level)
+        self.output.append(level)
         return True
 
     def prepare(self, *, sockets_each=1):
-        self.said.append("prepare")
-        return self.room
+        self.output.append("prepare")
+        return self.capacity
 
     def on_hangup(self, callback):
         self.hangup = callback
 
     def recovered(self):
-        self.said.append("recovered")
+        self.output.append("recovered")
 
     def freed(self):
-        self.said.append("freed")
+        self.output.append("freed")
 
     def waiting(self, what):
         """Do nothing, since tests check the server log instead."""
 
     def serving(self):
-        self.said.append("serving")
+        self.output.append("serving")
 
     def end(self, status):
-        self.said.append(status)
+        self.output.append(status)
 
 
 class MemberHarness:
@@ -241,7 +241,7 @@ class MemberHarness:
             self.reactor.advance(0.05)
         pytest.fail("the service does not stop")
 
-    def ask(self, request, port=2379):
+    def fetch(self, request, port=2379):
         port = self.reactor.ports["127.0.0.1", port]
         assert port.reading
         protocol = port.factory.buildProtocol(None)
@@ -300,16 +300,16 @@ GET = b"GET /v2/keys/a HTTP/1.1\r\nHost: x\r\n\r\n"
 def test_process_is_notified_when_a_snapshot_compacts_the_log(harness):
     harness.start(attrs.evolve(CONFIG, snapshot_count=20))
     harness.run()
-    assert "freed" not in harness.process.said
+    assert "freed" not in harness.process.output
     for _ in range(20):
-        harness.ask(PUT)
-    assert harness.process.said.count("freed") == 1
+        harness.fetch(PUT)
+    assert harness.process.output.count("freed") == 1
 
 
 def test_stop_interrupts_wal_recovery(harness, monkeypatch):
     harness.start()
     harness.run()
-    harness.ask(PUT)
+    harness.fetch(PUT)
     harness.stop()
     harness.lines.clear()
     monkeypatch.setattr("kvd.replica.storage.replay.PROGRESS_BYTES", 1)
@@ -326,7 +326,7 @@ def test_stop_interrupts_wal_recovery(harness, monkeypatch):
         level="info", text="MiB of the WAL, up to index"
     )  # logged exactly once
     assert not any("recovered" in text for _, text in harness.lines)
-    assert harness.process.said == ["prepare"]
+    assert harness.process.output == ["prepare"]
     assert harness.disk.locked == set()
 
 
@@ -345,8 +345,8 @@ def test_unset_system_clock_causes_a_warning(harness, monkeypatch):
 def test_client_connections_are_limited_by_process_capacity(harness):
     harness.start(room=ConnectionLimits(clients=1, handshakes=1))
     harness.run()
-    assert b"HTTP/1.1 404" in harness.ask(GET)  # this connection stays open
-    assert b"too many connections" in harness.ask(GET)
+    assert b"HTTP/1.1 404" in harness.fetch(GET)  # this connection stays open
+    assert b"too many connections" in harness.fetch(GET)
     harness.stop()
 
 
@@ -356,7 +356,7 @@ def test_new_member_bootstraps_its_cluster_and_serves(harness):
     service.serving.addCallback(served.append)
     harness.run()
     assert served == [None]
-    assert harness.process.said == ["prepare", "recovered", "serving"]
+    assert harness.process.output == ["prepare", "recovered", "serving"]
     assert harness.line(level="warn", text="odd") == "option x is odd"
     harness.line(level="info", text="configuration from kvd.yml")
     harness.line(level="info", text="using data directory /data")
@@ -373,7 +373,7 @@ def test_new_member_bootstraps_its_cluster_and_serves(harness):
     )
     assert not any("recovered from disk in" in text for _, text in harness.lines)
     harness.line(level="info", text="ready to serve")
-    assert b"201 Created" in harness.ask(PUT)
+    assert b"201 Created" in harness.fetch(PUT)
     harness.stop()
 
 
@@ -402,7 +402,7 @@ def test_failed_component_creation_releases_ports_and_locks(harness):
     assert all(port.closed for port in harness.reactor.ports.values())
     harness.start()
     harness.run()
-    assert b"201 Created" in harness.ask(PUT)
+    assert b"201 Created" in harness.fetch(PUT)
     harness.stop()
 
 
@@ -410,7 +410,7 @@ def test_restart_recovers_the_data(harness):
     harness.start()
     harness.run()
     harness.line(level="info", text="configuration from the embedding application")
-    harness.ask(PUT)
+    harness.fetch(PUT)
     harness.stop()
     assert harness.lines[-1] == ("info", "stopped")
     harness.lines.clear()
@@ -422,7 +422,7 @@ def test_restart_recovers_the_data(harness):
     harness.line(
         level="info", text="starting member other (ID 8e9e05c52164694d) of cluster"
     )
-    assert b'"value":"1"' in harness.ask(GET)
+    assert b'"value":"1"' in harness.fetch(GET)
     harness.stop()
 
 
@@ -431,13 +431,13 @@ def test_restart_recovers_from_the_snapshot(harness):
     harness.start(config)
     harness.run()
     for _ in range(5):
-        harness.ask(PUT)
+        harness.fetch(PUT)
     harness.stop()
     harness.lines.clear()
     harness.start(config)
     harness.run()
     harness.line(level="info", text="snapshot at index")
-    assert b'"value":"1"' in harness.ask(GET)
+    assert b'"value":"1"' in harness.fetch(GET)
     harness.stop()
 
 
@@ -448,12 +448,12 @@ def test_restart_applies_the_log_in_small_batches(harness):
     value = b"value=" + b"x" * 30_000
     put = head.replace(b": 7", b": %d" % len(value)) + b"\r\n\r\n" + value
     for _ in range(60):
-        assert b"\r\n\r\n" in harness.ask(put)
+        assert b"\r\n\r\n" in harness.fetch(put)
     harness.stop()
     service = harness.start()
     applied = [0]
     while applied[-1] < 60:
-        assert harness.process.said == ["prepare"], harness.lines
+        assert harness.process.output == ["prepare"], harness.lines
         if service._components is not None:
             applied.append(service._components.node.applied_index)
         harness.run_next_call()
@@ -479,12 +479,12 @@ def test_corrupt_newest_snapshot_loses_no_data(harness):
         harness.start(config)
         harness.run(2.0)
         if number:
-            assert b'"value":"%d"' % number in harness.ask(GET)
+            assert b'"value":"%d"' % number in harness.fetch(GET)
         for _ in range(chance.randint(1, 20)):
             number += 1
             put = PUT.replace(b": 7", b": %d" % len(b"value=%d" % number))
             put = put.removesuffix(b"value=1") + b"value=%d" % number
-            assert b'"value":"%d"' % number in harness.ask(put)
+            assert b'"value":"%d"' % number in harness.fetch(put)
         if chance.random() < 0.5:
             harness.stop()
         else:
@@ -506,7 +506,7 @@ def test_request_ids_are_unique_across_restarts(harness, monkeypatch):
     for _ in range(3):
         service = harness.start()
         harness.run()
-        harness.ask(PUT)
+        harness.fetch(PUT)
         harness.stop()
     entries = service._opened.recovered.entries
     ids = [
@@ -585,14 +585,14 @@ def test_metrics_port_serves_metrics_and_probes_without_a_leader(harness, monkey
     harness.line(
         level="info", text="serving metrics and health checks on http://127.0.0.1:9379"
     )
-    page = harness.ask(METRICS, 9379)
+    page = harness.fetch(METRICS, 9379)
     assert b"\netcd_server_has_leader 0.0\n" in page
     assert page.count(b"\netcd_network_active_peers{") == 2
     assert b"etcd_cluster_version{" not in page
-    unready = harness.ask(READY, 9379)
+    unready = harness.fetch(READY, 9379)
     assert unready.startswith(b"HTTP/1.1 503 ")
     assert b"[-]published failed" in unready
-    assert harness.ask(METRICS) == b""
+    assert harness.fetch(METRICS) == b""
     port = harness.reactor.ports["127.0.0.1", 9379]
     harness.stop()
     assert port.closed
@@ -602,14 +602,14 @@ def test_web_ui_is_served_without_a_leader(harness, monkeypatch):
     skip_bootstrap_agreement(monkeypatch)
     harness.start(THREE)
     harness.run(5.0)
-    assert harness.ask(PAGE).startswith(b"HTTP/1.1 200 OK\r\n")
-    assert harness.ask(GET) == b""
+    assert harness.fetch(PAGE).startswith(b"HTTP/1.1 200 OK\r\n")
+    assert harness.fetch(GET) == b""
 
 
 def test_disabled_web_ui_returns_404(harness):
     service = harness.start(attrs.evolve(CONFIG, ui="off"))
     harness.run()
-    assert harness.ask(PAGE).startswith(b"HTTP/1.1 404 Not Found\r\n")
+    assert harness.fetch(PAGE).startswith(b"HTTP/1.1 404 Not Found\r\n")
     assert service._components.page is None
 
 
@@ -628,11 +628,11 @@ def test_metrics_reflect_the_served_requests(harness):
     service = harness.start(attrs.evolve(CONFIG, snapshot_count=3))
     harness.run()
     for _ in range(5):
-        harness.ask(PUT)
-    harness.ask(GET)
-    harness.ask(b"GET /v2/keys/no?recursive=true HTTP/1.1\r\nHost: x\r\n\r\n")
+        harness.fetch(PUT)
+    harness.fetch(GET)
+    harness.fetch(b"GET /v2/keys/no?recursive=true HTTP/1.1\r\nHost: x\r\n\r\n")
     harness.run(1.0)
-    page = harness.ask(METRICS).decode()
+    page = harness.fetch(METRICS).decode()
     minor = SERVER_VERSION.rpartition(".")[0]
     for line in (
         "etcd_server_is_leader 1.0",
@@ -657,9 +657,9 @@ def test_log_level_request_changes_the_process_log_level(harness):
     harness.start()
     harness.run()
     for body in (b'{"Level":"loud"}', b'{"Level":"W"}'):
-        said = harness.ask(LOG % (len(body), body))
+        said = harness.fetch(LOG % (len(body), body))
     assert said.startswith(b"HTTP/1.1 204 ")
-    assert harness.process.said == ["prepare", "recovered", "serving", "warn"]
+    assert harness.process.output == ["prepare", "recovered", "serving", "warn"]
     harness.stop()
 
 
@@ -668,8 +668,8 @@ def test_clients_wait_until_there_is_a_leader(harness, monkeypatch):
     harness.start(THREE)
     harness.run(5.0)
     harness.line(level="info", text="initial members: default, second, third")
-    assert harness.ask(GET) == b""
-    assert "recovered" not in harness.process.said
+    assert harness.fetch(GET) == b""
+    assert "recovered" not in harness.process.output
     assert not harness.service.serving.called
     harness.stop()
 
@@ -698,13 +698,13 @@ def test_audit_log_records_writes_and_reopens_on_sighup(harness, monkeypatch, tm
     file = tmp_path / "audit.log"
     harness.start(attrs.evolve(CONFIG, audit_log=str(file)))
     harness.run()
-    harness.ask(PUT)
+    harness.fetch(PUT)
     assert b'"key":"/a","index":' in file.read_bytes()
     file.unlink()
     harness.process.hangup()
-    metrics = harness.ask(b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n")
+    metrics = harness.fetch(b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n")
     assert b"\nkvd_audit_lines_lost_total 0.0\n" in metrics
-    harness.ask(PUT.replace(b"PUT", b"DELETE"))
+    harness.fetch(PUT.replace(b"PUT", b"DELETE"))
     harness.stop()
     assert b'"deleted":["/a"],"index":' in file.read_bytes()
 
@@ -721,7 +721,7 @@ def test_ports_in_use_are_all_reported_before_any_file_is_created(harness):
     reactor.taken = {2379, 2380}
     harness.start(reactor=reactor)
     harness.run(0.1)
-    assert harness.process.said == ["prepare", 1]
+    assert harness.process.output == ["prepare", 1]
     assert [text for level, text in harness.lines if level == "critical"] == [
         (
             f"cannot start: {option}: cannot listen on {url}: Address already in "
@@ -743,7 +743,7 @@ def test_locked_data_directory_is_reported(harness):
     taken = harness.disk.lock("/data/lock")
     harness.start()
     harness.run(0.1)
-    assert harness.process.said == ["prepare", 1]
+    assert harness.process.output == ["prepare", 1]
     text = "cannot start: data-dir: /data/lock: the directory is in use by another kvd"
     harness.line(level="critical", text=text)
     harness.stop()
@@ -797,7 +797,7 @@ def test_permission_error_on_the_data_directory_is_reported(harness):
     harness.disk.make_directory = make_folder
     harness.start(attrs.evolve(CONFIG, wal_dir="/log"))
     harness.run(0.1)
-    assert harness.process.said == ["prepare", 1]
+    assert harness.process.output == ["prepare", 1]
     text = harness.line(level="critical", text="Permission denied")
     assert text == (
         "cannot start: data-dir: /data: Permission denied; it must be owned by the "
@@ -827,7 +827,7 @@ def test_missing_wal_fails_startup_with_replacement_advice(harness):
 def test_member_missing_from_initial_cluster_does_not_start(harness):
     harness.start(attrs.evolve(CONFIG, name="stranger"))
     harness.run(0.1)
-    assert harness.process.said == ["prepare", 1]
+    assert harness.process.output == ["prepare", 1]
     harness.line(level="critical", text='couldn\'t find local name "stranger"')
     harness.stop()
     assert not harness.disk.exists("/data/member/identity")
@@ -840,7 +840,7 @@ def test_member_that_lost_its_data_does_not_bootstrap_again(harness, monkeypatch
     )
     harness.start(THREE)
     harness.run(0.1)
-    assert harness.process.said == ["prepare", 1]
+    assert harness.process.output == ["prepare", 1]
     text = "data-dir /data: member 1 has already been bootstrapped"
     harness.line(level="critical", text=text)
     harness.stop()
@@ -895,7 +895,7 @@ def test_stop_cancels_bootstrap_and_creates_no_identity(harness):
     ports = [harness.reactor.ports[where, 2380] for where in ("127.0.0.1", "::1")]
     assert all(port.reading for port in ports)  # bootstrap queries are served
     harness.stop()
-    assert harness.process.said == ["prepare"]
+    assert harness.process.output == ["prepare"]
     assert not any(level == "critical" for level, _ in harness.lines)
     assert not harness.disk.exists("/data/member/identity")
 
@@ -925,7 +925,7 @@ def test_interrupted_bootstrap_rejects_a_changed_cluster_token(harness):
     harness.start(attrs.evolve(CONFIG, initial_cluster_token="another"))
     harness.run()
     harness.line(level="critical", text="initial-cluster: the value has changed")
-    assert harness.process.said == ["prepare", 1]
+    assert harness.process.output == ["prepare", 1]
     harness.stop()
 
 
@@ -1056,7 +1056,7 @@ def test_joined_member_ignores_the_initial_options_on_restart(
     for options in (CONFIG, THREE, attrs.evolve(CONFIG, initial_cluster=())):
         harness.start(options)
         harness.run(0.5)
-        assert harness.process.said == ["prepare"]
+        assert harness.process.output == ["prepare"]
         harness.line(level="info", text="starting member default (ID 1) of cluster c1")
         harness.stop()
         harness.lines.clear()
@@ -1075,7 +1075,7 @@ def test_joining_member_that_was_not_added_creates_no_identity(harness, monkeypa
     )
     harness.start(EXISTING)
     harness.run(0.5)
-    assert harness.process.said == ["prepare", 1]
+    assert harness.process.output == ["prepare", 1]
     harness.line(
         level="critical", text="cannot start: initial-cluster: error validating"
     )
@@ -1102,7 +1102,7 @@ def test_startup_exception_is_logged_with_its_traceback(harness, logged_failures
     harness.start()
     harness.disk.make_directory = None
     harness.run(0.1)
-    assert harness.process.said == ["prepare", 1]
+    assert harness.process.output == ["prepare", 1]
     (failure,) = logged_failures
     assert failure.check(TypeError)
     logged_failures.clear()
@@ -1120,7 +1120,7 @@ def test_exception_in_raft_core_is_fatal(harness, monkeypatch, logged_failures):
 
     monkeypatch.setattr(raft, "tick", tick)
     harness.run(0.5)
-    assert harness.process.said == ["prepare", "recovered", "serving", 1]
+    assert harness.process.output == ["prepare", "recovered", "serving", 1]
     line = harness.line(level="critical", text="InvariantViolated: planted")
     assert "restart it" in line
     assert all(failure.check(InvariantViolated) for failure in logged_failures)
@@ -1146,7 +1146,7 @@ def test_diverged_member_is_quarantined_with_recovery_advice(harness):
         "the state at log index 7 is wrong"
     )
     harness.run(0.1)
-    assert harness.process.said == ["prepare", "recovered", "serving", 1]
+    assert harness.process.output == ["prepare", "recovered", "serving", 1]
     line = harness.line(
         level="critical", text="the state at log index 7 is wrong; stopping"
     )
@@ -1169,7 +1169,7 @@ def test_member_with_lost_entries_is_quarantined(harness):
         EntriesLost("index 9 is committed but")
     )
     harness.run(0.1)
-    assert harness.process.said == ["prepare", "recovered", "serving", 1]
+    assert harness.process.output == ["prepare", "recovered", "serving", 1]
     line = harness.line(level="critical", text="EntriesLost: index 9 is committed but")
     assert "Do not restart it on this data directory" in line
     assert "fix the cause and restart it" not in line
@@ -1198,17 +1198,17 @@ def test_outdated_release_exits_and_leaves_the_data_intact(
             patched.setattr("kvd.server.components.ClusterMachine", newer)
             harness.start(config)
             harness.run()
-            assert b"kvd_feature_level %d.0\n" % (NEWEST + 1) in harness.ask(METRICS)
+            assert b"kvd_feature_level %d.0\n" % (NEWEST + 1) in harness.fetch(METRICS)
             for _ in range(5):
-                harness.ask(PUT)
-            assert (b'"prevNode"' in harness.ask(PUT)) or not start
+                harness.fetch(PUT)
+            assert (b'"prevNode"' in harness.fetch(PUT)) or not start
             harness.stop()
         if start == 0:
             harness.lines.clear()
             harness.start(config)
             harness.run(0.5)
-            assert harness.process.said[-1] == 1
-            assert "serving" not in harness.process.said
+            assert harness.process.output[-1] == 1
+            assert "serving" not in harness.process.output
             text = (
                 f"is at feature level {NEWEST + 1}, but this kvd release supports "
                 "only up to"
@@ -1227,9 +1227,9 @@ def test_failed_fsync_stops_the_member(harness, monkeypatch, logged_failures):
         "_save",
         lambda *_: (_ for _ in ()).throw(StorageError("planted", path="/data/x")),
     )
-    response = harness.ask(PUT)
+    response = harness.fetch(PUT)
     assert b"201" not in response
-    assert harness.process.said == ["prepare", "recovered", "serving", 1]
+    assert harness.process.output == ["prepare", "recovered", "serving", 1]
     harness.line(level="critical", text="StorageError: /data/x: planted")
     logged_failures.clear()
     harness.stop()
@@ -1239,7 +1239,12 @@ def test_removed_member_exits_with_advice(harness):
     harness.start()
     harness.run()
     harness.service._components.node._on_removed("it was removed")
-    assert harness.process.said == ["prepare", "recovered", "serving", EXIT_NO_RESTART]
+    assert harness.process.output == [
+        "prepare",
+        "recovered",
+        "serving",
+        EXIT_NO_RESTART,
+    ]
     harness.line(level="critical", text="Move its data directory /data")
     harness.stop()
 
@@ -1282,7 +1287,7 @@ def test_exception_when_starting_to_serve_stops_the_member(harness, monkeypatch)
     harness.start()
     harness.process.recovered = None
     harness.run()
-    assert harness.process.said == ["prepare", 1]
+    assert harness.process.output == ["prepare", 1]
     harness.line(level="critical", text="TypeError")
     harness.stop()
 
@@ -1311,12 +1316,12 @@ def test_second_stop_waits_for_the_same_shutdown(harness):
 def test_member_stopped_before_it_has_a_leader_never_serves(harness):
     service = harness.start()
     while not service._components:
-        assert harness.process.said == ["prepare"], harness.lines
+        assert harness.process.output == ["prepare"], harness.lines
         harness.reactor.advance(0)
     harness.stop()
     service._serve(service._components)
     assert not service.serving.called
-    assert harness.process.said == ["prepare"]
+    assert harness.process.output == ["prepare"]
 
 
 class Recorder:

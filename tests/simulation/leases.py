@@ -20,7 +20,7 @@ from kvd.store.mvcc.messages import (
 from kvd.store.mvcc.results import ApplyResult
 from tests.service_context import service_context
 from tests.simulation.world import World
-from tests.simulator.member import Parts
+from tests.simulator.member import Factories
 
 NAME = "etcdserverpb.Lease"
 SERVICE = f"/{NAME}/"
@@ -106,8 +106,8 @@ class LeaseWorld(World):
         self._service = service
         self._checkpoints = checkpoints
         self.random = Random(f"leases {options.get('seed')}")
-        parts = Parts(applier=self._applier, node=self._node)
-        super().__init__(members, parts=parts, **options)
+        factories = Factories(applier=self._applier, node=self._node)
+        super().__init__(members, factories=factories, **options)
         self.promises = LeaseChecker(self.timeline)
         self._first_applied = self.cluster.first_applied
         self.cluster.first_applied = self._applied
@@ -130,7 +130,7 @@ class LeaseWorld(World):
             node,
             self._store,
             clock,
-            parts={
+            factories={
                 "after_reading": context.after_reading,
                 "randbelow": self.random.randrange,
             },
@@ -151,7 +151,7 @@ class LeaseWorld(World):
         Call a Lease method, and return a list that will hold the response or error.
         """
         rpc = coroutine_rpcs(NAME, self.services[run.member_id])[SERVICE + method]
-        results = self.ask(run, lambda _: rpc.unary(Caller(), request))
+        results = self.submit(run, lambda _: rpc.unary(Caller(), request))
 
         class Decoded(list):
             def __init__(self):

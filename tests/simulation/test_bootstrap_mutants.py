@@ -6,7 +6,7 @@ from kvd.replica.storage.directory_identity import DirectoryIdentity
 from kvd.server.bootstrap import start
 from kvd.server.bootstrap.join import JoinRequest
 from kvd.store.membership.directory_ids import InitialMembers
-from tests.simulator.member import Parts
+from tests.simulator.member import Factories
 
 from .test_mutants import expect
 
@@ -69,7 +69,7 @@ class _CopiedFolder:
 def test_simulator_finds_initial_members_sharing_a_cloned_directory_id():
     expect(
         "takes part again, and has forgotten all|election safety",
-        parts=Parts(persistence=_CopiedFolder),
+        factories=Factories(persistence=_CopiedFolder),
         faults=("lost_disk", "power_cut"),
         cloned=True,
     )

@@ -36,7 +36,7 @@ def test_bit_flip_in_memory_stops_the_member_permanently(which):
     # Recover by removing the quarantined member from the cluster.
     machine.removed = True
     remove = ConfigChange(ChangeKind.REMOVE, machine.member_id)
-    answers = world.ask(rest, lambda run: run.node.reconfigure(remove))
+    answers = world.submit(rest, lambda run: run.node.reconfigure(remove))
     world.until(lambda: answers)
     assert len(rest.membership().voters) == 2
     world.run(10.0)

@@ -76,7 +76,7 @@ def test_a_slow_leader_that_is_elected_again_waits_before_another_transfer():
     write_for(world, 5, leader)
     successor = world.cluster.leader()
     assert successor is not leader
-    world.ask(successor, lambda run: run.node.transfer_leadership(leader.member_id))
+    world.submit(successor, lambda run: run.node.transfer_leadership(leader.member_id))
     world.until(lambda: leader.node.is_leader)
     write_for(world, 15, leader)
     assert leader.node.is_leader

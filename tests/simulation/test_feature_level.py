@@ -14,8 +14,8 @@ from .world import World
 class MixedReleaseWorld(World):
     """A cluster whose members run the given releases, in order of member ID."""
 
-    def __init__(self, *releases, **sizes):
-        super().__init__(len(releases), **sizes)
+    def __init__(self, *releases, **tuning):
+        super().__init__(len(releases), **tuning)
         for machine, level in zip(
             self.cluster.machines.values(), releases, strict=True
         ):
@@ -52,7 +52,9 @@ class MixedReleaseWorld(World):
 
     def write(self, run, line):
         """Write a line to the ledger, and return the result or the error."""
-        results = self.ask(run, lambda run: run.node.propose("ledger", line.encode()))
+        results = self.submit(
+            run, lambda run: run.node.propose("ledger", line.encode())
+        )
         self.until(lambda: results)
         return results[0]
 
@@ -126,8 +128,8 @@ def test_old_member_reads_new_members_snapshot_before_level_is_raised():
 
 @pytest.mark.parametrize("way", ["entries", "snapshot"])
 def test_old_release_exits_at_raised_level_without_losing_data(way):
-    sizes = {"snapshot_count": 5, "catchup_entries": 0} if way == "snapshot" else {}
-    world = MixedReleaseWorld(NEW, NEW, NEW, **sizes)
+    tuning = {"snapshot_count": 5, "catchup_entries": 0} if way == "snapshot" else {}
+    world = MixedReleaseWorld(NEW, NEW, NEW, **tuning)
     world.until(world.cluster.leader)
     # A member announces support for the new level, and is down when it is raised.
     runs = world.cluster.serving
@@ -217,7 +219,7 @@ def add_learner(world, member_id):
     change = ConfigChange(
         ChangeKind.ADD_LEARNER, member_id, encode_record(record_of(member_id))
     )
-    results = world.ask(world.lead(), lambda run: run.node.reconfigure(change))
+    results = world.submit(world.lead(), lambda run: run.node.reconfigure(change))
     world.until(lambda: results)
     return world.cluster.add_machine(member_id)
 

@@ -14,7 +14,7 @@ def test_forwarded_request_held_by_old_leader_is_dropped_after_timeout():
     follower, target = world.others(leader)
     world.put(leader, "/owner", "nobody")
     world.settle()
-    world.ask(leader, lambda run: run.node.transfer_leadership(target.member_id))
+    world.submit(leader, lambda run: run.node.transfer_leadership(target.member_id))
     results = world.begin(follower, Op.SET, "/owner", "old")
     held = leader.node.proposals
     world.until(lambda: leader.raft.leader == 0 and held.has_outgoing)

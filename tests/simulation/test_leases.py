@@ -193,8 +193,8 @@ class StaleTransferClock(LeaseClock):
 )
 def test_simulator_finds_buggy_lease_clock(planted):
     class Service(Leases):
-        def __init__(self, context, *parts):
-            super().__init__(context, *parts)
+        def __init__(self, context, *factories):
+            super().__init__(context, *factories)
             self.clock = planted(context)
 
     for seed in range(30):

@@ -52,7 +52,7 @@ class RemovalScenario:
         self.world.cluster.kill(machine)
         machine.removed = True
 
-    def ask(self, then=None):
+    def submit(self, then=None):
         """
         Request the victim's removal, or sometimes its demotion to a learner.
 
@@ -115,7 +115,7 @@ def survives_loss_after_removal(seed, members, **how):
             else:
                 cluster.timeline.after(0.5, cluster.start, machine)
 
-    scenario.ask(then=strike)
+    scenario.submit(then=strike)
     scenario.world.run(10.0)
     return not struck or scenario.becomes_available()
 
@@ -132,7 +132,7 @@ def survives_faults_during_removal(seed, members, **how):
     slow = max(
         m.disk.job_seconds + m.disk.sync_seconds for m in cluster.machines.values()
     )
-    scenario.ask()
+    scenario.submit()
     for _ in range(random.choice((1, 1, 2))):
         scenario.world.run(random.random() * 4 * slow)
         machine = random.choice(

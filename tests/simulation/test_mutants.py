@@ -61,8 +61,8 @@ from kvd.store.v2.watchers import Watcher, WatcherHub
 from kvd.testing.worker import SimulatedWorker
 from tests.simulator.disks import FaultyDisk
 from tests.simulator.invariants import Violated
-from tests.simulator.member import CheckedRun, Parts
-from tests.simulator.simulated_member import Sizes
+from tests.simulator.member import CheckedRun, Factories
+from tests.simulator.simulated_member import Tuning
 from tests.simulator.simulation import Simulation, plan_of
 from tests.simulator.transport import DialingTransport
 
@@ -87,7 +87,7 @@ from .world import World
 SEEDS_MAX = 60
 
 
-def search(*, first=0, seeds=SEEDS_MAX, parts=None, members=3, faults, **plan):
+def search(*, first=0, seeds=SEEDS_MAX, factories=None, members=3, faults, **plan):
     """
     Run seeds until one fails, and return its problem and the number of seeds run.
 
@@ -110,7 +110,7 @@ def search(*, first=0, seeds=SEEDS_MAX, parts=None, members=3, faults, **plan):
                 **plan,
             },
         )
-        report = Simulation(changed, parts=parts).run()
+        report = Simulation(changed, factories=factories).run()
         if report.problem:
             kinds = " ".join(kind.__name__ for kind in type(report.error).__mro__)
             return f"{report.problem} ({kinds})", seed - first + 1
@@ -132,12 +132,12 @@ def slow_jobs(seconds):
             super().__init__(random)
             self.job_seconds = seconds
 
-    return Parts(disk=Slow)
+    return Factories(disk=Slow)
 
 
 CRASHES = ("power_cut", "power_cut_all", "crash_soon")
-MANY_SNAPSHOTS = Sizes(snapshot_count=10, catchup_entries=0, segment_bytes=1024)
-NO_SNAPSHOTS = Sizes(snapshot_count=10_000)
+MANY_SNAPSHOTS = Tuning(snapshot_count=10, catchup_entries=0, segment_bytes=1024)
+NO_SNAPSHOTS = Tuning(snapshot_count=10_000)
 
 
 # -- memory --------------------------------------------------------------------------
@@ -161,7 +161,7 @@ def test_members_detect_a_bit_flip_in_memory():
     expect(
         "data at Raft index \\d+ is corrupt: \\d of 3 voting members agree on a "
         "different checksum",
-        parts=Parts(v2=Flipping),
+        factories=Factories(v2=Flipping),
         faults=("partition", "drop", "pause"),
     )
 
@@ -188,7 +188,7 @@ def test_r02_finds_vote_that_is_not_persisted():
 
     expect(
         "restart forgot HardState",
-        parts=Parts(persistence=Forgetful),
+        factories=Factories(persistence=Forgetful),
         faults=CRASHES,
     )
 
@@ -202,7 +202,7 @@ def test_r03_finds_term_that_is_not_persisted():
 
     expect(
         "restart forgot HardState|term is higher than the current term",
-        parts=Parts(persistence=Forgetful),
+        factories=Factories(persistence=Forgetful),
         faults=CRASHES,
     )
 
@@ -215,7 +215,7 @@ def test_t05_finds_response_sent_before_fsync():
 
     expect(
         "restart forgot",
-        parts=Parts(persistence=Unordered),
+        factories=Factories(persistence=Unordered),
         faults=("crash_soon", "power_cut_all", "slow_disk"),
     )
 
@@ -231,7 +231,7 @@ def test_s06_finds_retry_of_a_failed_fsync():
     # Lost data is detected at a restart, or by a leader that relies on it.
     expect(
         "restart forgot|liveness",
-        parts=Parts(disk=Stubborn),
+        factories=Factories(disk=Stubborn),
         faults=("sync_error", "power_cut"),
     )
 
@@ -244,7 +244,7 @@ def test_s07_finds_ignored_disk_full_error():
 
     expect(
         "restart forgot|liveness|StorageError",
-        parts=Parts(disk=Deaf),
+        factories=Factories(disk=Deaf),
         faults=("disk_full", "kill"),
     )
 
@@ -256,7 +256,7 @@ def test_s09_finds_missing_directory_fsync():
 
     expect(
         "restart forgot|StorageError|DataLost|liveness",
-        parts=Parts(disk=Careless),
+        factories=Factories(disk=Careless),
         faults=("power_cut",),
     )
 
@@ -268,7 +268,7 @@ def test_finds_recovery_that_reads_unsynced_data_from_page_cache():
 
     expect(
         "restart forgot|liveness",
-        parts=Parts(disk=Trusting),
+        factories=Factories(disk=Trusting),
         faults=("sync_error", "crash_soon", "slow_disk"),
     )
 
@@ -306,9 +306,9 @@ def test_s11_finds_log_trimmed_before_snapshot_is_durable():
     expect(
         "that no durable snapshot covers|no snapshot file was found|no snapshot "
         "covers that index|newest snapshot",
-        parts=Parts(persistence=Lazy),
+        factories=Factories(persistence=Lazy),
         faults=("power_cut", "partition"),
-        sizes=MANY_SNAPSHOTS,
+        tuning=MANY_SNAPSHOTS,
     )
 
 
@@ -321,7 +321,7 @@ def test_s17_finds_hard_state_saved_after_its_entries():
 
     expect(
         "restart forgot|term is higher than the current",
-        parts=Parts(persistence=Split),
+        factories=Factories(persistence=Split),
         faults=("crash_soon", "power_cut_all", "slow_disk"),
     )
 
@@ -342,7 +342,7 @@ def figure_8():
     cluster, network = world.cluster, world.network
     leader = world.lead()
     if leader.member_id > 2:
-        world.ask(leader, lambda run: run.node.transfer_leadership(1))
+        world.submit(leader, lambda run: run.node.transfer_leadership(1))
         leader = world.lead(among=[1, 2])
     world.settle()
     cluster.restarts = False
@@ -490,7 +490,7 @@ def test_r10_finds_follower_that_commits_unverified_entries(monkeypatch):
         "others committed|safety|InvariantViolated|log matching",
         members=5,
         faults=("partition", "power_cut", "while_saving"),
-        sizes=Sizes(append_bytes_max=1, snapshot_count=10_000),
+        tuning=Tuning(append_bytes_max=1, snapshot_count=10_000),
         think_seconds=0.05,
         clients=4,
         seeds=100,
@@ -565,7 +565,7 @@ def test_r24_finds_linearizable_read_served_from_local_state():
 
     expect(
         "stale read|had been answered|linearizable",
-        parts=Parts(node=Local),
+        factories=Factories(node=Local),
         faults=("partition", "delay"),
     )
 
@@ -582,7 +582,7 @@ def test_r26_finds_forwarded_write_proposed_twice():
 
     expect(
         "took effect more than once",
-        parts=Parts(node=Twice),
+        factories=Factories(node=Twice),
         faults=("repeat",),
     )
 
@@ -600,7 +600,7 @@ def test_r27_finds_unknown_outcome_reported_as_failure():
 
     expect(
         "refused, and took effect all the same",
-        parts=Parts(node=Sure),
+        factories=Factories(node=Sure),
         faults=("partition", "pause", "delay"),
     )
 
@@ -616,8 +616,8 @@ def test_finds_forwarded_request_held_without_timeout(monkeypatch):
     expect(
         "took effect over a write that was asked for",
         faults=("while_holding", "partition"),
-        parts=slow_jobs(0.05),
-        sizes=Sizes(request_timeout_seconds=0.25),
+        factories=slow_jobs(0.05),
+        tuning=Tuning(request_timeout_seconds=0.25),
         clients=6,
         seeds=150,
         first=12,
@@ -659,9 +659,9 @@ def test_m10_finds_snapshot_with_outdated_configuration():
 
     expect(
         "core and cluster machine|election safety|InvariantViolated|liveness",
-        parts=Parts(persistence=Forgetful),
+        factories=Factories(persistence=Forgetful),
         faults=("reconfigure", "kill", "partition"),
-        sizes=MANY_SNAPSHOTS,
+        tuning=MANY_SNAPSHOTS,
     )
 
 
@@ -681,9 +681,9 @@ def test_m12_finds_configuration_changes_not_replayed_at_restart():
     expect(
         "core and cluster machine|election safety|liveness|InvariantViolated"
         "|leader completeness",
-        parts=Parts(raft=Deaf),
+        factories=Factories(raft=Deaf),
         faults=("reconfigure", "kill"),
-        sizes=NO_SNAPSHOTS,
+        tuning=NO_SNAPSHOTS,
     )
 
 
@@ -697,13 +697,13 @@ class OutboundOnlyTransport(DialingTransport):
 def test_finds_transport_that_cannot_respond_to_unknown_peers(monkeypatch):
     expect(
         "liveness",
-        parts=Parts(transport=OutboundOnlyTransport),
+        factories=Factories(transport=OutboundOnlyTransport),
         faults=("reconfigure", "kill"),
-        sizes=NO_SNAPSHOTS,
+        tuning=NO_SNAPSHOTS,
     )
     for story in (everybody_moves, everybody_else_is_replaced):
         with pytest.raises(AssertionError):
-            story(parts=Parts(transport=OutboundOnlyTransport))
+            story(factories=Factories(transport=OutboundOnlyTransport))
 
 
 def test_finds_member_that_rejects_connections_from_unknown_peers(monkeypatch):
@@ -711,7 +711,7 @@ def test_finds_member_that_rejects_connections_from_unknown_peers(monkeypatch):
         return self.transport.knows(member_id) or bool(self.rejection_reason(member_id))
 
     monkeypatch.setattr(CheckedRun, "admits", admits)
-    expect("liveness", faults=("reconfigure", "kill"), sizes=NO_SNAPSHOTS)
+    expect("liveness", faults=("reconfigure", "kill"), tuning=NO_SNAPSHOTS)
     with pytest.raises(AssertionError):
         everybody_else_is_replaced()
 
@@ -774,8 +774,8 @@ def test_m05_finds_removed_leader_that_trusts_unsynced_commit_index(monkeypatch)
         "liveness: no write",
         members=2,
         faults=("remove_leader", "crash_soon"),
-        parts=slow_jobs(0.08),
-        sizes=Sizes(election_ticks=10),
+        factories=slow_jobs(0.08),
+        tuning=Tuning(election_ticks=10),
         clients=2,
         think_seconds=0.3,
         seeds=200,
@@ -821,9 +821,9 @@ def test_s13_finds_entry_applied_twice_after_restart():
 
     expect(
         "another outcome|tells|differ",
-        parts=Parts(applier=Twice),
+        factories=Factories(applier=Twice),
         faults=("kill",),
-        sizes=MANY_SNAPSHOTS,
+        tuning=MANY_SNAPSHOTS,
     )
 
 
@@ -836,7 +836,7 @@ def test_finds_old_member_that_runs_at_unsupported_feature_level():
 
     expect(
         "another outcome|section 'ledger' is unknown",
-        parts=Parts(cluster=Careless),
+        factories=Factories(cluster=Careless),
         faults=("transfer",),
         upgrades=True,
     )
@@ -850,7 +850,7 @@ def test_finds_new_member_that_ignores_the_cluster_feature_level():
 
     expect(
         "another outcome|section 'ledger' is unknown",
-        parts=Parts(applier=Hasty),
+        factories=Factories(applier=Hasty),
         faults=("transfer",),
         upgrades=True,
     )
@@ -860,8 +860,8 @@ def test_k03_finds_result_that_depends_on_the_hash_seed():
     seeds = itertools.count()
 
     class Hashed(V2):
-        def __init__(self, **parts):
-            super().__init__(**parts)
+        def __init__(self, **factories):
+            super().__init__(**factories)
             self._seed = next(seeds)
 
         def apply(self, *, index, time_ns, body):
@@ -870,7 +870,7 @@ def test_k03_finds_result_that_depends_on_the_hash_seed():
                 return RequestError(value.code, value.cause[::-1], value.index)
             return value
 
-    expect("another outcome", parts=Parts(v2=Hashed), faults=("kill",))
+    expect("another outcome", factories=Factories(v2=Hashed), faults=("kill",))
 
 
 def test_k06_finds_compare_and_swap_that_skips_the_comparison(monkeypatch):
@@ -882,7 +882,7 @@ def test_k06_finds_compare_and_swap_that_skips_the_comparison(monkeypatch):
                 return mutations.update(self._store, blind, time_ns)
             return super().apply(index=index, time_ns=time_ns, body=body)
 
-    expect("linearizable", parts=Parts(v2=Blind), faults=("kill",))
+    expect("linearizable", factories=Factories(v2=Blind), faults=("kill",))
 
 
 def test_k01_finds_member_that_expires_keys_by_its_own_clock():
@@ -902,7 +902,7 @@ def test_k01_finds_member_that_expires_keys_by_its_own_clock():
 
     expect(
         "tells|another outcome|differ|expired",
-        parts=Parts(node=Impatient),
+        factories=Factories(node=Impatient),
         faults=("clock_skew", "clock_step"),
     )
 
@@ -912,7 +912,7 @@ def test_k02_finds_key_that_expires_early():
         def due(self, *, time_ns):
             return super().due(time_ns=time_ns + 1_500_000_000)
 
-    expect("ahead of its own clock", parts=Parts(v2=Early), faults=("kill",))
+    expect("ahead of its own clock", factories=Factories(v2=Early), faults=("kill",))
 
 
 # -- watches -------------------------------------------------------------------------
@@ -935,7 +935,7 @@ def test_w01_finds_watch_that_skips_its_history():
                 path, recursive=recursive, stream=stream, since=since, callback=callback
             )
 
-    expect("watched from", parts=Parts(v2=Gap), faults=("partition", "pause"))
+    expect("watched from", factories=Factories(v2=Gap), faults=("partition", "pause"))
 
 
 def test_w02_finds_watch_from_future_index_that_gets_earlier_events():
@@ -949,7 +949,7 @@ def test_w02_finds_watch_from_future_index_that_gets_earlier_events():
                 callback=callback,
             )
 
-    expect("watched from", parts=Parts(v2=Eager), faults=("partition", "pause"))
+    expect("watched from", factories=Factories(v2=Eager), faults=("partition", "pause"))
 
 
 def test_w04_finds_event_history_lost_in_a_snapshot():
@@ -961,9 +961,9 @@ def test_w04_finds_event_history_lost_in_a_snapshot():
 
     expect(
         "watched from|401|dropped|cleared|tells|RequestError|differ",
-        parts=Parts(v2=Forgetful),
+        factories=Factories(v2=Forgetful),
         faults=("kill",),
-        sizes=MANY_SNAPSHOTS,
+        tuning=MANY_SNAPSHOTS,
     )
 
 
@@ -972,7 +972,7 @@ def test_w05_finds_events_skipped_by_snapshot_restore(monkeypatch):
     expect(
         "tells|watched from",
         faults=("partition", "kill"),
-        sizes=MANY_SNAPSHOTS,
+        tuning=MANY_SNAPSHOTS,
     )
 
 
@@ -986,12 +986,12 @@ def test_r13_finds_isolated_member_that_raises_the_term_without_pre_vote():
 
     member_comes_back()
     with pytest.raises(AssertionError):
-        member_comes_back(parts=Parts(raft=Eager))
+        member_comes_back(factories=Factories(raft=Eager))
 
 
-def member_comes_back(parts=None):
+def member_comes_back(factories=None):
     """Check that a member that rejoins after a long partition causes no election."""
-    world = World(3, parts=parts)
+    world = World(3, factories=factories)
     leader = world.lead()
     world.put(leader, "/k", "before")
     term = leader.raft.term
@@ -1058,7 +1058,7 @@ def test_s10_finds_snapshot_renamed_before_fsync(monkeypatch):
     expect(
         "forgot the snapshot|StorageError|forgot entry",
         faults=("power_cut", "power_cut_all"),
-        sizes=MANY_SNAPSHOTS,
+        tuning=MANY_SNAPSHOTS,
     )
 
 
@@ -1067,7 +1067,7 @@ def test_k02_finds_key_that_never_expires():
         def due(self, *, time_ns):
             return ()
 
-    expect("the end of every TTL", parts=Parts(v2=Never), faults=("kill",))
+    expect("the end of every TTL", factories=Factories(v2=Never), faults=("kill",))
 
 
 def test_w09_finds_watch_events_delivered_out_of_order(monkeypatch):
@@ -1141,7 +1141,7 @@ def test_s14_finds_single_member_that_responds_before_saving():
             self._real.save_with_callback(lambda _: None, hard_state, entries, snapshot)
 
     with pytest.raises(AssertionError):
-        single_node(parts=Parts(persistence=Hasty))
+        single_node(factories=Factories(persistence=Hasty))
 
 
 def test_s19_finds_fsync_that_blocks_the_reactor():
@@ -1155,7 +1155,7 @@ def test_s19_finds_fsync_that_blocks_the_reactor():
                 process.timeline.after(seconds, process.resume)
 
     with pytest.raises(AssertionError):
-        slow_fsync("leader", parts=Parts(worker=Blocking))
+        slow_fsync("leader", factories=Factories(worker=Blocking))
 
 
 def test_t03_finds_swallowed_exception_in_the_raft_core(monkeypatch):

@@ -168,18 +168,18 @@ def test_enable_auth_keeps_members_identical():
     world = World(3, snapshot_count=10, catchup_entries=0)
     leader = world.lead()
     slow = world.others(leader)[0]
-    assert world.authorise(leader, PutUser("root", "hash")).created
-    world.authorise(leader, PutRole("r", Permissions(None, ("/mine/*",))))
-    world.authorise(leader, PutUser("ann", "hash", roles=("r",)))
+    assert world.change_auth(leader, PutUser("root", "hash")).created
+    world.change_auth(leader, PutRole("r", Permissions(None, ("/mine/*",))))
+    world.change_auth(leader, PutUser("ann", "hash", roles=("r",)))
     world.settle()
     world.isolate(slow.member_id)
     early = [world.begin(leader, Op.SET, f"/k{n}", "v") for n in range(5)]
     # this also creates the guest role
-    assert world.authorise(leader, SetAuthEnabled(True)).created
+    assert world.change_auth(leader, SetAuthEnabled(True)).created
     late = [world.begin(leader, Op.SET, f"/l{n}", "v") for n in range(5)]
     world.until(lambda: all(early) and all(late))
     root = Principal("root", leader.auth.index)
-    world.authorise(
+    world.change_auth(
         leader, PutRole("guest", revoke=Permissions(("/*",), ("/*",))), root
     )
     refused = world.begin(leader, Op.SET, "/k", "v")
@@ -200,7 +200,7 @@ def test_enable_auth_keeps_members_identical():
     world.settle()
     assert all(run.auth.enabled for run in world.cluster.serving())
     refusal = AuthRejection(401, "Insufficient credentials")
-    assert world.authorise(leader, SetAuthEnabled(False)) == refusal
+    assert world.change_auth(leader, SetAuthEnabled(False)) == refusal
 
 
 def test_revoked_permission_is_denied_on_every_member():
@@ -209,15 +209,15 @@ def test_revoked_permission_is_denied_on_every_member():
     """
     world = World(3)
     leader = world.lead()
-    world.authorise(leader, PutUser("root", "hash"))
-    world.authorise(leader, PutRole("r", Permissions(None, ("/mine/*",))))
-    world.authorise(leader, PutUser("ann", "hash", roles=("r",)))
-    world.authorise(leader, SetAuthEnabled(True))
+    world.change_auth(leader, PutUser("root", "hash"))
+    world.change_auth(leader, PutRole("r", Permissions(None, ("/mine/*",))))
+    world.change_auth(leader, PutUser("ann", "hash", roles=("r",)))
+    world.change_auth(leader, SetAuthEnabled(True))
     world.settle()
     slow = world.others(leader)[0]
     ann, root = Principal("ann", slow.auth.index), Principal("root", slow.auth.index)
     world.isolate(slow.member_id)
-    world.authorise(leader, PutUser("ann", revoke=("r",)), root)
+    world.change_auth(leader, PutUser("ann", revoke=("r",)), root)
     # The isolated member has not seen the revocation, so it still allows ann to write.
     answer = world.begin(slow, Op.SET, "/mine/k", "v", by=ann)
     world.run(0.5)
@@ -231,4 +231,4 @@ def test_revoked_permission_is_denied_on_every_member():
         world.until(lambda denied=denied: denied)
         assert denied[0].value.code == 110
         assert world.value(run, "/mine/k") is None
-    assert world.authorise(leader, RemoveUser("ann"), root).account is None
+    assert world.change_auth(leader, RemoveUser("ann"), root).account is None

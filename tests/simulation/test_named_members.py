@@ -9,7 +9,7 @@ from kvd.errors import ReconfigurationRejected
 from kvd.raft.messages import ChangeKind, ConfigChange, Propose
 from kvd.store.membership.codec import encode_record
 from kvd.store.membership.members import MemberRecord
-from tests.simulator.member import Parts
+from tests.simulator.member import Factories
 from tests.simulator.simulated_member import peer_url_of, record_of
 from tests.simulator.transport import DialingTransport
 
@@ -25,7 +25,7 @@ def change(world, kind, member_id, *, peer_urls=None):
     asked = ConfigChange(kind, member_id, context)
 
     def done():
-        results = world.ask(world.lead(), lambda run: run.node.reconfigure(asked))
+        results = world.submit(world.lead(), lambda run: run.node.reconfigure(asked))
         world.until(lambda: results)
         return results[0] if not isinstance(results[0], Exception) else None
 
@@ -255,7 +255,7 @@ def one_of_two_is_removed(seed, **how):
     stays, goes = leader.member_id, 3 - leader.member_id
     asked = ConfigChange(ChangeKind.REMOVE, goes)
     machine = world.machine(stays)
-    world.ask(leader, lambda run: run.node.reconfigure(asked))
+    world.submit(leader, lambda run: run.node.reconfigure(asked))
     machine.disk.crash_after = seed
     world.run(0.2)
     machine.disk.crash_after = -1
@@ -282,11 +282,11 @@ def two_changes_at_once():
         record = MemberRecord(number, "", (peer_url_of(number),), ())
         asked = ConfigChange(ChangeKind.ADD_LEARNER, number, encode_record(record))
         results.append(
-            world.ask(run, lambda run, asked=asked: run.node.reconfigure(asked))
+            world.submit(run, lambda run, asked=asked: run.node.reconfigure(asked))
         )
     began = world.timeline.now
     world.until(lambda: all(results))
-    assert world.timeline.now - began < world.cluster.sizes.election_seconds
+    assert world.timeline.now - began < world.cluster.tuning.election_seconds
     refused = [a[0] for a in results if isinstance(a[0], ReconfigurationRejected)]
     assert len(refused) == 1
     assert len(world.lead().cluster.members()) == 4
@@ -306,7 +306,7 @@ def test_unpublished_new_member_can_rejoin_after_losing_its_disk():
                 ]
             )
 
-    world = World(3, parts=Parts(transport=Transport))
+    world = World(3, factories=Factories(transport=Transport))
     leader = world.lead()
     for number in range(50):
         world.put(leader, f"/k{number}", "v")

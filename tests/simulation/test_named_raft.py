@@ -6,7 +6,7 @@ from kvd.errors import Unavailable
 from kvd.raft.core import Raft
 from kvd.raft.messages import AppendResponse, VoteResponse
 from kvd.store.v2.commands import Op
-from tests.simulator.member import Parts
+from tests.simulator.member import Factories
 
 from .world import World
 
@@ -134,7 +134,7 @@ def partial_connectivity(cut, first):
     world = World(5)
     leader = world.lead()
     if leader.member_id != first:
-        world.ask(leader, lambda run: run.node.transfer_leadership(first))
+        world.submit(leader, lambda run: run.node.transfer_leadership(first))
         leader = world.lead(among=[first])
     world.settle()
     cut(world.network)
@@ -173,11 +173,11 @@ def test_read_stays_linearizable_when_leader_is_paused_at_any_step():
         world = World(3, seed=f"pause {steps}")
         leader = world.lead()
         world.put(leader, "/k", "old")
-        first = world.ask(leader, lambda run: run.node.read_index())
+        first = world.submit(leader, lambda run: run.node.read_index())
         for _ in range(steps):
             world.timeline.step(world.timeline.now + 1)
         leader.process.pause()
-        second = world.ask(leader, lambda run: run.node.read_index())
+        second = world.submit(leader, lambda run: run.node.read_index())
         others = [run.member_id for run in world.others(leader)]
         other = world.lead(among=others)
         event = world.put(other, "/k", "new")
@@ -188,7 +188,7 @@ def test_read_stays_linearizable_when_leader_is_paused_at_any_step():
             return index
 
         leader.process.resume()
-        third = world.ask(
+        third = world.submit(
             leader, lambda run, look=look: run.node.read_index().addCallback(look)
         )
         world.until(lambda second=second, third=third: second and third)
@@ -216,7 +216,9 @@ def test_forwarded_write_never_proposed_twice():
         world.run(0.03)
         if number % 12 == 11:
             target = follower.member_id
-            world.ask(leader, lambda run, to=target: run.node.transfer_leadership(to))
+            world.submit(
+                leader, lambda run, to=target: run.node.transfer_leadership(to)
+            )
             world.run(0.02)
             leader = world.lead()
         if number % 20 == 19:
@@ -293,7 +295,7 @@ def core_breaks():
                 raise Broken("half done")
             super().applied(index)
 
-    world = World(3, parts=Parts(raft=Clumsy))
+    world = World(3, factories=Factories(raft=Clumsy))
     leader = world.lead()
     world.put(leader, "/k", "before")
     failed = []

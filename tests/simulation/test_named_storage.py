@@ -18,10 +18,10 @@ def test_single_node_write_survives_crash_before_save():
     single_node()
 
 
-def single_node(parts=None):
+def single_node(factories=None):
     """Cut a single member's power after each response, and then at each disk write."""
     world = World(
-        1, segment_bytes=1024, snapshot_count=7, catchup_entries=0, parts=parts
+        1, segment_bytes=1024, snapshot_count=7, catchup_entries=0, factories=factories
     )
     machine = world.machine(1)
     for number in range(12):
@@ -77,7 +77,7 @@ def reduce_free_space(world, *machines):
     """Reduce the machines' free space to just below the reserve."""
     for machine in machines:
         disk = machine.disk
-        disk.capacity = disk.used + world.cluster.sizes.disk_floor_bytes - 1
+        disk.capacity = disk.used + world.cluster.tuning.disk_floor_bytes - 1
 
 
 def leaders_during(world, seconds):
@@ -125,7 +125,7 @@ def test_requests_allowed_below_the_reserve_do_not_fill_the_disk():
         )
         world.until(lambda got=results: got)
         assert isinstance(results[0], AppliedResult)
-    floor = world.cluster.sizes.disk_floor_bytes
+    floor = world.cluster.tuning.disk_floor_bytes
     assert floor / 2 < 400 * 100, "it would have been full"
     for machine in machines:
         assert machine.disk.capacity - machine.disk.used > 0.7 * floor
@@ -180,10 +180,10 @@ def test_slow_fsync_does_not_stop_heartbeats(whose):
     slow_fsync(whose)
 
 
-def slow_fsync(whose, parts=None):
+def slow_fsync(whose, factories=None):
     """Check that leadership survives fsyncs of 2 s, which is four election timeouts."""
     # A save that waits behind another job must not count as stuck.
-    world = World(3, parts=parts, request_timeout_seconds=6.0)
+    world = World(3, factories=factories, request_timeout_seconds=6.0)
     leader = world.lead()
     term = leader.raft.term
     slow = {

@@ -8,17 +8,17 @@ from kvd.server.bootstrap import force
 from kvd.store.mvcc.machine import V3
 from kvd.store.v2.machine import V2
 from tests.simulator.faults import FORCED
-from tests.simulator.member import Parts
+from tests.simulator.member import Factories
 from tests.simulator.simulation import plan_of, simulate
 
 from .test_seeds import ENOUGH_TO_COUNT
 
 
-def expect(pattern, *, parts=None, faults=FORCED):
+def expect(pattern, *, factories=None, faults=FORCED):
     """Run the seeds of ``make test`` that have these faults, until one fails."""
     for seed in range(ENOUGH_TO_COUNT):
         if plan_of(seed).forced in faults:
-            problem = simulate(seed, parts=parts).problem
+            problem = simulate(seed, factories=factories).problem
             if problem:
                 assert re.search(pattern, problem), f"seed {seed}: {problem}"
                 print(f"seed {seed}: {problem}")
@@ -38,7 +38,7 @@ def test_simulator_finds_revision_bump_that_omits_the_v2_index():
         def bump_revision(self, revision):
             yield
 
-    expect("restore: (a v2 watch|v2 token)", parts=Parts(v2=Unbumped))
+    expect("restore: (a v2 watch|v2 token)", factories=Factories(v2=Unbumped))
 
 
 def test_simulator_finds_revision_bump_that_omits_the_v3_revision():
@@ -46,4 +46,4 @@ def test_simulator_finds_revision_bump_that_omits_the_v3_revision():
         def bump_revision(self, revision):
             yield
 
-    expect("restore: (a v3 watch|v3 token)", parts=Parts(v3=Unbumped))
+    expect("restore: (a v3 watch|v3 token)", factories=Factories(v3=Unbumped))

@@ -10,12 +10,12 @@ from kvd.store.mvcc.messages import WatchResponse
 from kvd.store.mvcc.records import is_deletion
 from kvd.store.mvcc.store import Store, WatcherBacklog
 from kvd.store.mvcc.watchers import NEVER
-from tests.simulator.member import Parts
-from tests.simulator.simulated_member import Sizes
+from tests.simulator.member import Factories
+from tests.simulator.simulated_member import Tuning
 
 from .test_mutants import expect
 
-MANY_SNAPSHOTS = Sizes(snapshot_count=10, catchup_entries=0, segment_bytes=1024)
+MANY_SNAPSHOTS = Tuning(snapshot_count=10, catchup_entries=0, segment_bytes=1024)
 
 
 def test_finds_watch_that_loses_event_between_history_and_live_delivery():
@@ -27,7 +27,7 @@ def test_finds_watch_that_loses_event_between_history_and_live_delivery():
 
     expect(
         "was told .*, due was|was due|was promised all",
-        parts=Parts(v3=Lossy),
+        factories=Factories(v3=Lossy),
         faults=("kill",),
         v3=True,
     )
@@ -49,7 +49,7 @@ def test_finds_compaction_that_checks_only_first_undelivered_revision():
 
     expect(
         "changed size during iteration|told that it is behind",
-        parts=Parts(v3=Hasty),
+        factories=Factories(v3=Hasty),
         faults=("slow_disk",),
         v3=True,
     )
@@ -66,7 +66,7 @@ def test_finds_compaction_that_cancels_briefly_stalled_watchers():
     # A single member loses no messages, so its watchers receive many events.
     expect(
         "told that it is behind",
-        parts=Parts(v3=Impatient),
+        factories=Factories(v3=Impatient),
         members=1,
         faults=("drop",),
         v3=True,
@@ -141,7 +141,7 @@ def test_t04_finds_snapshot_that_loses_permissions(monkeypatch):
     expect(
         "another outcome of entry|differ in their users of v3",
         faults=("power_cut", "replace"),
-        sizes=MANY_SNAPSHOTS,
+        tuning=MANY_SNAPSHOTS,
         v3=True,
         v3_grants=True,
     )
@@ -168,7 +168,7 @@ def test_t31_finds_stale_permission_cache(monkeypatch):
     expect(
         "another outcome of entry",
         faults=("kill",),
-        sizes=MANY_SNAPSHOTS,
+        tuning=MANY_SNAPSHOTS,
         v3=True,
         v3_grants=True,
     )

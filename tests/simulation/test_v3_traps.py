@@ -13,8 +13,8 @@ from tests.simulator.v3_history import hashes
 class KeysWorld(World):
     """Members that serve v3, and clients that call its KV service."""
 
-    def __init__(self, members, **sizes):
-        super().__init__(members, **sizes)
+    def __init__(self, members, **tuning):
+        super().__init__(members, **tuning)
         self.lead()
         self.level()
 
@@ -29,7 +29,7 @@ class KeysWorld(World):
                 lambda encoded: rpc.method.response.FromString(join_chunks(encoded))
             )
 
-        return self.ask(run, begin)
+        return self.submit(run, begin)
 
     def result(self, run, name, **fields):
         answers = self.call(run, name, **fields)

@@ -6,17 +6,17 @@ from kvd.errors import KvdError, RequestError
 from kvd.store.v2.auth_codec import AuthRequest, encode_auth_request
 from kvd.store.v2.commands import Command, Op, Principal, encode_command
 from tests.simulator.cluster import CheckedCluster
-from tests.simulator.simulated_member import Sizes
+from tests.simulator.simulated_member import Tuning
 from tests.store.v2.states import state_of
 
 
 class World:
-    def __init__(self, members=3, *, seed="named", parts=None, **sizes):
+    def __init__(self, members=3, *, seed="named", factories=None, **tuning):
         self.cluster = CheckedCluster(
             seed,
             members,
-            sizes=Sizes(**{"snapshot_count": 10_000, **sizes}),
-            parts=parts,
+            tuning=Tuning(**{"snapshot_count": 10_000, **tuning}),
+            factories=factories,
         )
         self.network = self.cluster.network
         self.timeline = self.cluster.timeline
@@ -111,7 +111,7 @@ class World:
 
     # -- requests ------------------------------------------------------------
 
-    def ask(self, run, deferred_of):
+    def submit(self, run, deferred_of):
         """
         Run a request in a member's process. Return a list that will hold the result.
         """
@@ -127,15 +127,15 @@ class World:
 
     def begin(self, run, op, key, value="", **fields):
         command = Command(op, key, value=value, **fields)
-        return self.ask(
+        return self.submit(
             run, lambda run: run.node.propose("v2", encode_command(command))
         )
 
-    def authorise(self, run, change, by=None):
+    def change_auth(self, run, change, by=None):
         """Change users, roles or the authentication setting, and return the result."""
         request = AuthRequest(by or Principal(), change)
         body = encode_auth_request(request)
-        results = self.ask(run, lambda run: run.node.propose("auth", body))
+        results = self.submit(run, lambda run: run.node.propose("auth", body))
         self.until(lambda: results)
         if isinstance(results[0], KvdError):
             raise results[0]
@@ -154,7 +154,7 @@ class World:
 
     def read(self, run, key):
         """Read a key with a linearizable read. Return None if it does not exist."""
-        results = self.ask(run, lambda run: run.node.read_index())
+        results = self.submit(run, lambda run: run.node.read_index())
         self.until(lambda: results)
         if isinstance(results[0], KvdError):
             raise results[0]

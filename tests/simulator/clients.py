@@ -165,7 +165,7 @@ class SimulatedClient:
             run.process.after(HOP_SECONDS, self._send_directory_request, run)
             self._schedule_next()
             return
-        self.ask(name, run)
+        self.submit(name, run)
 
     def _read_locally(self, run: CheckedRun) -> None:
         key = self._random.choice(KEYS)
@@ -204,7 +204,7 @@ class SimulatedClient:
 
     # -- one request ----------------------------------------------------------
 
-    def ask(self, name: str, run: CheckedRun, key: str = "") -> None:
+    def submit(self, name: str, run: CheckedRun, key: str = "") -> None:
         """Send a request to a member. Only one request may be in flight."""
         self._count += 1
         value = f"{self.number}.{self._count}"
@@ -240,7 +240,7 @@ class SimulatedClient:
         pending = self._pending = _PendingRequest(operation, run)
         run.ended.append(lambda: self._on_unknown_outcome(pending))
         pending.timer = self._cluster.timeline.after(
-            self._cluster.sizes.request_timeout_seconds + 2,
+            self._cluster.tuning.request_timeout_seconds + 2,
             self._on_unknown_outcome,
             pending,
         )
@@ -364,7 +364,7 @@ class WatchingClient(WanderingClient):
             run.v2,
             since=self.next_index,
             stream=stream,
-            told=lambda _, event: self._on_event(run, generation, event),
+            callback=lambda _, event: self._on_event(run, generation, event),
         )
         if not watch.finished:
             self.watch = watch

@@ -23,10 +23,10 @@ from tests.simulator.clients import Histories
 from tests.simulator.event_log import EventLog
 from tests.simulator.invariants import DurableLog, Invariants, Violated
 from tests.simulator.ledger import NEW
-from tests.simulator.member import WRONG_SUBNET, CheckedRun, OperatedMachine, Parts
+from tests.simulator.member import WRONG_SUBNET, CheckedRun, Factories, OperatedMachine
 from tests.simulator.peerport import PeerPort
 from tests.simulator.simulated_cluster import SimulatedCluster
-from tests.simulator.simulated_member import EPOCH_NS, Sizes, peer_url_of, record_of
+from tests.simulator.simulated_member import EPOCH_NS, Tuning, peer_url_of, record_of
 from tests.simulator.v3_history import V3History
 
 RESTART_SECONDS_MAX = 2.0
@@ -65,12 +65,14 @@ class CheckedCluster(SimulatedCluster):
         seed: str,
         members: int,
         *,
-        sizes: Sizes | None = None,
-        parts: Parts | None = None,
+        tuning: Tuning | None = None,
+        factories: Factories | None = None,
         trace: list[str] | None = None,
         beside: CheckedCluster | None = None,
     ) -> None:
-        super().__init__(seed, members, sizes=sizes, parts=parts or Parts())
+        super().__init__(
+            seed, members, tuning=tuning, factories=factories or Factories()
+        )
         founders = tuple(record_of(member_id) for member_id in self.machines)
         for machine in self.machines.values():
             machine.initial_members = founders
@@ -134,8 +136,8 @@ class CheckedCluster(SimulatedCluster):
         branch = CheckedCluster(
             f"{self.seed} branch",
             0,
-            sizes=self.sizes,
-            parts=self.parts,
+            tuning=self.tuning,
+            factories=self.factories,
             trace=self.trace,
             beside=self,
         )

@@ -51,12 +51,12 @@ class EventLog:
 
         def watch(since: int) -> None:
             while event := v2.watch(
-                "/", recursive=True, stream=True, since=since, callback=told
+                "/", recursive=True, stream=True, since=since, callback=on_event
             ).event:
-                told(event)
+                on_event(event)
                 since = event.node.modified_index + 1
 
-        def told(event: Event | None) -> None:
+        def on_event(event: Event | None) -> None:
             nonlocal position, is_bumped
             if event is None:
                 if is_bumped or v2.index < BUMPED_MIN:
@@ -139,12 +139,12 @@ class OpenWatch:
         *,
         since: int,
         stream: bool,
-        told: Callable[[OpenWatch, Event | None], None],
+        callback: Callable[[OpenWatch, Event | None], None],
     ) -> None:
         self.v2 = v2
         self.since = since
         self.stream = stream
-        self._told = told
+        self._callback = callback
         self.finished = False
         watched = v2.watch(
             "/", recursive=True, stream=stream, since=since, callback=self._event
@@ -153,9 +153,9 @@ class OpenWatch:
         if watched.event is not None:
             # A streaming watch from a past index receives only this one event.
             self.finished = True
-            told(self, watched.event)
+            callback(self, watched.event)
 
     def _event(self, event: Event | None) -> None:
         if not self.stream or event is None:
             self.finished = True
-        self._told(self, event)
+        self._callback(self, event)

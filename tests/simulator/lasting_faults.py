@@ -100,7 +100,7 @@ class AvailabilityChecker:
 
         :raises Violated: a request that must succeed failed.
         """
-        serving, floor = self._cluster.serving, self._cluster.sizes.disk_floor_bytes
+        serving, floor = self._cluster.serving, self._cluster.tuning.disk_floor_bytes
         self._wait(
             "members to see that their disks have room again",
             lambda: all(
@@ -135,7 +135,7 @@ class AvailabilityChecker:
         if leader is None or leader.cluster.feature_level < _LEVEL:
             return
         members = leader.raft.status().configuration
-        floor = cluster.sizes.disk_floor_bytes
+        floor = cluster.tuning.disk_floor_bytes
         runs = [run for run in cluster.serving() if run.member_id in members.voters]
         if len(runs) < 3:
             return
@@ -156,7 +156,7 @@ class AvailabilityChecker:
         """Keep-alives succeed promptly, and an abandoned lease expires on time."""
         self._fault = "slow disks"
         cluster, runs = self._cluster, list(renewals)
-        election = cluster.sizes.election_seconds
+        election = cluster.tuning.election_seconds
         for lease_id, ttl in ((_LEASE, _TTL), (_ABANDONED, _SHORT_TTL)):
             grant = pb.Request(lease_grant=pb.LeaseGrantRequest(ID=lease_id, TTL=ttl))
             self._expect_success(
@@ -228,7 +228,7 @@ class AvailabilityChecker:
         term = leader.raft.term
         for machine in self._cluster.machines.values():
             machine.clock.step_wall(self._random.choice((-3600.0, 3600.0)))
-        self._cluster.run(3 * self._cluster.sizes.election_seconds)
+        self._cluster.run(3 * self._cluster.tuning.election_seconds)
         if self._cluster.leader() is not leader or leader.raft.term != term:
             raise Violated("the leadership changed when the wall clocks were set")
         self._expect_success("a write", leader, _PUT)
@@ -305,14 +305,14 @@ class AvailabilityChecker:
 
     def _start_lease_clocks(self) -> list[tuple[CheckedRun, LeaseRequestBatcher]]:
         """Start lease expiry on all members, and return each one's renewal client."""
-        election_timeout = round(self._cluster.sizes.election_seconds * 1000)
+        election_timeout = round(self._cluster.tuning.election_seconds * 1000)
         counting = []
         for run in self._cluster.serving():
             context = service_context(
                 run.node,
                 run.v3,
                 run.process,
-                parts={"after_reading": run.after_reading},
+                factories={"after_reading": run.after_reading},
                 election_timeout=election_timeout,
             )
             renewals = LeaseRequestBatcher(context, "renew")
@@ -363,7 +363,7 @@ class AvailabilityChecker:
 
     def _fill(self) -> None:
         """Refill the space that members free by deleting old files."""
-        floor = self._cluster.sizes.disk_floor_bytes
+        floor = self._cluster.tuning.disk_floor_bytes
         for disk in self._full:
             if disk.capacity - disk.used >= floor:
                 disk.capacity = disk.used + floor - 1

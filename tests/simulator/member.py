@@ -66,7 +66,7 @@ WRONG_SUBNET = 255  # a subnet that contains no member
 
 
 @attrs.frozen(kw_only=True)
-class Parts(simulated_member.Parts):
+class Factories(simulated_member.Factories):
     """A member's components, with a transport that models the peer handshake."""
 
     transport: Callable[..., SimulatedTransport] = DialingTransport
@@ -96,7 +96,7 @@ class OperatedMachine(Machine):
         self.addresses = set(record_of(member_id).peer_urls)
         self.initial_members: tuple[MemberRecord, ...] = ()
         self._seed = cluster.seed
-        self._make_disk = cluster.parts.disk
+        self._make_disk = cluster.factories.disk
         self.image: FaultyDisk | None = None
         self.options: Config | None = None
         self.disks = 1

@@ -9,10 +9,10 @@ from kvd.config import Config
 from kvd.testing.clock import Timeline
 from tests.simulator.network import Network
 from tests.simulator.simulated_member import (
+    Factories,
     Machine,
-    Parts,
     Run,
-    Sizes,
+    Tuning,
     client_url_of,
     record_of,
 )
@@ -35,12 +35,12 @@ class SimulatedCluster:
         seed: str,
         members: int,
         *,
-        sizes: Sizes | None = None,
-        parts: Parts | None = None,
+        tuning: Tuning | None = None,
+        factories: Factories | None = None,
     ) -> None:
         self.seed = seed
-        self.sizes = sizes or Sizes()
-        self.parts = parts or Parts()
+        self.tuning = tuning or Tuning()
+        self.factories = factories or Factories()
         self.timeline = Timeline()
         self.network = Network(self.timeline, Random(f"{seed} network"))
         self.problems: list[BaseException] = []

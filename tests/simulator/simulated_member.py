@@ -56,7 +56,7 @@ CLIENT_PORT = 2379
 
 
 @attrs.frozen(kw_only=True)
-class Sizes:
+class Tuning:
     """Timeouts and sizes that are small enough to make rare events common."""
 
     tick_seconds: float = 0.1
@@ -78,7 +78,7 @@ class Sizes:
 
 
 @attrs.frozen(kw_only=True)
-class Parts:
+class Factories:
     """The factories for a member's components, which mutation tests replace."""
 
     raft: Callable[..., Raft] = Raft
@@ -107,7 +107,7 @@ class Machine:
         seed = cluster.seed
         self.member_id = member_id
         self.data_dir = DATA_DIRECTORY
-        self.disk = cluster.parts.disk(Random(f"{seed} disk 1 of {member_id}"))
+        self.disk = cluster.factories.disk(Random(f"{seed} disk 1 of {member_id}"))
         self.random = Random(f"{seed} member {member_id}")
         self.clock = DriftingClock(cluster.timeline, epoch_ns=EPOCH_NS)
         self.feature_level_max = NEWEST
@@ -204,17 +204,21 @@ class Run:
         self.owner.failed(self, failure.value)
 
     async def _open(self) -> None:
-        machine, parts, sizes = self.machine, self.owner.parts, self.owner.sizes
-        storage = await parts.open_storage(
+        machine, factories, tuning = (
+            self.machine,
+            self.owner.factories,
+            self.owner.tuning,
+        )
+        storage = await factories.open_storage(
             disk=machine.disk,
-            worker=parts.worker(self.process, machine.disk, machine.random),
+            worker=factories.worker(self.process, machine.disk, machine.random),
             settings=StorageSettings(
                 data_dir=machine.data_dir,
-                segment_bytes=sizes.segment_bytes,
-                ahead_bytes=sizes.ahead_bytes,
+                segment_bytes=tuning.segment_bytes,
+                ahead_bytes=tuning.ahead_bytes,
                 snapshots_keep=2,
                 wals_keep=1,
-                floor_bytes=sizes.disk_floor_bytes,
+                floor_bytes=tuning.disk_floor_bytes,
             ),
             random_bytes=machine.random.randbytes,
             progress=lambda _: None,
@@ -233,7 +237,7 @@ class Run:
         """Wrap the opened storage with the test's persistence hook."""
         self._close = opened.persistence.close
         # Any, because the real class has narrower return types than the protocol.
-        planted: Any = self.owner.parts.persistence(cast(Any, opened.persistence))
+        planted: Any = self.owner.factories.persistence(cast(Any, opened.persistence))
         self.persistence = planted
         return attrs.evolve(opened, persistence=planted)
 
@@ -262,17 +266,21 @@ class Run:
 
     def applier(self, machines: list[StateMachine]) -> Applier:
         """Build the applier for the given state machines."""
-        return self.owner.parts.applier(machines, self.cluster)
+        return self.owner.factories.applier(machines, self.cluster)
 
     def _assemble(
         self, persistence: Persistence, identity: Identity, log: InitialLog
     ) -> None:
-        machine, parts, sizes = self.machine, self.owner.parts, self.owner.sizes
-        self.raft = parts.raft(
+        machine, factories, tuning = (
+            self.machine,
+            self.owner.factories,
+            self.owner.tuning,
+        )
+        self.raft = factories.raft(
             RaftConfig(
                 member_id=self.member_id,
-                election_ticks=sizes.election_ticks,
-                append_bytes_max=sizes.append_bytes_max,
+                election_ticks=tuning.election_ticks,
+                append_bytes_max=tuning.append_bytes_max,
             ),
             hard_state=log.hard_state,
             snapshot=log.snapshot,
@@ -280,10 +288,12 @@ class Run:
             randbelow=machine.random.randrange,
         )
         self.auth = Auth()
-        self.v2 = parts.v2(auth=self.auth)
-        self.v3 = parts.v3(matches_max=sizes.watch_matches_max)
-        self.cluster = parts.cluster(feature_level_max=machine.feature_level_max)
-        self.transport = parts.transport(self._network, self.member_id, self.process)
+        self.v2 = factories.v2(auth=self.auth)
+        self.v3 = factories.v3(matches_max=tuning.watch_matches_max)
+        self.cluster = factories.cluster(feature_level_max=machine.feature_level_max)
+        self.transport = factories.transport(
+            self._network, self.member_id, self.process
+        )
         self.transport.owner = self
         context = NodeContext(
             settings=NodeSettings(
@@ -295,14 +305,14 @@ class Run:
                 name=self.config.name,
                 client_urls=self.config.advertise_client_urls,
                 cluster_version="3.4.0",
-                tick_seconds=sizes.tick_seconds,
-                election_ticks=sizes.election_ticks,
-                request_timeout_seconds=sizes.request_timeout_seconds,
-                snapshot_count=sizes.snapshot_count,
-                catchup_entries=sizes.catchup_entries,
-                disk_floor_bytes=sizes.disk_floor_bytes,
-                state_check_seconds=sizes.state_check_seconds,
-                promote_learners=sizes.promote_learners,
+                tick_seconds=tuning.tick_seconds,
+                election_ticks=tuning.election_ticks,
+                request_timeout_seconds=tuning.request_timeout_seconds,
+                snapshot_count=tuning.snapshot_count,
+                catchup_entries=tuning.catchup_entries,
+                disk_floor_bytes=tuning.disk_floor_bytes,
+                state_check_seconds=tuning.state_check_seconds,
+                promote_learners=tuning.promote_learners,
             ),
             raft=self.raft,
             applier=self.applier([self.auth, self.v2, self.v3]),
@@ -314,7 +324,7 @@ class Run:
             admission=self.admission,
             wall_time_ns=machine.clock.wall_time_ns,
         )
-        self.node = parts.node(
+        self.node = factories.node(
             context,
             snapshot=log.snapshot,
             remotes=log.remotes,

@@ -15,9 +15,9 @@ from tests.simulator.faults import (
     SINGLE_MEMBER_FORCED,
 )
 from tests.simulator.lasting_faults import PAUSE_SECONDS
-from tests.simulator.member import Parts
+from tests.simulator.member import Factories
 from tests.simulator.restores import ReconnectingClient
-from tests.simulator.simulated_member import Sizes
+from tests.simulator.simulated_member import Tuning
 from tests.simulator.transport import encode_and_decode
 from tests.simulator.trial import Trial
 from tests.simulator.triggers import TRIGGERS
@@ -63,7 +63,7 @@ class SeedPlan:
     think_seconds: float
     faults: tuple[str, ...]
     pause_seconds: float
-    sizes: Sizes
+    tuning: Tuning
     wire: bool = False
     grants: bool = False
     upgrades: bool = False
@@ -103,7 +103,7 @@ def plan_of(seed: int, members: int = 0) -> SeedPlan:
         faults=tuple(sorted(kinds)),
         forced=forced,
         pause_seconds=random.choice((0.3, 0.6, 1.2)),
-        sizes=Sizes(
+        tuning=Tuning(
             request_timeout_seconds=random.choice((0.6, 3.0)),
             snapshot_count=random.choice(
                 (10, 15) if "while_restoring" in kinds else (10, 25, 60, 1000)
@@ -123,7 +123,7 @@ def plan_of(seed: int, members: int = 0) -> SeedPlan:
         lasting=seed % 16 == 6 and not forced,
         cloned=seed % 5 == 4 and count > 1,
     )
-    outlasts_pause = plan.sizes.request_timeout_seconds > PAUSE_SECONDS
+    outlasts_pause = plan.tuning.request_timeout_seconds > PAUSE_SECONDS
     return attrs.evolve(plan, delays=seed % 4 == 2 and outlasts_pause and not forced)
 
 
@@ -156,12 +156,16 @@ class Simulation:
         self,
         plan: SeedPlan,
         *,
-        parts: Parts | None = None,
+        factories: Factories | None = None,
         trace: list[str] | None = None,
     ) -> None:
         self.plan = plan
         self.cluster = CheckedCluster(
-            str(plan.seed), plan.members, sizes=plan.sizes, parts=parts, trace=trace
+            str(plan.seed),
+            plan.members,
+            tuning=plan.tuning,
+            factories=factories,
+            trace=trace,
         )
         if plan.wire:
             self.cluster.network.wire = encode_and_decode
@@ -220,8 +224,8 @@ def simulate(
     seed: int,
     *,
     members: int = 0,
-    parts: Parts | None = None,
+    factories: Factories | None = None,
     trace: list[str] | None = None,
 ) -> Report:
     """Simulate one seed, from beginning to end."""
-    return Simulation(plan_of(seed, members), parts=parts, trace=trace).run()
+    return Simulation(plan_of(seed, members), factories=factories, trace=trace).run()

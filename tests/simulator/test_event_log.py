@@ -107,10 +107,10 @@ def test_watch_from_past_index_finishes_immediately_and_future_one_waits(chronic
     do(one, Op.SET, "/k", "a")
     told = []
     past = OpenWatch(
-        one, since=1, stream=True, told=lambda _, event: told.append(event)
+        one, since=1, stream=True, callback=lambda _, event: told.append(event)
     )
     future = OpenWatch(
-        one, since=2, stream=False, told=lambda _, event: told.append(event)
+        one, since=2, stream=False, callback=lambda _, event: told.append(event)
     )
     assert past.finished
     assert not future.finished

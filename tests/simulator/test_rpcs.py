@@ -23,7 +23,7 @@ def world():
 
 
 def ask(world, run):
-    return world.ask(run, lambda run: run.node.call_leader("double", b"x"))
+    return world.submit(run, lambda run: run.node.call_leader("double", b"x"))
 
 
 def test_follower_receives_the_leaders_response(world):
@@ -72,17 +72,17 @@ def test_rpc_reaches_new_leader_after_old_one_is_isolated_or_paused(world, pause
 
 def test_rpc_fails_for_unknown_member_unknown_kind_or_dead_peer(world):
     follower = world.others(world.lead())[0]
-    answers = world.ask(
+    answers = world.submit(
         follower, lambda run: run.transport.call_member(9, b"double", b"")
     )
     assert isinstance(world.until(lambda: answers)[0], PeerError)
     leader = world.lead()
     transport = follower.transport
-    answers = world.ask(
+    answers = world.submit(
         follower, lambda _: transport.call_member(leader.member_id, b"?", b"")
     )
     assert "does not support" in str(world.until(lambda: answers)[0])
-    answers = world.ask(
+    answers = world.submit(
         follower, lambda _: transport.call_member(leader.member_id, b"double", b"")
     )
     world.run(0.0001)

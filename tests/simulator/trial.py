@@ -169,7 +169,7 @@ class Trial:
         if cluster.is_lost:
             return
         self._wait("a member that was started by force", lambda: not self._started)
-        election = cluster.sizes.election_seconds
+        election = cluster.tuning.election_seconds
         probe = SimulatedClient(
             FINAL_READER,
             cluster,
@@ -223,7 +223,7 @@ class Trial:
         while cluster.timeline.now < until:
             leader = cluster.leader()
             if leader is not None and leader.process.alive:
-                probe.ask(name, leader, key)
+                probe.submit(name, leader, key)
                 cluster.run_while(lambda: probe.busy, seconds)
                 last = operations[-1] if operations else None
                 if last is not None and last.client == FINAL_READER and last.outcome:
@@ -338,7 +338,7 @@ class Trial:
             value = None if operation.name in {"delete", "cad"} else operation.value
             if written.get(outcome.modified) != (operation.key, value):
                 raise Violated(f"an acknowledged write is gone: {operation}")
-        seconds = 2 * self.cluster.sizes.request_timeout_seconds + LATE_SECONDS
+        seconds = 2 * self.cluster.tuning.request_timeout_seconds + LATE_SECONDS
         if any(self.cluster.counts[name] for name in DELAYING):
             seconds += DELAY_SECONDS_MAX
         late = check_late_writes(

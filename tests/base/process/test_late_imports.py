@@ -158,7 +158,7 @@ def test_klein_routes_wait_for_late_imports_and_keys_do_not(target, status):
     port = UiPort(imports=imports)
     client = port.connect().send(f"GET {target} HTTP/1.1\r\nHost: h\r\n\r\n")
     assert port.get("/v2/keys").status == 200
-    assert client.said == b""
+    assert client.output == b""
     imports.finish()
     port.settle()
-    assert client.said.startswith(b"HTTP/1.1 %d " % status)
+    assert client.output.startswith(b"HTTP/1.1 %d " % status)

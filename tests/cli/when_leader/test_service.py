@@ -127,7 +127,7 @@ class World:
         for body in self.inside.port.v2.due(time_ns=now_ns):
             if not self.cut:
                 self.inside.member.propose("v2", body)
-                self.inside.member.turn(now_ns=now_ns)
+                self.inside.member.iterate(now_ns=now_ns)
 
     def log_lines_with(self, text):
         return [line for line in self.lines if text in line]

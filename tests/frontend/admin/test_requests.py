@@ -80,7 +80,7 @@ def test_watch_is_counted_only_when_it_is_rejected(make_port):
         port.request("PUT", "/v2/keys/a", "value=1")
     before = counted(port)
     client = port.connect().send("GET /v2/keys/a?wait=true HTTP/1.1\r\nHost: k\r\n\r\n")
-    assert client.said
+    assert client.output
     port.request("GET", "/v2/keys/a?wait=true&waitIndex=3")
     assert counted(port) == before
     port.v2.internal_writes([])
@@ -97,7 +97,7 @@ def test_request_latency_is_measured_from_headers_to_response(port):
     )
     port.clock.advance(0.75)
     port.settle()
-    assert client.said
+    assert client.output
     assert port.site.counts.taken_seconds["PUT"].total == 0.75
 
 
@@ -231,21 +231,23 @@ def test_readyz_fails_if_unpublished_or_out_of_disk_space(port, name, value, lin
 def test_readyz_waits_for_a_quorum_as_long_as_a_request_may(port, read):
     client = port.connect().send("GET /readyz HTTP/1.1\r\nHost: k\r\n\r\n")
     port.clock.advance(6)
-    assert not client.said
+    assert not client.output
     port.member.reads[0].callback(1)
-    (response,) = read(client.said)
+    (response,) = read(client.output)
     assert response.status == 200
 
 
 def test_readiness_says_why_a_read_failed(port, read, logged_failures):
     client = port.connect().send("GET /readyz HTTP/1.1\r\nHost: k\r\n\r\n")
     port.member.fail(Unavailable(UnavailableReason.STOPPED, may_take_effect=False))
-    assert b"[-]linearizable_read failed: server stopped\n" in read(client.said)[0].body
+    assert (
+        b"[-]linearizable_read failed: server stopped\n" in read(client.output)[0].body
+    )
     failing: Deferred = Deferred()
     port.member.read_index = lambda: failing
     client = port.connect().send("GET /readyz HTTP/1.1\r\nHost: k\r\n\r\n")
     failing.errback(ZeroDivisionError())
-    assert read(client.said)[0].status == 500
+    assert read(client.output)[0].status == 500
     assert [each.type for each in logged_failures] == [ZeroDivisionError]
     logged_failures.clear()
 
@@ -321,7 +323,7 @@ REFUSED = [
 
 
 def put(port, body: str):
-    return port.ask(
+    return port.fetch(
         f"PUT {LOG} HTTP/1.1\r\nHost: k\r\nContent-Length: {len(body)}\r\n\r\n{body}"
     )
 
@@ -422,7 +424,7 @@ def test_metrics_port_has_its_own_connection_limit(metrics_port):
     for _ in range(2):
         metrics_port.connect()
     client = metrics_port.connect()
-    assert client.said.startswith(b"HTTP/1.1 503 ")
+    assert client.output.startswith(b"HTTP/1.1 503 ")
     assert isinstance(metrics_port.clock, Clock)
 
 

@@ -29,7 +29,7 @@ class FakeWatchStream:
     def __init__(self, outlet: ResponseOutlet) -> None:
         self.outlet = outlet
         self.requests: list[Any] = []
-        self.told: list[str] = []
+        self.notified: list[str] = []
         self.busy: Deferred | None = None  # returned for each request
 
     def received(self, request: Any) -> Deferred | None:
@@ -37,27 +37,27 @@ class FakeWatchStream:
         return self.busy
 
     def half_closed(self) -> None:
-        self.told.append("half closed")
+        self.notified.append("half closed")
 
     def resume(self) -> None:
-        self.told.append("resume")
+        self.notified.append("resume")
 
     def stop(self) -> None:
-        self.told.append("stop")
+        self.notified.append("stop")
 
 
 class GrpcPort(Port):
     """
     A client port with four fake methods.
 
-    :ivar put_answer: the value that Put returns, or the exception that it raises.
+    :ivar put_result: the value that Put returns, or the exception that it raises.
     """
 
     def __init__(self, **options: object) -> None:
         self.callers: list[Caller] = []
         self.requests: list[Any] = []
-        self.put_answer: Any = pb.PutResponse().SerializeToString()
-        self.range_answer: Any = pb.RangeResponse(count=5).SerializeToString()
+        self.put_result: Any = pb.PutResponse().SerializeToString()
+        self.range_result: Any = pb.RangeResponse(count=5).SerializeToString()
         self.watches: list[FakeWatchStream] = []
         self.opening: Any = None  # called when a stream opens
         super().__init__(
@@ -78,10 +78,10 @@ class GrpcPort(Port):
         return answer
 
     def _put(self, caller: Caller, request: pb.PutRequest) -> Any:
-        return self._answer(caller, request, self.put_answer)
+        return self._answer(caller, request, self.put_result)
 
     def _range(self, caller: Caller, request: pb.RangeRequest) -> Any:
-        return self._answer(caller, request, self.range_answer)
+        return self._answer(caller, request, self.range_result)
 
     def _watch(self, caller: Caller, outlet: ResponseOutlet) -> FakeWatchStream:
         self.callers.append(caller)

@@ -35,7 +35,7 @@ def client_with_large_windows(port: GrpcPort) -> RawClient:
 
 def test_watch_event_waits_for_at_most_one_write_of_a_large_response():
     port = GrpcPort()
-    port.range_answer = ChunkedMessage(LONG, iter([b"x" * 65_536] * (LONG // 65_536)))
+    port.range_result = ChunkedMessage(LONG, iter([b"x" * 65_536] * (LONG // 65_536)))
     client = client_with_large_windows(port)
     client.client.send(call(1, WATCH, last=False) + call(3, RANGE))
     (watch,) = port.watches
@@ -43,8 +43,8 @@ def test_watch_event_waits_for_at_most_one_write_of_a_large_response():
     for number in range(50):
         event = b"event %d" % number
         watch.outlet.send(event)
-        port.next_turn()
-        output = client.said
+        port.run_next_call()
+        output = client.output
         total += sum(len(item.content) for item in output)
         before = 0
         for item in output:
@@ -59,28 +59,28 @@ def test_watch_event_waits_for_at_most_one_write_of_a_large_response():
 
 def test_streams_send_frames_round_robin():
     port = GrpcPort()
-    port.put_answer = b"y" * 200_000
+    port.put_result = b"y" * 200_000
     client = client_with_large_windows(port)
     writes = client.client.wire.writes
     client.client.send(b"".join([call(stream_id, PUT) for stream_id in (1, 3, 5)]))
     assert client.client.wire.writes == writes + 1
     port.settle()
-    data = [item for item in client.said if item.kind == frames.DATA]
+    data = [item for item in client.output if item.kind == frames.DATA]
     assert [item.stream_id for item in data[:9]] == [1, 3, 5] * 3
     assert {len(item.content) for item in data[:9]} == {16_384}
 
 
 def test_a_blocked_transport_gets_nothing_more():
     port = GrpcPort()
-    port.range_answer = ChunkedMessage(LONG, iter([b"x" * 65_536] * (LONG // 65_536)))
+    port.range_result = ChunkedMessage(LONG, iter([b"x" * 65_536] * (LONG // 65_536)))
     client = client_with_large_windows(port)
     wire = client.client.wire
-    wire.room = 100_000
+    wire.capacity = 100_000
     client.client.send(call(1, RANGE))
     port.settle()
     assert len(wire.written) <= 100_000 + BATCH_BYTES + 1000
     wire.written.clear()
-    wire.room = 100_000
+    wire.capacity = 100_000
     wire.producer.resumeProducing()
     port.settle()
     assert len(wire.written) > 100_000
@@ -92,11 +92,11 @@ def test_error_in_a_chunked_response_resets_its_stream(logged_failures):
         raise RuntimeError("a bug")
 
     port = GrpcPort()
-    port.range_answer = ChunkedMessage(LONG, pieces())
+    port.range_result = ChunkedMessage(LONG, pieces())
     client = client_with_large_windows(port)
     output = client.send(call(1, RANGE))
     assert output[-1].kind == frames.RST_STREAM
-    port.range_answer = ChunkedMessage(
+    port.range_result = ChunkedMessage(
         LONG, iter([b"x" * 1000])
     )  # shorter than its declared size
     assert client.send(call(3, RANGE))[-1].kind == frames.RST_STREAM
@@ -124,6 +124,6 @@ def test_resuming_a_busy_service_does_not_recurse():
     send_until_blocked()
     client.client.wire.producer.resumeProducing()
     for _ in range(50):
-        port.next_turn()
+        port.run_next_call()
     assert len(depths) > 20
     assert max(depths) < min(depths) + 20

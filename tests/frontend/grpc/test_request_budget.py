@@ -67,7 +67,7 @@ def requests_per_iteration(port):
         for _ in [
             call for call in port.clock.calls if call.time <= port.clock.rightNow
         ]:
-            port.next_turn()
+            port.run_next_call()
         counts.append(len(port.requests) - before)
     return counts
 
@@ -134,7 +134,7 @@ def test_messages_of_streaming_calls_yield_by_time():
 
 def test_large_parked_requests_start_one_at_a_time():
     port = GrpcPort()
-    port.range_answer = bytes(40 << 20)
+    port.range_result = bytes(40 << 20)
     client = RawClient(port)
     client.send(settings({frames.INITIAL_WINDOW_SIZE: 1000}))
     client.send(

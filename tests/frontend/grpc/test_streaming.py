@@ -33,13 +33,13 @@ def test_requests_and_responses_flow_independently(client, port):
     assert len(watch.requests) == 3
     watch.outlet.send(b"one")
     watch.outlet.send(b"two")
-    client.turn()
+    client.iterate()
     assert messages(client.answers[stream]) == [b"one", b"two"]
     client.send(stream, b"", last=True)
-    assert watch.told == ["half closed"]
+    assert watch.notified == ["half closed"]
     watch.outlet.send(b"three")
     watch.outlet.end()
-    client.turn()
+    client.iterate()
     assert messages(client.answers[stream]) == [b"one", b"two", b"three"]
     assert grpc_status(client.answers[stream]) == (0, "")
 
@@ -53,7 +53,7 @@ def test_responses_from_one_iteration_are_sent_in_one_write(client, port, monkey
     monkeypatch.setattr(wire, "write", lambda data: written.append(write(data)))
     for _ in range(100):
         watch.outlet.send(b"event")
-    client.turn()
+    client.iterate()
     assert messages(client.answers[stream]) == [b"event"] * 100
     assert len(written) == 1
 
@@ -68,7 +68,7 @@ def test_messages_from_one_iteration_share_data_frames(client, port):
     for outlet, size in (one, 9000), (one, 7000), (one, 7000), (other, 1), (one, 1):
         outlet.send(bytes(size))
     port.clock.advance(0)
-    output = read_frames(client.client.said)
+    output = read_frames(client.client.output)
     data = [(item.stream_id, len(item.content)) for item in output if not item.kind]
     assert data == [
         (streams[1], 5),
@@ -88,7 +88,7 @@ def test_a_busy_service_gets_one_request_at_a_time(client, port):
     watch.busy = None
     first.callback(None)
     assert len(watch.requests) == 3
-    assert watch.told == ["half closed"]
+    assert watch.notified == ["half closed"]
 
 
 def test_server_streaming_call_rejects_a_second_request(client, port):
@@ -102,23 +102,23 @@ def test_server_streaming_call_rejects_a_second_request(client, port):
     assert not client.answers[stream].ended
     client.send(stream, framed(b""))
     assert len(observation.requests) == 1
-    assert observation.told == ["stop"]
+    assert observation.notified == ["stop"]
     assert grpc_status(client.answers[stream]) == (13, MULTIPLE_REQUESTS.text)
 
 
 def test_server_streaming_call_without_a_request_is_rejected(client, port):
     stream = client.open(OBSERVE)
     client.send(stream, b"", last=True)
-    assert port.watches[0].told == ["stop"]
+    assert port.watches[0].notified == ["stop"]
     assert grpc_status(client.answers[stream]) == (13, MISSING_REQUEST.text)
 
 
 def test_a_cancelled_call_is_stopped(client, port):
     stream = client.open(WATCH)
     client.h2.reset_stream(stream, 8)
-    client.turn()
+    client.iterate()
     (watch,) = port.watches
-    assert watch.told == ["stop"]
+    assert watch.notified == ["stop"]
     watch.outlet.send(b"unheard")
     watch.outlet.end()
 
@@ -133,26 +133,26 @@ def test_streaming_call_can_fail_on_open_or_later(client, port):
     stream = client.open(WATCH)
     port.watches[0].outlet.send(b"one")
     port.watches[0].outlet.end(NO_LEADER)
-    client.turn()
+    client.iterate()
     assert grpc_status(client.answers[stream]) == (14, NO_LEADER.text)
 
 
 def test_a_client_that_reads_slowly_blocks_its_service(port):
-    client = port.client(takes=False)
+    client = port.client(consumes=False)
     stream = client.open(WATCH)
     (watch,) = port.watches
     sent = 0
     while not watch.outlet.blocked:
         watch.outlet.send(b"x" * 10_000)
         sent += 1
-        client.turn()
+        client.iterate()
     assert 10 < sent < 20
-    assert watch.told == []
-    client.takes = True
+    assert watch.notified == []
+    client.consumes = True
     client.h2.increment_flow_control_window(1 << 24)
     client.h2.increment_flow_control_window(1 << 24, stream)
     client.settle()
-    assert watch.told == ["resume"]
+    assert watch.notified == ["resume"]
     assert len(messages(client.answers[stream])) == sent
 
 
@@ -160,17 +160,17 @@ def test_draining_port_ends_streams_and_sends_goaway(client, port):
     stream = client.open(WATCH)
     client.open(PUT)  # its request has not arrived yet
     port.site.drain(5)
-    ended, _, ping, goodbye = sorted(read_frames(client.client.said))
+    ended, _, ping, goodbye = sorted(read_frames(client.client.output))
     assert (ended.kind, ended.stream_id) == (frames.HEADERS, stream)
     assert b"etcdserver: server stopped" in ended.content
     assert goodbye.content == (2**31 - 1).to_bytes(4) + bytes(4)
     client.client.send(frames.frame(frames.PING, frames.ACK, 0, ping.content))
-    (last,) = read_frames(client.client.said)
+    (last,) = read_frames(client.client.output)
     assert last.content == (3).to_bytes(4) + bytes(4)
     assert client.client.end == "open"
     body = frames.frame(frames.DATA, frames.END_STREAM, 3, bytes(5))
     client.client.send(headers(5) + body)
-    refused, *response = read_frames(client.client.said)
+    refused, *response = read_frames(client.client.output)
     assert refused.stream_id == 5
     assert int.from_bytes(refused.content) == frames.REFUSED_STREAM
     assert {item.stream_id for item in response} == {3}
@@ -188,12 +188,12 @@ def test_service_exception_ends_only_its_own_call(client, port, logged_failures)
     port.watches[-1].received = fail
     client.send(stream, REQUEST)
     assert grpc_status(client.answers[stream])[0] == 13
-    assert port.watches[-1].told == ["stop"]
+    assert port.watches[-1].notified == ["stop"]
     stream = client.open(WATCH)
     port.watches[-1].busy = busy = Deferred()
     client.send(stream, REQUEST)
     busy.errback(RuntimeError("another"))
-    client.turn()
+    client.iterate()
     assert grpc_status(client.answers[stream])[0] == 13
     assert len(logged_failures) == 3
     logged_failures.clear()
@@ -205,15 +205,15 @@ def test_failure_of_a_busy_service_ends_the_call(client, port):
     port.watches[0].busy = busy = Deferred()
     client.send(stream, REQUEST)
     busy.errback(RequestRejected(NO_LEADER))
-    client.turn()
+    client.iterate()
     assert grpc_status(client.answers[stream]) == (14, NO_LEADER.text)
     late = client.open(WATCH)
     port.watches[1].busy = busy = Deferred()
     client.send(late, REQUEST)
     client.h2.reset_stream(late)
-    client.turn()
+    client.iterate()
     busy.errback(RequestRejected(NO_LEADER))  # the call is already canceled
-    assert port.watches[1].told == ["stop"]
+    assert port.watches[1].notified == ["stop"]
 
 
 def test_malformed_messages_end_the_call(client, port):
@@ -221,7 +221,7 @@ def test_malformed_messages_end_the_call(client, port):
         stream = client.open(WATCH)
         client.send(stream, data)
         assert grpc_status(client.answers[stream])[0] in {8, 13}
-        assert port.watches[-1].told == ["stop"]
+        assert port.watches[-1].notified == ["stop"]
     stream = client.open(WATCH)
     client.send(stream, REQUEST[:7], last=True)
     assert grpc_status(client.answers[stream])[0] == 13
@@ -243,9 +243,9 @@ def test_chunked_response_keeps_its_order_among_other_responses(client, port):
 def test_a_deadline_ends_a_streaming_call_too(client, port):
     stream = client.open(WATCH, ("grpc-timeout", "1S"))
     port.clock.advance(1.2)
-    client.turn()
+    client.iterate()
     assert grpc_status(client.answers[stream])[0] == 4
-    assert port.watches[0].told == ["stop"]
+    assert port.watches[0].notified == ["stop"]
 
 
 def test_incomplete_message_times_out():
@@ -256,6 +256,6 @@ def test_incomplete_message_times_out():
     client.send(half, REQUEST[:7])
     for _ in range(25):
         port.clock.advance(1)
-    client.turn()
+    client.iterate()
     assert grpc_status(client.answers[half])[0] == 4
     assert not client.answers[whole].ended

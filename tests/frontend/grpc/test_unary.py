@@ -51,10 +51,10 @@ def test_a_message_may_span_frames(client, port, size):
 
 
 def test_large_request_and_response_respect_flow_control(client, port):
-    port.put_answer = b"x" * 1_000_000
+    port.put_result = b"x" * 1_000_000
     response = client.call(PUT, pb.PutRequest(key=b"a", value=b"y" * 1_500_000))
     client.settle()
-    assert messages(response) == [port.put_answer]
+    assert messages(response) == [port.put_result]
     assert len(port.requests[0].value) == 1_500_000
     assert max(size for _, size in client.frames) <= 16384
 
@@ -108,24 +108,24 @@ def test_call_without_exactly_one_complete_request_is_rejected(client):
 
 
 def test_error_message_is_percent_encoded(client, port):
-    port.put_answer = RequestRejected(Rejection(2, "100 % \n ü"))
+    port.put_result = RequestRejected(Rejection(2, "100 % \n ü"))
     response = client.call(PUT, pb.PutRequest())
     assert grpc_status(response) == (2, "100 %25 %0A %C3%BC")
     assert not response.trailers  # a Trailers-Only response
 
 
 def test_asynchronous_error_is_sent_as_grpc_status(client, port):
-    port.put_answer = Deferred()
+    port.put_result = Deferred()
     response = client.call(PUT, pb.PutRequest())
-    assert not response.heads
-    port.put_answer.errback(RequestRejected(COMPACTED))
-    client.turn()
+    assert not response.header_blocks
+    port.put_result.errback(RequestRejected(COMPACTED))
+    client.iterate()
     assert grpc_status(response) == (COMPACTED.status, COMPACTED.text)
 
 
 @pytest.mark.parametrize("end", ["response", "error", "reset", "deadline"])
 def test_pending_response_behaves_like_a_deferred(client, port, end):
-    pending = port.put_answer = PendingResponse()
+    pending = port.put_result = PendingResponse()
     response = client.call(PUT, pb.PutRequest(), ("grpc-timeout", "1S"))
     answered, failed = pending.listener
     if end == "response":
@@ -134,9 +134,9 @@ def test_pending_response_behaves_like_a_deferred(client, port, end):
         failed(Failure(RequestRejected(COMPACTED)))
     elif end == "reset":
         client.h2.reset_stream(1, 8)
-        client.turn()
+        client.iterate()
     port.clock.advance(1.2)
-    client.turn()
+    client.iterate()
     assert (pending.listener is None) == (end in {"reset", "deadline"})
     if end == "response":
         assert response.trailers
@@ -148,16 +148,16 @@ def test_pending_response_behaves_like_a_deferred(client, port, end):
 
 def test_stream_reset_cancels_the_pending_response(client, port):
     cancelled = []
-    port.put_answer = Deferred(cancelled.append)
+    port.put_result = Deferred(cancelled.append)
     client.call(PUT, pb.PutRequest())
     client.h2.reset_stream(1, 8)
-    client.turn()
+    client.iterate()
     assert len(cancelled) == 1
 
 
 def test_lost_connection_cancels_the_pending_response(client, port):
     cancelled = []
-    port.put_answer = Deferred(cancelled.append)
+    port.put_result = Deferred(cancelled.append)
     client.call(PUT, pb.PutRequest())
     client.client.lose()
     assert len(cancelled) == 1
@@ -166,30 +166,30 @@ def test_lost_connection_cancels_the_pending_response(client, port):
 
 def test_a_deadline_ends_the_call(client, port):
     cancelled = []
-    port.put_answer = Deferred(cancelled.append)
+    port.put_result = Deferred(cancelled.append)
     response = client.call(PUT, pb.PutRequest(), ("grpc-timeout", "500m"))
     port.clock.advance(0.4)
-    client.turn()
-    assert not response.heads
+    client.iterate()
+    assert not response.header_blocks
     port.clock.advance(0.2)
-    client.turn()
+    client.iterate()
     assert grpc_status(response)[0] == 4
     assert len(cancelled) == 1
 
 
 def test_calls_with_otherwise_equal_headers_keep_their_own_deadlines(client, port):
     cancelled = []
-    port.put_answer = Deferred(cancelled.append)
-    port.range_answer = Deferred(cancelled.append)
+    port.put_result = Deferred(cancelled.append)
+    port.range_result = Deferred(cancelled.append)
     patient = client.call(PUT, pb.PutRequest(), ("a", "b"), ("grpc-timeout", "9S"))
-    port.put_answer = Deferred(cancelled.append)
+    port.put_result = Deferred(cancelled.append)
     hasty = client.call(PUT, pb.PutRequest(), ("a", "b"), ("grpc-timeout", "1S"))
     wrong = client.call(PUT, pb.PutRequest(), ("a", "b"), ("grpc-timeout", "1x"))
     assert grpc_status(wrong) == (13, "malformed grpc-timeout")
     port.clock.advance(1.2)
-    client.turn()
+    client.iterate()
     assert grpc_status(hasty)[0] == 4
-    assert not patient.heads
+    assert not patient.header_blocks
     assert [caller.metadata for caller in port.callers] == [{"a": b"b"}] * 2
     client.client.lose()
 
@@ -203,13 +203,13 @@ def test_cached_header_block_keeps_its_deadline(client, port, monkeypatch):
     for number, timeout in enumerate(list(responses) * 4):
         if number == 2 * len(responses):
             monkeypatch.delattr(HeaderDecoder, "decode")
-        port.put_answer = Deferred()
+        port.put_result = Deferred()
         fields = [("grpc-timeout", timeout)] if timeout else []
         responses[timeout].append(client.call(PUT, pb.PutRequest(), *fields))
     port.clock.advance(1.2)
-    client.turn()
+    client.iterate()
     assert [grpc_status(item)[0] for item in responses["1S"]] == [4] * 4
-    assert not any(item.heads for item in responses["9S"] + responses[None])
+    assert not any(item.header_blocks for item in responses["9S"] + responses[None])
     client.client.lose()
 
 
@@ -222,7 +222,7 @@ def test_waiting_lock_call_does_not_delay_shutdown():
     stream = client.open(path)
     client.send(stream, bytes(5), last=True)
     port.site.drain(5)
-    output = read_frames(client.client.said)
+    output = read_frames(client.client.output)
     assert any(b"etcdserver: server stopped" in item.content for item in output)
     assert len(cancelled) == 1
 
@@ -235,13 +235,13 @@ def test_chunked_response_is_generated_as_the_client_reads(port):
             made.append(number)
             yield b"x" * 10_000
 
-    port.range_answer = ChunkedMessage(1_000_000, pieces())
-    client = port.client(takes=False)
+    port.range_result = ChunkedMessage(1_000_000, pieces())
+    client = port.client(consumes=False)
     response = client.call(RANGE, pb.RangeRequest())
     client.settle()
     assert len(response.body) == 65535
     assert len(made) <= 8
-    client.takes = True
+    client.consumes = True
     client.h2.increment_flow_control_window(1 << 24)
     client.h2.increment_flow_control_window(1 << 24, 1)
     client.settle()
@@ -268,14 +268,14 @@ def test_port_without_services_rejects_all_calls():
 
 
 def test_service_exception_returns_status_internal(client, port, logged_failures):
-    port.put_answer = RuntimeError("a bug")
+    port.put_result = RuntimeError("a bug")
     assert grpc_status(client.call(PUT, b""))[0] == 13
-    port.put_answer = Deferred()
+    port.put_result = Deferred()
     response = client.call(PUT, b"")
-    port.put_answer.errback(RuntimeError("another"))
-    client.turn()
+    port.put_result.errback(RuntimeError("another"))
+    client.iterate()
     assert grpc_status(response)[0] == 13
-    port.put_answer = Deferred(lambda waiting: waiting.errback(RuntimeError("third")))
+    port.put_result = Deferred(lambda waiting: waiting.errback(RuntimeError("third")))
     client.call(PUT, b"")
     client.client.lose()
     assert len(logged_failures) == 3
@@ -285,7 +285,7 @@ def test_service_exception_returns_status_internal(client, port, logged_failures
 def test_response_listener_never_raises_into_the_member(
     client, port, logged_failures, monkeypatch
 ):
-    pending = port.put_answer = PendingResponse()
+    pending = port.put_result = PendingResponse()
     client.call(PUT, b"")
     for name in ("send_response", "reset"):
         monkeypatch.setattr(FrameSender, name, lambda *_: 1 / 0)
@@ -295,10 +295,10 @@ def test_response_listener_never_raises_into_the_member(
 
 
 def test_invalid_response_value_resets_the_stream(client, port, logged_failures):
-    port.put_answer = Deferred()
+    port.put_result = Deferred()
     response = client.call(PUT, b"")
-    port.put_answer.callback("no bytes")
-    client.turn()
+    port.put_result.callback("no bytes")
+    client.iterate()
     assert response.reset is not None
     assert logged_failures
     logged_failures.clear()

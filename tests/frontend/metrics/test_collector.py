@@ -94,7 +94,7 @@ OTHERWISE = {"event-history", "hang-timeout"}
 
 
 def metrics_of(house):
-    page = house.ask(b"GET /metrics HTTP/1.0\r\n\r\n").decode()
+    page = house.fetch(b"GET /metrics HTTP/1.0\r\n\r\n").decode()
     return {
         (sample.name, *sample.labels.values()): sample.value
         for family in text_string_to_metric_families(page.partition("\r\n\r\n")[2])
@@ -110,7 +110,7 @@ def call(house, method, **fields):
         }
     ).encode()
     head = b"POST /v3/kv/%s HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n"
-    answer = house.ask(head % (method, len(body)) + body)
+    answer = house.fetch(head % (method, len(body)) + body)
     assert answer.startswith(b"HTTP/1.1 200 "), answer
 
 
@@ -168,7 +168,7 @@ def test_grpc_calls_are_counted_by_method_and_status():
     client.call(PUT, b"\xff")
     client.open(WATCH)
     client.h2.reset_stream(5, 8)
-    client.turn()
+    client.iterate()
     page = {
         (each.name, *each.labels): each.value
         for each in call_samples(port.site.services.counts)

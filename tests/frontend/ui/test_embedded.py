@@ -17,7 +17,7 @@ def outer():
 
 
 def get(outer, target, head=""):
-    said = outer.ask(f"GET {target} HTTP/1.1\r\nHost: k\r\n{head}\r\n".encode())
+    said = outer.fetch(f"GET {target} HTTP/1.1\r\nHost: k\r\n{head}\r\n".encode())
     (answer,) = parse_responses(said)
     return answer
 

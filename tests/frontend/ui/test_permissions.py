@@ -285,10 +285,10 @@ def test_guest_stream_closes_when_v3_authentication_is_enabled(users):
     guest.send("GET /ui/api/stream?root=v3&below=&key=a HTTP/1.1\r\nHost: k\r\n\r\n")
     users.settle()
     do(put=PutRequest(key=b"a", value=b"open"))
-    assert b'"open"' in guest.said
+    assert b'"open"' in guest.output
     do(auth_enable=AuthEnableRequest())
     do(put=PutRequest(key=b"a", value=b"secret"))
-    assert guest.said == b"0\r\n\r\n"
+    assert guest.output == b"0\r\n\r\n"
 
 
 def test_me_endpoint_explains_why_v3_keys_are_hidden(users):
@@ -341,10 +341,10 @@ def test_quorum_read_checks_permissions_after_the_read_index(guarded):
         "GET /ui/api/key?path=/web/a&quorum=1 HTTP/1.1\r\nHost: k\r\n"
         f"{basic_auth_header('ann')}\r\n\r\n"
     )
-    guarded.threads.turn()
+    guarded.threads.iterate()
     apply_auth_change(guarded, PutUser("ann", revoke=("reader",)))
     guarded.settle()
-    (response,) = guarded.read(client.said)
+    (response,) = guarded.read(client.output)
     assert response.status == 403
 
 

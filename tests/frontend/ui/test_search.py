@@ -56,7 +56,7 @@ def test_unread_search_response_is_charged_for_its_frozen_tree(page):
     for number in range(3000):
         page.put_now(f"/{number}", "v")
     client = page.connect()
-    client.wire.room = 0
+    client.wire.capacity = 0
     client.send("GET /ui/api/search?for=0 HTTP/1.1\r\nHost: kvd\r\n\r\n")
     assert client.protocol.held_bytes > FROZEN_BYTES
 
@@ -117,5 +117,5 @@ def test_search_stops_when_the_client_disconnects(page):
     client.send("GET /ui/api/search?for=none HTTP/1.1\r\nHost: k\r\n\r\n")
     client.lose()
     page.settle()
-    assert b"end" not in client.said
+    assert b"end" not in client.output
     assert json.loads(page.request_api("me").body)

@@ -121,9 +121,9 @@ def test_deferred_results_and_errors_are_rendered_as_json(page):
     waiting = Deferred()
     client = with_endpoint(page, lambda _: waiting).connect()
     client.send("GET /ui/api/events HTTP/1.1\r\nHost: kvd\r\n\r\n")
-    assert client.said == b""
+    assert client.output == b""
     waiting.callback({"a": None})
-    assert client.said.endswith(b'{"a":null}')
+    assert client.output.endswith(b'{"a":null}')
     error = Unavailable(UnavailableReason.NO_LEADER, may_take_effect=False)
     raw_response = with_endpoint(page, lambda _: fail(error)).request_api("events")
     assert raw_response.status == 503
@@ -136,10 +136,10 @@ def test_deferred_results_and_errors_are_rendered_as_json(page):
 def test_pipelined_requests_are_spread_over_reactor_iterations(page):
     client = page.connect()
     client.send("GET /ui/api/me HTTP/1.1\r\nHost: kvd\r\n\r\n" * 20)
-    first = page.read(client.said)
+    first = page.read(client.output)
     assert 0 < len(first) < 20
     page.settle()
-    assert len(first) + len(page.read(client.said)) == 20
+    assert len(first) + len(page.read(client.output)) == 20
 
 
 @pytest.mark.parametrize("query", ["path=/big", f"path=/{'a' * 500_000}"])
@@ -147,14 +147,14 @@ def test_unread_large_response_is_charged_to_its_client(page, query):
     """This keeps thousands of large responses from piling up in memory."""
     page.put("/big", "x" * 500_000)
     client = page.connect()
-    client.wire.room = 0
+    client.wire.capacity = 0
     client.send(f"GET /ui/api/key?{query} HTTP/1.1\r\nHost: kvd\r\n\r\n")
     page.settle()
     assert client.protocol.held_bytes > 500_000
     assert len(client.wire.written) < 100_000
     client.wire.client_reads()
     page.settle()
-    (raw_response,) = page.read(client.said)
+    (raw_response,) = page.read(client.output)
     assert json.loads(raw_response.body)
 
 
@@ -177,17 +177,17 @@ class FakeStream:
 
     def __init__(self, outlet):
         self.outlet = outlet
-        self.told = []
+        self.notified = []
         outlet.send(encode_sse_event("figures", {"text": "a\nb"}, index=7))
 
     def stop(self):
-        self.told.append("stop")
+        self.notified.append("stop")
 
     def resume(self):
-        self.told.append("resume")
+        self.notified.append("resume")
 
     def finish(self):
-        self.told.append("finish")
+        self.notified.append("finish")
         self.outlet.end(b":\n\n")
 
 
@@ -216,7 +216,7 @@ def test_me_endpoint_reports_the_address_of_a_reverse_proxy(page):
     client.send(
         "GET /ui/api/me HTTP/1.1\r\nHost: k\r\nX-Forwarded-For: 198.51.100.1\r\n\r\n"
     )
-    (raw_response,) = page.read(client.said)
+    (raw_response,) = page.read(client.output)
     assert json.loads(raw_response.body)["through"] == "192.0.2.7"
 
 

@@ -47,7 +47,7 @@ class Tab:
 
     def read(self):
         """Return the (type, value, ID) of each event received since the last call."""
-        said = self.client.said
+        said = self.client.output
         self.bytes += len(said)
         if not self.began and said:
             self.began = True
@@ -191,7 +191,7 @@ def open_page(page, address=""):
     client = page.connect(address)
     client.send("GET /ui/api/stream?below=/ HTTP/1.1\r\nHost: kvd\r\n\r\n")
     page.settle()
-    return client, client.said.split()[1]
+    return client, client.output.split()[1]
 
 
 def test_streams_beyond_the_limit_are_rejected_with_429():
@@ -235,14 +235,14 @@ def test_streams_with_the_same_scope_share_one_message(live):
     assert len(pages) == 5
     live.put_now("/a/1", "x")
     live.clock.advance(0.1)
-    said = {tab.client.said[-200:] for tab in tabs}
+    said = {tab.client.output[-200:] for tab in tabs}
     assert len(said) == 1
 
 
 def test_slow_reader_receives_the_number_of_missed_changes(live):
     tab = Tab(live, "below=/")
     tab.read()
-    tab.client.wire.room = 10
+    tab.client.wire.capacity = 10
     for _ in range(5):
         live.put_now("/a", "x")
         live.clock.advance(0.1)
@@ -355,7 +355,7 @@ def test_stream_enforces_read_permissions_and_closes_when_they_change(live):
     apply_auth_change(live, PutRole("web", revoke=Permissions(("/web/*",), None)))
     live.put_now("/web/a", "y")
     live.clock.advance(0.1)
-    assert ann.client.said == b"0\r\n\r\n"
+    assert ann.client.output == b"0\r\n\r\n"
     assert not live.streams._tabs
 
 
@@ -376,4 +376,4 @@ def test_unexpected_exception_closes_all_streams_and_is_logged(live, logged_fail
     live.overview.events_after = None
     live.clock.advance(1)
     assert logged_failures.pop().check(TypeError)
-    assert tab.client.said == b"0\r\n\r\n"
+    assert tab.client.output == b"0\r\n\r\n"

@@ -76,11 +76,11 @@ def test_large_listing_is_consistent_despite_concurrent_writes(page, options):
     query = "&".join(f"{name}={value}" for name, value in options.items())
     client = page.connect()
     client.send(f"GET /ui/api/children?of=/d&{query} HTTP/1.1\r\nHost: k\r\n\r\n")
-    assert client.said == b""  # still running
+    assert client.output == b""  # still running
     page.put_now("/d/key-0", "new")
     page.delete_now("/d/key-00000")
     page.settle()
-    (response,) = page.read(client.said)
+    (response,) = page.read(client.output)
     listing = json.loads(response.body)
     matching = [name for name in everything if options.get("match", "") in name]
     behind = [name for name in matching if name > options.get("after", "")]
@@ -94,10 +94,10 @@ def test_key_deleted_during_a_listing_is_still_listed(page):
         page.put_now(f"/d/{number:04}-x", "v")
     client = page.connect()
     client.send("GET /ui/api/children?of=/d&match=x HTTP/1.1\r\nHost: k\r\n\r\n")
-    assert client.said == b""  # still running
+    assert client.output == b""  # still running
     page.delete_now("/d/0000-x")
     page.settle()
-    (response,) = page.read(client.said)
+    (response,) = page.read(client.output)
     assert names(json.loads(response.body))[0] == "0000-x"
 
 
@@ -154,9 +154,9 @@ def test_key_endpoint_describes_a_v2_directory(tree):
 def test_quorum_parameter_makes_the_key_read_linearizable(tree):
     client = tree.connect()
     client.send("GET /ui/api/key?path=/b&quorum=true HTTP/1.1\r\nHost: k\r\n\r\n")
-    assert client.said == b""
+    assert client.output == b""
     tree.settle()
-    (response,) = tree.read(client.said)
+    (response,) = tree.read(client.output)
     assert json.loads(response.body)["asked_majority"] is True
 
 

@@ -156,9 +156,9 @@ def test_lease_ttl_is_omitted_without_a_leader(page):
     page.lease = Deferred()
     client = page.connect()
     client.send("GET /ui/api/key?root=v3&path=k HTTP/1.1\r\nHost: k\r\n\r\n")
-    assert client.said == b""
+    assert client.output == b""
     page.clock.advance(1)
-    assert b'"lease":"ff"' in client.said
+    assert b'"lease":"ff"' in client.output
 
 
 def test_directory_count_includes_all_nested_keys(tree):

@@ -57,6 +57,6 @@ def request_as(port, method: str, target: str, user: str = "", body: object = No
     if body is not None:
         headers += f"Content-Length: {len(data)}\r\n"
     head = f"{method} {target} HTTP/1.1\r\nHost: k\r\n{headers}\r\n".encode()
-    output, _ = port.ask(head + data)
+    output, _ = port.fetch(head + data)
     (response,) = port.read(output, [method])
     return response

@@ -153,10 +153,10 @@ def test_write_is_denied_if_credentials_change_while_it_is_in_flight(port):
         f"DELETE {USERS}/ann HTTP/1.1\r\nHost: k\r\n{basic_auth_header('root')}\r\n\r\n"
     )
     client = port.connect().send(head)
-    port.threads.turn()
+    port.threads.iterate()
     apply_auth_change(port, PutUser("root", hashed("new")))
     port.settle()
-    (response,) = port.read(client.said)
+    (response,) = port.read(client.output)
     assert message(response) == (401, "Insufficient credentials")
     assert response["X-Etcd-Cluster-Id"] is None
 
@@ -221,22 +221,24 @@ def test_invalid_account_request_is_rejected_without_a_proposal(
 
 def test_oversized_or_malformed_body_is_rejected(port):
     head = f"PUT {USERS}/a HTTP/1.1\r\nHost: k\r\nContent-Length: 2000000\r\n\r\n"
-    output, _ = port.ask(head)
+    output, _ = port.fetch(head)
     assert b"413 Request Entity Too Large" in output.split(b"\r\n")[0]
     head = (
         f"PUT {ROLES}/a HTTP/1.1\r\nHost: k\r\nTransfer-Encoding: chunked\r\n\r\nzz\r\n"
     )
-    output, _ = port.ask(head)
+    output, _ = port.fetch(head)
     assert b"Invalid JSON in request body." in output
 
 
 def test_failed_proposal_or_malformed_query_returns_500(port):
-    port.member.refusal = Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=True)
+    port.member.rejection = Unavailable(
+        UnavailableReason.TIMED_OUT, may_take_effect=True
+    )
     internal = (500, "Internal Server Error")
     assert message(request_as(port, "DELETE", f"{USERS}/a")) == internal
-    port.member.refusal = RequestError(210, "request too large")
+    port.member.rejection = RequestError(210, "request too large")
     assert message(request_as(port, "PUT", SWITCH)) == internal
-    port.member.refusal = None
+    port.member.rejection = None
     assert message(request_as(port, "GET", f"{USERS}?a=%zz")) == internal
 
 
@@ -245,7 +247,7 @@ def test_undecodable_auth_entry_returns_500(port):
     ((waiting, machine, _),) = port.member.proposals
     port.member.proposals = [(waiting, machine, b"garbage")]
     port.settle()
-    assert b"500 Internal Server Error" in client.said.split(b"\r\n")[0]
+    assert b"500 Internal Server Error" in client.output.split(b"\r\n")[0]
 
 
 def test_password_appears_in_no_log_entry_repr_or_snapshot(port, monkeypatch):
@@ -253,7 +255,7 @@ def test_password_appears_in_no_log_entry_repr_or_snapshot(port, monkeypatch):
     head = f"PUT {USERS}/root HTTP/1.1\r\nHost: k\r\nContent-Length: 38\r\n\r\n"
     port.connect().send(head + json.dumps(body))
     assert not port.member.proposals  # it is being hashed
-    port.threads.turn()
+    port.threads.iterate()
     ((_, machine, entry),) = port.member.proposals
     assert machine == "auth"
     assert b"s3cret" not in entry
@@ -331,7 +333,7 @@ def test_proposed_write_records_user_auth_index_and_requested_path(port):
     field = basic_auth_header("ann")
     put = "PUT /v2/keys/a/d/ HTTP/1.1\r\nHost: k\r\n"
     port.connect().send(f"{put}{field}\r\n\r\n")
-    port.threads.turn()
+    port.threads.iterate()
     ((*_, body),) = port.member.proposals
     command = decode_command(body)
     assert command.by == Principal("ann", port.auth.index)
@@ -352,7 +354,7 @@ def test_write_permission_is_checked_again_when_applied(port):
     )
     apply_auth_change(port, PutUser("ann", revoke=("a",)))
     port.settle()
-    assert client.said.startswith(b"HTTP/1.1 401 ")
+    assert client.output.startswith(b"HTTP/1.1 401 ")
 
 
 def test_quorum_read_checks_permission_after_the_read_index(port):
@@ -364,7 +366,7 @@ def test_quorum_read_checks_permission_after_the_read_index(port):
         apply_auth_change(port, what)
         port.settle()
         expected = b"HTTP/1.1 401 " if what.revoke else b"HTTP/1.1 404 "
-        assert client.said.startswith(expected)
+        assert client.output.startswith(expected)
 
 
 def test_denied_requests_are_not_counted_in_metrics(port):
@@ -383,10 +385,10 @@ def test_watch_checks_read_permission_only_when_it_starts(port):
     watch = f"GET /v2/keys/%s?wait=true HTTP/1.1\r\nHost: k\r\n{field}\r\n\r\n"
     client = port.connect().send(watch % "a")
     port.settle()
-    assert client.said.startswith(b"HTTP/1.1 200 ")
+    assert client.output.startswith(b"HTTP/1.1 200 ")
     denied = port.connect().send(watch % "b")
     port.settle()
-    assert denied.said.startswith(b"HTTP/1.1 401 ")
+    assert denied.output.startswith(b"HTTP/1.1 401 ")
     apply_auth_change(port, PutUser("ann", revoke=("a",)))
     assert client.end == "open"  # later changes do not end it
 
@@ -410,7 +412,7 @@ def test_certificate_identifies_the_user_without_authorization_header(port):
         head = f"GET /v2/keys/a HTTP/1.1\r\nHost: k\r\n{field}\r\n"
         client.send(head)
         port.settle()
-        return int(client.said.split()[1])
+        return int(client.output.split()[1])
 
     assert status(()) == 401
     assert status(("nobody", "ann")) == 404
@@ -434,7 +436,7 @@ def test_auth_can_be_disabled_during_a_password_check(port):
         client = port.connect().send(get)
         apply_auth_change(port, SetAuthEnabled(False))
         port.settle()
-        assert client.said.split()[1] == status
+        assert client.output.split()[1] == status
         apply_auth_change(port, SetAuthEnabled(True))
 
 
@@ -449,13 +451,13 @@ def test_bcrypt_runs_in_a_thread_and_its_result_is_cached(port):
     field = basic_auth_header("ann")
     get = f"GET /v2/keys/a HTTP/1.1\r\nHost: k\r\n{field}\r\n\r\n"
     client = port.connect().send(get)
-    assert client.said == b""  # waiting for the thread pool
+    assert client.output == b""  # waiting for the thread pool
     # Meanwhile the reactor serves others, and equal credentials wait for one check.
     others = [port.connect().send(get) for _ in range(5)]
     assert request_as(port, "GET", "/version").status == 200
     assert port.threads.ran == 1
     for item in (client, *others):
-        assert item.said.startswith(b"HTTP/1.1 404 ")
+        assert item.output.startswith(b"HTTP/1.1 404 ")
     for _ in range(10):
         assert request_as(port, "GET", "/v2/keys/a", "ann").status == 404
     assert port.threads.ran == 1
@@ -525,13 +527,13 @@ def test_authenticated_connection_is_rechecked_after_every_auth_change(port, wha
     for _ in range(3):
         client.send(get)
         port.settle()
-        assert client.said.startswith(b"HTTP/1.1 404 ")
+        assert client.output.startswith(b"HTTP/1.1 404 ")
     if isinstance(what, PutRole):
         apply_auth_change(port, RemoveRole("a"))
     apply_auth_change(port, what)
     client.send(get)
     port.settle()
-    assert client.said.startswith(b"HTTP/1.1 401 ")
+    assert client.output.startswith(b"HTTP/1.1 401 ")
 
 
 def test_authenticated_connection_may_switch_users(port):
@@ -543,7 +545,7 @@ def test_authenticated_connection_may_switch_users(port):
             f"GET /v2/keys/a HTTP/1.1\r\nHost: k\r\n{basic_auth_header(user)}\r\n\r\n"
         )
         port.settle()
-        assert client.said.startswith(b"HTTP/1.1 " + status)
+        assert client.output.startswith(b"HTTP/1.1 " + status)
 
 
 def test_a_password_that_is_changed_while_it_is_checked_is_checked_again(port):
@@ -554,7 +556,7 @@ def test_a_password_that_is_changed_while_it_is_checked_is_checked_again(port):
     apply_auth_change(port, PutUser("ann", hashed("new")))
     port.settle()
     assert port.threads.ran == 2
-    assert client.said.startswith(b"HTTP/1.1 401 ")
+    assert client.output.startswith(b"HTTP/1.1 401 ")
 
 
 def test_unknown_user_costs_the_same_bcrypt_work_as_a_known_one(port, monkeypatch):
@@ -618,7 +620,7 @@ def test_password_check_overload_returns_500_with_the_reason(make_port):
         field = basic_auth_header("root")
         head = f"GET {target} HTTP/1.1\r\nHost: k\r\n{field}\r\n\r\n"
         client = port.connect().send(head)
-        (response,) = port.read(client.said)
+        (response,) = port.read(client.output)
         assert response.status == 500
         assert json.loads(response.body)[cause] == "etcdserver: too many requests"
     port.settle()
@@ -632,7 +634,7 @@ def test_disconnect_cancels_the_clients_password_check(make_port):
     port.connect().send(get % basic_auth_header("root", "wrong"))
     gone = [port.connect().send(get % basic_auth_header("ann")) for _ in range(2)]
     gone[0].lose()
-    port.threads.turn()
+    port.threads.iterate()
     assert len(port.threads.calls) == 1
     gone[1].lose()  # its check runs, and nobody waits for the result
     port.settle()
@@ -653,7 +655,7 @@ def test_internal_error_in_a_password_check_is_logged_and_returns_500(
     )
     head = f"GET /v2/keys/a HTTP/1.1\r\nHost: k\r\n{basic_auth_header('ann')}\r\n\r\n"
     client = port.connect().send(head)
-    assert client.said.startswith(b"HTTP/1.1 500 ")
+    assert client.output.startswith(b"HTTP/1.1 500 ")
     (failure,) = logged_failures
     assert failure.check(ZeroDivisionError)
     assert "cHc" not in failure.getTraceback()
@@ -682,7 +684,7 @@ def test_header_cache_never_stores_credentials(port):
         for _ in range(2):
             client = port.connect().send(head % block)
             port.settle()
-            assert client.said.startswith(b"HTTP/1.1 404 "), block
+            assert client.output.startswith(b"HTTP/1.1 404 "), block
     known = port.site.blocks.known
     assert list(known) == [b"Host: k\r\nX: 1"]
     assert "uthorization" not in repr(known)
@@ -700,7 +702,7 @@ def test_authorization_header_counts_toward_the_header_limit(make_port):
     port = make_port(header_count_max=8)
     fields = "".join(f"X{number}: 1\r\n" for number in range(7))
     head = f"GET /version HTTP/1.1\r\nHost: k\r\n{fields}%s\r\n"
-    assert port.ask(head % "")[0].startswith(b"HTTP/1.1 200 ")
-    assert port.ask(head % f"{basic_auth_header('ann')}\r\n")[0].startswith(
+    assert port.fetch(head % "")[0].startswith(b"HTTP/1.1 200 ")
+    assert port.fetch(head % f"{basic_auth_header('ann')}\r\n")[0].startswith(
         b"HTTP/1.1 431 "
     )

@@ -80,7 +80,7 @@ def test_origin_is_compared_with_the_host_of_an_absolute_target(port):
     form = "Content-Type: application/x-www-form-urlencoded\r\nContent-Length: 7\r\n"
     for host, status in (("kvd", 201), ("other", 403)):
         head = f"PUT http://{host}/v2/keys/a HTTP/1.1\r\nHost: kvd\r\n{OWN}{form}\r\n"
-        output, _ = port.ask(f"{head}value=1")
+        output, _ = port.fetch(f"{head}value=1")
         assert port.read(output)[0].status == status
 
 

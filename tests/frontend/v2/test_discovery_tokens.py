@@ -45,7 +45,7 @@ def test_new_token_stores_the_cluster_size_under_a_random_name(port, method):
 
 @pytest.mark.parametrize("method", ["PUT", "POST"])
 def test_cluster_size_may_be_given_in_a_form_body(port, method, read):
-    output, _ = port.ask(raw_request(port, method, "/new", "size=4"))
+    output, _ = port.fetch(raw_request(port, method, "/new", "size=4"))
     assert read(output)[0].status == 200
     assert size_of(port, FIRST) == "4"
 
@@ -80,7 +80,7 @@ def test_maximum_token_size_matches_what_discovery_accepts():
 
 def test_malformed_form_is_rejected_with_the_reason(port, read):
     assert port.request("GET", "/new?size=%zz").body == b'invalid URL escape "%zz"\n'
-    output, _ = port.ask(raw_request(port, "PUT", "/new", "size=" + "1" * 2000))
+    output, _ = port.fetch(raw_request(port, "PUT", "/new", "size=" + "1" * 2000))
     (response,) = read(output)
     assert (response.status, response.body) == (400, b"http: POST too large\n")
 
@@ -92,7 +92,9 @@ def test_other_http_methods_return_405(port, method):
 
 
 def test_creating_a_token_fails_without_a_quorum(port):
-    port.member.refusal = Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=True)
+    port.member.rejection = Unavailable(
+        UnavailableReason.TIMED_OUT, may_take_effect=True
+    )
     response = port.request("GET", "/new")
     assert response.status == 500
     assert json.loads(response.body)["errorCode"] == 300

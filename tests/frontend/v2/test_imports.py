@@ -44,7 +44,7 @@ def test_an_invalid_import_is_rejected(port, method, key, form, status):
     [(UnavailableReason.FEATURE_LEVEL, 404), (UnavailableReason.DISK_FULL, 500)],
 )
 def test_only_a_low_feature_level_looks_like_a_missing_endpoint(port, reason, status):
-    port.member.refusal = Unavailable(reason, may_take_effect=False)
+    port.member.rejection = Unavailable(reason, may_take_effect=False)
     assert port.request("PUT", "/v2/import/a", INDEXES).status == status
 
 

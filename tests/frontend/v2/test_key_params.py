@@ -196,9 +196,9 @@ def test_invalid_utf8_is_kept_and_invalid_percent_escapes_are_rejected(port):
         210,
         'invalid URL escape "%zz"',
     )
-    output, _ = port.ask("GET /v2/keys/%zz HTTP/1.1\r\nHost: kvd\r\n\r\n")
+    output, _ = port.fetch("GET /v2/keys/%zz HTTP/1.1\r\nHost: kvd\r\n\r\n")
     assert output.startswith(b"HTTP/1.1 400 Bad Request\r\n")
-    output, _ = port.ask(b"GET /v2/keys/\xff\xc3 HTTP/1.1\r\nHost: kvd\r\n\r\n")
+    output, _ = port.fetch(b"GET /v2/keys/\xff\xc3 HTTP/1.1\r\nHost: kvd\r\n\r\n")
     assert output.startswith(b"HTTP/1.1 200 OK\r\n")
 
 
@@ -234,9 +234,9 @@ TYPES = [
 def test_content_type_determines_whether_the_body_is_parsed_as_a_form(
     port, read, kind, stored, text
 ):
-    output, _ = port.ask("")
+    output, _ = port.fetch("")
     head = f"PUT /v2/keys/a HTTP/1.1\r\nHost: k\r\nContent-Type: {kind}\r\n"
-    output, _ = port.ask(f"{head}Content-Length: 7\r\n\r\nvalue=v")
+    output, _ = port.fetch(f"{head}Content-Length: 7\r\n\r\nvalue=v")
     (response,) = read(output)
     body = json.loads(response.body)
     if text is None:

@@ -161,10 +161,10 @@ def test_quorum_get_waits_for_a_read_index(port, read):
         "GET /v2/keys/a?quorum=true&wait=true HTTP/1.1\r\nHost: k\r\n\r\n"
         "GET /v2/keys/b?quorum=true HTTP/1.1\r\nHost: k\r\n\r\n"
     )
-    assert client.said == b""
+    assert client.output == b""
     assert len(port.member.reads) == 1
     port.settle()
-    assert [a.status for a in read(client.said)] == [200, 404]
+    assert [a.status for a in read(client.output)] == [200, 404]
 
 
 def test_a_local_get_needs_no_other_member(port):
@@ -199,7 +199,7 @@ ERRORS = [
 
 @pytest.mark.parametrize(("code", "status", "message"), ERRORS)
 def test_error_has_the_http_status_and_message_of_its_code(port, code, status, message):
-    port.member.refusal = RequestError(code, "/<c>", 9)
+    port.member.rejection = RequestError(code, "/<c>", 9)
     response = port.request("PUT", "/v2/keys/a", "value=1")
     assert response.status == status
     assert response.body.decode() == (
@@ -230,7 +230,7 @@ def test_request_with_unknown_outcome_returns_500(port, read, reason, target):
     """A request that may still take effect never gets a 4xx status."""
     client = port.connect().send(f"{target} HTTP/1.1\r\nHost: k\r\n\r\n")
     port.member.fail(Unavailable(reason, may_take_effect=True))
-    (response,) = read(client.said)
+    (response,) = read(client.output)
     assert response.status == 500
     assert json.loads(response.body) == {
         "errorCode": 300,
@@ -248,7 +248,9 @@ def test_4xx_status_for_a_lost_proposal_would_be_detected(port, monkeypatch):
 
     mutant = {**key_responses.ERRORS, 300: (400, "Raft Internal Error")}
     monkeypatch.setattr(key_responses, "ERRORS", mutant)
-    port.member.refusal = Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=True)
+    port.member.rejection = Unavailable(
+        UnavailableReason.TIMED_OUT, may_take_effect=True
+    )
     assert port.request("PUT", "/v2/keys/a").status == 400
 
 
@@ -293,7 +295,7 @@ def test_invalid_state_machine_result_is_logged_and_returns_500(port, logged_fai
     from kvd.replica.node.interfaces import AppliedResult
 
     waiting.callback(AppliedResult(1, 1, "nonsense"))
-    assert client.said.startswith(b"HTTP/1.1 500 ")
+    assert client.output.startswith(b"HTTP/1.1 500 ")
     assert len(logged_failures) == 1
     logged_failures.clear()
 
@@ -302,5 +304,5 @@ def test_unexpectedly_canceled_proposal_returns_500(port, logged_failures):
     client = port.connect().send("PUT /v2/keys/a HTTP/1.1\r\nHost: k\r\n\r\n")
     ((waiting, *_),) = port.member.proposals
     waiting.errback(Failure(CancelledError()))
-    assert client.said.startswith(b"HTTP/1.1 500 ")
+    assert client.output.startswith(b"HTTP/1.1 500 ")
     logged_failures.clear()

@@ -70,7 +70,7 @@ def send_json(port, read):
     ):
         if isinstance(body, str):
             body = body.encode()
-        output, _ = port.ask(
+        output, _ = port.fetch(
             request_head(method, target, kind, len(body)).encode() + body
         )
         (response,) = read(output)
@@ -105,7 +105,7 @@ def start_change(port, method: str, target: str, body: bytes = b""):
         request_head(method, target, "application/json", len(body)).encode() + body
     )
     ((waiting, change),) = port.member.changes
-    assert client.said == b""
+    assert client.output == b""
     return client, waiting, change
 
 
@@ -262,7 +262,7 @@ def test_only_the_log_says_why_a_change_failed(
     target = "/v2/members" if method == "POST" else "/v2/members/a1"
     client, waiting, _ = start_change(port, method, target, BODY)
     waiting.errback(error)
-    (response,) = read(client.said)
+    (response,) = read(client.output)
     assert (response.status, response.body) == (
         500,
         b'{"message":"Internal Server Error"}',
@@ -278,7 +278,7 @@ def test_only_the_log_says_why_a_change_failed(
 
 
 def test_the_log_names_the_client_of_a_change(port, warnings):
-    port.member.refusal = ReconfigurationRejected("no leader")
+    port.member.rejection = ReconfigurationRejected("no leader")
     remove = "DELETE /v2/members/a1 HTTP/1.1\r\nHost: k\r\n"
     port.connect("10.0.0.9").send(f"{remove}\r\n")
     port.settle()
@@ -300,9 +300,9 @@ def test_the_log_names_the_client_of_a_change(port, warnings):
 
 
 def test_concurrent_membership_change_is_rejected_and_not_retried(port, send_json):
-    port.member.refusal = ReconfigurationRejected("another change is not yet applied")
+    port.member.rejection = ReconfigurationRejected("another change is not yet applied")
     assert send_json() == (500, "Internal Server Error")
-    port.member.refusal = None
+    port.member.rejection = None
     port.clock.advance(60)
     assert port.member.changes == []
 
@@ -310,10 +310,10 @@ def test_concurrent_membership_change_is_rejected_and_not_retried(port, send_jso
 def test_internal_error_is_logged_and_returns_500(port, read, logged_failures):
     client, waiting, _ = start_change(port, "POST", "/v2/members", BODY)
     waiting.callback(AppliedResult(8, 2, "neither a member nor a reason"))
-    assert read(client.said)[0].status == 500
+    assert read(client.output)[0].status == 500
     client, waiting, _ = start_another_change(port)
     waiting.errback(ZeroDivisionError())
-    assert read(client.said)[0].status == 500
+    assert read(client.output)[0].status == 500
     assert len(logged_failures) == 2
     logged_failures.clear()
 
@@ -426,6 +426,6 @@ def test_member_json_is_limited_in_depth_and_size(send_json, port, read):
     assert send_json(body=full)[0] == 201
     assert send_json(body=full + " ") == (413, "request body too large")
     start = "POST /v2/members HTTP/1.1\r\nHost: k\r\nContent-Type: application/json\r\n"
-    output, end = port.ask(start + "Transfer-Encoding: chunked\r\n\r\nzz\r\n")
+    output, end = port.fetch(start + "Transfer-Encoding: chunked\r\n\r\nzz\r\n")
     assert json.loads(read(output)[0].body)["message"] == "invalid byte in chunk length"
     assert end == "half"

@@ -86,11 +86,11 @@ def test_in_flight_write_by_v3_root_is_denied_once_v2_auth_is_enabled(v3_auth_po
         "PUT /v2/keys/a?value=1 HTTP/1.1\r\nHost: k\r\n"
         f"{basic_auth_header('root')}\r\n\r\n"
     )
-    v3_auth_port.threads.turn()
+    v3_auth_port.threads.iterate()
     assert v3_auth_port.member.proposals
     enable_auth(v3_auth_port)
     v3_auth_port.settle()
-    (response,) = v3_auth_port.read(client.said)
+    (response,) = v3_auth_port.read(client.output)
     assert response.status == 401
     assert json.loads(response.body)["errorCode"] == 110
 

@@ -144,20 +144,20 @@ def unhealthy(reason):
 
 def test_health_performs_a_quorum_read(port, read):
     client = port.connect().send("GET /health HTTP/1.1\r\nHost: k\r\n\r\n")
-    assert client.said == b""
+    assert client.output == b""
     port.clock.advance(0.9)
     port.settle()
-    assert read(client.said)[0].status == 200
+    assert read(client.output)[0].status == 200
     assert port.v2.stats.gets_success == 1
 
 
 def test_health_waits_for_a_quorum_until_the_request_times_out(port, read):
     client = port.connect().send("GET /health HTTP/1.1\r\nHost: k\r\n\r\n")
     port.clock.advance(6)
-    assert not client.said
+    assert not client.output
     timed_out = Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=False)
     port.member.reads[0].errback(timed_out)
-    (response,) = read(client.said)
+    (response,) = read(client.output)
     assert response.status == 503
     assert response.body == unhealthy(b"RANGE ERROR:etcdserver: request timed out")
     assert response["X-Content-Type-Options"] == "nosniff"
@@ -166,7 +166,7 @@ def test_health_waits_for_a_quorum_until_the_request_times_out(port, read):
 def test_health_is_503_without_a_quorum(port, read):
     client = port.connect().send("GET /health HTTP/1.1\r\nHost: k\r\n\r\n")
     port.member.fail(Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=False))
-    (response,) = read(client.said)
+    (response,) = read(client.output)
     assert response.status == 503
     assert response.body == unhealthy(b"RANGE ERROR:etcdserver: request timed out")
 
@@ -206,13 +206,13 @@ def test_a_bug_in_health_is_logged(port, read, logged_failures):
     port.member.read_index = lambda: failing
     client = port.connect().send("GET /health HTTP/1.1\r\nHost: k\r\n\r\n")
     failing.errback(ZeroDivisionError())
-    assert read(client.said)[0].status == 500
+    assert read(client.output)[0].status == 500
     assert [f.type for f in logged_failures] == [ZeroDivisionError]
     logged_failures.clear()
     failing = Deferred()
     client = port.connect().send("GET /health HTTP/1.1\r\nHost: k\r\n\r\n")
     failing.errback(CancelledError())
-    assert read(client.said)[0].status == 503
+    assert read(client.output)[0].status == 503
 
 
 def test_cluster_version_follows_the_feature_level(port):
@@ -329,7 +329,7 @@ def test_store_stats_count_operations_and_watchers(port):
 
 def test_any_host_reaches_klein(port, read):
     for host in ("a..b", "x" * 80, "", "[::1]:1", "%", "a:b:c"):
-        output, _ = port.ask(f"GET /version HTTP/1.1\r\nHost: {host}\r\n\r\n")
+        output, _ = port.fetch(f"GET /version HTTP/1.1\r\nHost: {host}\r\n\r\n")
         assert read(output)[0].status == 200, host
 
 
@@ -343,7 +343,7 @@ def test_concurrent_large_bodies_are_parsed_one_per_iteration(port):
         )
     asked = [len(port.member.proposals)]
     while port.is_due:
-        port.next_turn()
+        port.run_next_call()
         asked.append(len(port.member.proposals))
     assert max(after - before for before, after in pairwise(asked)) == 1
     assert asked[-1] == len(clients)

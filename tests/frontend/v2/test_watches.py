@@ -38,7 +38,7 @@ def values(data: bytes) -> list[str]:
 def test_watch_sends_headers_immediately_with_its_start_index(port, read):
     port.request("PUT", "/v2/keys/b", "value=1")
     client = port.connect().send(watch())
-    (response,) = read(client.said)
+    (response,) = read(client.output)
     assert response.status == 200
     assert response["X-Etcd-Index"] == "1"
     assert response["X-Raft-Term"] == "2"
@@ -49,9 +49,9 @@ def test_watch_sends_headers_immediately_with_its_start_index(port, read):
 
 def test_long_poll_ends_after_one_event_and_keeps_the_connection(port, read):
     client = port.connect().send(watch() + watch("waitIndex=2"))
-    assert client.said
+    assert client.output
     port.request("PUT", "/v2/keys/a", "value=1")
-    before, _, after = client.said.partition(b"0\r\n\r\n")
+    before, _, after = client.output.partition(b"0\r\n\r\n")
     pieces, _ = chunks(before)
     assert pieces == [
         (
@@ -61,18 +61,18 @@ def test_long_poll_ends_after_one_event_and_keeps_the_connection(port, read):
     ]
     assert after.startswith(b"HTTP/1.1 200 OK\r\n")
     port.request("PUT", "/v2/keys/a", "value=2")
-    assert values(client.said) == ["2"]
-    assert client.send("GET /version HTTP/1.1\r\nHost: k\r\n\r\n").said
+    assert values(client.output) == ["2"]
+    assert client.send("GET /version HTTP/1.1\r\nHost: k\r\n\r\n").output
 
 
 def test_a_stream_stays_open_with_a_chunk_for_each_event(port):
     client = port.connect().send(watch("stream=true&recursive=true", path="/"))
-    assert client.said
+    assert client.output
     for value in ("1", "2"):
         port.request("PUT", f"/v2/keys/x/{value}", f"value={value}")
-        assert values(client.said) == [value]
+        assert values(client.output) == [value]
     port.request("DELETE", "/v2/keys/x/1")
-    pieces, ended = chunks(client.said)
+    pieces, ended = chunks(client.output)
     assert b'"action":"delete"' in pieces[0]
     assert not ended
 
@@ -81,7 +81,7 @@ def test_event_in_the_history_is_returned_immediately(port, read):
     port.request("PUT", "/v2/keys/a", "value=1")
     port.request("PUT", "/v2/keys/a", "value=2")
     client = port.connect().send(watch("waitIndex=1"))
-    (response,) = read(client.said)
+    (response,) = read(client.output)
     assert json.loads(response.body)["node"]["value"] == "1"
     assert response["X-Etcd-Index"] == "2"
     assert client.end == "open"
@@ -92,10 +92,10 @@ def test_stream_from_a_past_index_sends_one_event_and_stays_open(port):
     """As in etcd, no further events follow the one from the history."""
     port.request("PUT", "/v2/keys/a", "value=1")
     client = port.connect().send(watch("stream=true&waitIndex=1"))
-    _, _, body = client.said.partition(b"\r\n\r\n")
+    _, _, body = client.output.partition(b"\r\n\r\n")
     assert values(body) == ["1"]
     port.request("PUT", "/v2/keys/a", "value=2")
-    assert client.said == b""
+    assert client.output == b""
     assert client.end == "open"
     client.lose()
     assert port.site._keys._watches.watcher_count == 0
@@ -103,10 +103,10 @@ def test_stream_from_a_past_index_sends_one_event_and_stays_open(port):
 
 def test_stream_from_a_future_index_starts_at_that_index(port):
     client = port.connect().send(watch("stream=true&waitIndex=2"))
-    assert client.said
+    assert client.output
     for value in ("1", "2", "3"):
         port.request("PUT", "/v2/keys/a", f"value={value}")
-    assert values(client.said) == ["2", "3"]
+    assert values(client.output) == ["2", "3"]
 
 
 def test_index_older_than_the_history_returns_error_code_401(port):
@@ -123,15 +123,15 @@ def test_index_older_than_the_history_returns_error_code_401(port):
 
 def test_http_1_0_watch_is_not_chunked(port):
     client = port.connect().send(watch("stream=true", version="1.0"))
-    head = client.said
+    head = client.output
     assert head.startswith(b"HTTP/1.0 200 OK\r\n")
     assert b"chunked" not in head
     port.request("PUT", "/v2/keys/a", "value=1")
-    assert client.said.startswith(b'{"action":"set"')
+    assert client.output.startswith(b'{"action":"set"')
     one = port.connect().send(watch(version="1.0"))
-    assert one.said
+    assert one.output
     port.request("PUT", "/v2/keys/a", "value=2")
-    assert json.loads(one.said)["node"]["value"] == "2"
+    assert json.loads(one.output)["node"]["value"] == "2"
     assert one.end == "closed"
 
 
@@ -148,7 +148,7 @@ def test_disconnect_removes_the_watcher(port):
 def test_half_close_ends_the_watch(port):
     client = port.connect().send(watch())
     client.protocol.readConnectionLost()
-    assert client.said.endswith(b"\r\n\r\n0\r\n\r\n")
+    assert client.output.endswith(b"\r\n\r\n0\r\n\r\n")
     assert client.end == "closed"
     assert port.v2.stats.watchers == 0
     late = port.connect()
@@ -156,35 +156,35 @@ def test_half_close_ends_the_watch(port):
     late.send(watch())
     late.protocol.readConnectionLost()
     late.protocol.resumeProducing()
-    assert late.said.endswith(b"\r\n\r\n0\r\n\r\n")
+    assert late.output.endswith(b"\r\n\r\n0\r\n\r\n")
     assert late.end == "closed"
 
 
 def test_a_pipelined_request_waits_for_the_watch(port, read):
     client = port.connect().send(watch() + "GET /version HTTP/1.1\r\nHost: k\r\n\r\n")
-    assert len(read(client.said)) == 1
+    assert len(read(client.output)) == 1
     port.request("PUT", "/v2/keys/a", "value=1")
-    assert b"etcdserver" in client.said
+    assert b"etcdserver" in client.output
 
 
 def test_slow_watcher_is_closed_without_blocking_others(make_port):
     port = make_port(stream_backlog_max=5)
     slow = port.connect().send(watch("stream=true"))
     quick = port.connect().send(watch("stream=true"))
-    head, quick_head = slow.said, quick.said
+    head, quick_head = slow.output, quick.output
     assert head == quick_head
-    slow.wire.room = 0
+    slow.wire.capacity = 0
     for number in range(20):
         port.request("PUT", "/v2/keys/a", f"value={number}")
-    assert values(quick.said) == [str(number) for number in range(20)]
+    assert values(quick.output) == [str(number) for number in range(20)]
     # The first event filled the transport, five waited, the seventh was too many.
     assert slow.end == "open"
-    pieces, ended = chunks(slow.said)
+    pieces, ended = chunks(slow.output)
     assert ended
     assert len(pieces) == 1
     assert port.v2.stats.watchers == 1
     slow.wire.client_reads()
-    assert slow.said == b""
+    assert slow.output == b""
 
 
 def test_slow_watchers_backlog_grows_without_the_limit(make_port):
@@ -193,7 +193,7 @@ def test_slow_watchers_backlog_grows_without_the_limit(make_port):
     """
     port = make_port(stream_backlog_max=10**9)
     slow = port.connect().send(watch("stream=true"))
-    slow.wire.room = 0
+    slow.wire.capacity = 0
     for number in range(20):
         port.request("PUT", "/v2/keys/a", f"value={number}")
     assert len(slow.protocol._stream._backlog) == 19
@@ -203,41 +203,41 @@ def test_slow_watchers_backlog_grows_without_the_limit(make_port):
 def test_slow_client_within_the_limit_receives_its_backlog(make_port):
     port = make_port(stream_backlog_max=5)
     client = port.connect().send(watch("stream=true"))
-    assert client.said
-    client.wire.room = 0
+    assert client.output
+    client.wire.capacity = 0
     for number in range(6):
         port.request("PUT", "/v2/keys/a", f"value={number}")
-    assert values(client.said) == ["0"]
+    assert values(client.output) == ["0"]
     client.wire.client_reads()
-    assert values(client.said) == ["1", "2", "3", "4", "5"]
+    assert values(client.output) == ["1", "2", "3", "4", "5"]
     port.request("PUT", "/v2/keys/a", "value=6")
-    assert values(client.said) == ["6"]
+    assert values(client.output) == ["6"]
 
 
 def test_backlog_is_sent_in_batches_as_the_client_reads(make_port):
     port = make_port(stream_backlog_max=5)
     client = port.connect().send(watch("stream=true"))
-    assert client.said
-    client.wire.room = 0
+    assert client.output
+    client.wire.capacity = 0
     long = "x" * 12_000
     for number in range(5):
         port.request("PUT", "/v2/keys/a", f"value={number}{long}")
     for expected in ("012", "34"):
-        client.wire.room = 0
+        client.wire.capacity = 0
         client.protocol.resumeProducing()
-        assert "".join(value[0] for value in values(client.said)) == expected
+        assert "".join(value[0] for value in values(client.output)) == expected
 
 
 @pytest.mark.parametrize("size", [10, 1000, 4000])
 def test_reading_client_receives_all_events_of_a_write_burst(port, size):
     client = port.connect().send(watch("stream=true"))
-    assert client.said
+    assert client.output
     for number in range(500):
         command = Command(Op.SET, "/a", f"{number:0{size}}")
         port.v2.apply(index=1, time_ns=0, body=encode_command(command))
     port.v2.publish()
     port.settle()
-    found, ended = event_values(client.said)
+    found, ended = event_values(client.output)
     assert list(map(int, found)) == list(range(500))
     assert not ended
 
@@ -257,17 +257,17 @@ def test_backlog_schedules_only_one_write_slice(port):
 
 def test_response_ends_when_the_store_drops_the_watcher(port):
     client = port.connect().send(watch("stream=true"))
-    assert client.said
+    assert client.output
     client.protocol._stream.publish(None)
-    assert client.said == b"0\r\n\r\n"
-    assert client.send("GET /version HTTP/1.1\r\nHost: k\r\n\r\n").said
+    assert client.output == b"0\r\n\r\n"
+    assert client.send("GET /version HTTP/1.1\r\nHost: k\r\n\r\n").output
     slow = port.connect().send(watch("stream=true"))
     slow.protocol.pauseProducing()
     stream = slow.protocol._stream
     stream.publish(None)
-    assert slow.said
+    assert slow.output
     slow.protocol.resumeProducing()
-    assert slow.said == b"0\r\n\r\n"
+    assert slow.output == b"0\r\n\r\n"
 
 
 def test_watchers_over_the_limit_are_rejected(make_port):
@@ -279,7 +279,7 @@ def test_watchers_over_the_limit_are_rejected(make_port):
     assert error["errorCode"] == 300
     assert error["cause"] == "etcdserver: too many watchers, watchers-max=2"
     clients[0].lose()
-    assert port.connect().send(watch()).said.startswith(b"HTTP/1.1 200")
+    assert port.connect().send(watch()).output.startswith(b"HTTP/1.1 200")
 
 
 def test_10k_watchers_hold_no_buffers_and_are_released(make_port):
@@ -301,7 +301,7 @@ def test_10k_watchers_hold_no_buffers_and_are_released(make_port):
     assert port.site._keys._watches.watcher_count == 0
     assert len(port.site.connections) == 5_000 + 50
     assert not port.site.deadlines
-    told = [client for client in clients if b'"value":"1"' in client.said]
+    told = [client for client in clients if b'"value":"1"' in client.output]
     assert len(told) == 5_000
 
 
@@ -339,20 +339,22 @@ def test_large_event_is_rendered_lazily_and_once_for_all_watchers(port, monkeypa
     monkeypatch.setattr("kvd.frontend.v2.watches.event_json_chunks", counted)
     polls = [port.connect().send(watch()) for _ in range(3)]
     streams = [port.connect().send(watch("stream=true")) for _ in range(3)]
-    heads = [client.said for client in polls + streams]
+    heads = [client.output for client in polls + streams]
     assert all(heads)
     set_in_store(port, LONG)
-    assert [client.said for client in polls + streams] == [b""] * 6
+    assert [client.output for client in polls + streams] == [b""] * 6
     port.settle()
     assert len(rendered) == 1
     for client in polls:
-        assert event_values(client.said) == ([LONG], True)
-        assert client.send("GET /version HTTP/1.1\r\nHost: k\r\n\r\n").said
+        assert event_values(client.output) == ([LONG], True)
+        assert client.send("GET /version HTTP/1.1\r\nHost: k\r\n\r\n").output
     for client in streams:
-        assert event_values(client.said) == ([LONG], False)
+        assert event_values(client.output) == ([LONG], False)
     set_in_store(port, "short")
     port.settle()
-    assert [event_values(client.said) for client in streams] == [(["short"], False)] * 3
+    assert [event_values(client.output) for client in streams] == [
+        (["short"], False)
+    ] * 3
 
 
 def test_large_event_is_freed_once_all_watchers_have_received_it(port):
@@ -360,25 +362,25 @@ def test_large_event_is_freed_once_all_watchers_have_received_it(port):
     set_in_store(port, LONG)
     assert count_chunked_events() == 1
     port.settle()
-    assert client.said
+    assert client.output
     assert count_chunked_events() == 0
 
 
 def test_events_after_a_large_one_keep_their_order(port):
     client = port.connect().send(watch("stream=true"))
-    assert client.said
+    assert client.output
     for value in ("1", LONG, "2", LONG, "3"):
         set_in_store(port, value)
     port.settle()
-    assert event_values(client.said) == (["1", LONG, "2", LONG, "3"], False)
+    assert event_values(client.output) == (["1", LONG, "2", LONG, "3"], False)
 
 
 def test_large_event_from_the_history_is_sent_in_scheduler(port):
     set_in_store(port, LONG)
     client = port.connect().send(watch("waitIndex=1"))
-    assert client.said.endswith(b"\r\n\r\n")
+    assert client.output.endswith(b"\r\n\r\n")
     port.settle()
-    assert event_values(client.said) == ([LONG], True)
+    assert event_values(client.output) == ([LONG], True)
 
 
 def test_the_backlog_of_a_slow_client_is_bounded_in_bytes(port, monkeypatch):
@@ -386,22 +388,22 @@ def test_the_backlog_of_a_slow_client_is_bounded_in_bytes(port, monkeypatch):
         "kvd.frontend.v2.watches.BACKLOG_BYTES_MAX", 5 * len(LONG.encode())
     )
     slow = port.connect().send(watch("stream=true"))
-    assert slow.said
+    assert slow.output
     slow.protocol.pauseProducing()
     for _ in range(3):  # all but the first include the previous value
         set_in_store(port, LONG[:-10])
     assert port.v2.stats.watchers == 1
     set_in_store(port, LONG[:-10])
     assert port.v2.stats.watchers == 0
-    assert slow.said == b"0\r\n\r\n"
+    assert slow.output == b"0\r\n\r\n"
 
 
 @pytest.mark.parametrize("how", ["too slow", "stopping", "says no more"])
 def test_response_never_ends_in_the_middle_of_an_event(make_port, how):
     port = make_port(stream_backlog_max=1)
     client = port.connect().send(watch("stream=true"))
-    assert client.said
-    client.wire.room = 100_000
+    assert client.output
+    client.wire.capacity = 100_000
     set_in_store(port, LONG)
     port.settle()
     if how == "too slow":
@@ -415,7 +417,7 @@ def test_response_never_ends_in_the_middle_of_an_event(make_port, how):
     assert client.end == "open"
     client.wire.client_reads()
     port.settle()
-    assert event_values(client.said) == ([LONG], True)
+    assert event_values(client.output) == ([LONG], True)
     assert client.end == ("open" if how == "too slow" else "closed")
     assert port.site.watches.watcher_count == 0
 
@@ -423,7 +425,7 @@ def test_response_never_ends_in_the_middle_of_an_event(make_port, how):
 def test_disconnect_during_a_large_event_removes_the_watcher(port):
     client = port.connect().send(watch("stream=true"))
     set_in_store(port, LONG)
-    client.wire.room = 100_000
+    client.wire.capacity = 100_000
     client.lose()
     port.settle()
     assert port.v2.stats.watchers == 0
@@ -439,14 +441,14 @@ def test_render_error_in_a_large_event_aborts_only_its_connection(
 
     client = port.connect().send(watch())
     other = port.connect().send(watch(path="/b"))
-    assert other.said
+    assert other.output
     with monkeypatch.context() as patched:
         patched.setattr("kvd.frontend.v2.watches.event_json_chunks", broken)
         set_in_store(port, LONG)
         set_in_store(port, "1", "/b")
     port.settle()
     assert client.end == "aborted"
-    assert event_values(other.said) == (["1"], True)
+    assert event_values(other.output) == (["1"], True)
     assert len(logged_failures) == 1
     logged_failures.clear()
 
@@ -466,8 +468,8 @@ def test_error_while_delivering_an_event_aborts_only_that_connection(
     """
     client = port.connect().send(watch(query) + watch())
     other = port.connect().send(watch())
-    assert client.said
-    assert other.said
+    assert client.output
+    assert other.output
 
     def broken(*_: object, **__: object) -> None:
         raise RuntimeError("a bug")
@@ -478,7 +480,7 @@ def test_error_while_delivering_an_event_aborts_only_that_connection(
     port.member.propose("v2", encode_command(Command(Op.SET, "/a", "1")))
     port.settle()
     assert client.end == "aborted"
-    assert values(other.said) == ["1"]
+    assert values(other.output) == ["1"]
     assert other.end == "open"
     client.lose()
     assert port.v2.stats.watchers == 0

@@ -36,7 +36,7 @@ class FakeStore:
         watch = f"{service}Watch/Watch"
         self.rpcs[watch] = Rpc(watch, open_=self._open)
 
-    def turn(self):
+    def iterate(self):
         waiting, self.waiting = self.waiting, []
         for answer, result in waiting:
             if not answer.called:

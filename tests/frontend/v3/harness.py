@@ -63,7 +63,7 @@ class ServiceHarness:
         for _ in range(100):
             if outcome:
                 break
-            self.member.turn(now_ns=self.wall_time_ns())
+            self.member.iterate(now_ns=self.wall_time_ns())
             self.clock.advance(0)
         (result,) = outcome
         return result

@@ -69,16 +69,16 @@ class AuditedPort:
         self.rpcs = api.rpcs
         self.headers = ""
 
-    def ask(self, path, request):
+    def fetch(self, path, request):
         """Send a gateway request, and return its JSON response or error."""
         headers = self.headers + f"Content-Length: {len(json.dumps(request))}\r\n"
         head = f"POST /v3/{path} HTTP/1.1\r\nHost: k\r\n{headers}\r\n"
-        output, _ = self.port.ask(head + json.dumps(request))
+        output, _ = self.port.fetch(head + json.dumps(request))
         return json.loads(self.port.read(output)[0].body)
 
     def become(self, name):
         given = {"name": name, "password": f"{name}'s"}
-        token = self.ask("auth/authenticate", given)["token"]
+        token = self.fetch("auth/authenticate", given)["token"]
         self.headers = f"Authorization: {token}\r\n"
 
     def apply(self, **request):
@@ -106,9 +106,9 @@ def audit_line(what, result="ok", user="", **more):
 
 def test_each_write_is_audited_with_the_keys_that_it_changed(audited):
     for key in "abc":
-        audited.ask("kv/put", put(key))
-    audited.ask("kv/deleterange", {"key": base64("a"), "range_end": base64("c")})
-    audited.ask("kv/deleterange", {"key": base64("a")})
+        audited.fetch("kv/put", put(key))
+    audited.fetch("kv/deleterange", {"key": base64("a"), "range_end": base64("c")})
+    audited.fetch("kv/deleterange", {"key": base64("a")})
     compare = {"key": base64("c"), "target": "VALUE", "value": base64("secret")}
     operations = [
         {"request_put": put("d")},
@@ -116,10 +116,10 @@ def test_each_write_is_audited_with_the_keys_that_it_changed(audited):
         {"request_txn": {"success": [{"request_put": put("e")}]}},
     ]
     txn = {"compare": [compare], "success": operations, "failure": operations[:1]}
-    audited.ask("kv/txn", txn)
-    audited.ask("kv/txn", txn | {"failure": []})
-    audited.ask("kv/txn", {"success": [{"request_range": {"key": base64("c")}}]})
-    audited.ask("kv/range", {"key": base64("c")})
+    audited.fetch("kv/txn", txn)
+    audited.fetch("kv/txn", txn | {"failure": []})
+    audited.fetch("kv/txn", {"success": [{"request_range": {"key": base64("c")}}]})
+    audited.fetch("kv/range", {"key": base64("c")})
     *_, last_put, several, none, done, not_done = audited.lines.take()
     assert last_put == audit_line("KV/Put", key="c", revision=4)
     deletion = {"key": "a", "range_end": "c", "deleted": ["a", "b"], "revision": 5}
@@ -133,25 +133,25 @@ def test_each_write_is_audited_with_the_keys_that_it_changed(audited):
 
 def test_logins_denials_and_user_changes_are_audited_without_passwords(audited):
     for name, role in (("root", "root"), ("ann", "web")):
-        audited.ask("auth/role/add", {"name": role})
-        audited.ask("auth/user/add", {"name": name, "password": f"{name}'s"})
-        audited.ask("auth/user/grant", {"user": name, "role": role})
+        audited.fetch("auth/role/add", {"name": role})
+        audited.fetch("auth/user/add", {"name": name, "password": f"{name}'s"})
+        audited.fetch("auth/user/grant", {"user": name, "role": role})
     permission = {"permType": "WRITE", "key": base64("w")}
-    audited.ask("auth/role/grant", {"name": "web", "perm": permission})
-    audited.ask("auth/enable", {})
+    audited.fetch("auth/role/grant", {"name": "web", "perm": permission})
+    audited.fetch("auth/enable", {})
     *_, user, grant, right, _ = audited.lines.take()
     assert user == audit_line("Auth/UserAdd", name="ann")
     assert grant == audit_line("Auth/UserGrantRole", name="ann", role="web")
     right_of_web = {"name": "web", "access": "WRITE", "key": "w"}
     assert right == audit_line("Auth/RoleGrantPermission", **right_of_web)
 
-    audited.ask("auth/authenticate", {"name": "ann", "password": "wrong"})
+    audited.fetch("auth/authenticate", {"name": "ann", "password": "wrong"})
     audited.become("ann")
-    audited.ask("kv/put", put("w"))
-    audited.ask("kv/put", put("x"))
-    audited.ask("kv/txn", {"success": [{"request_put": put("x")}]})
-    audited.ask("kv/range", {"key": base64("x")})
-    audited.ask("watch", {"create_request": {"key": base64("x")}})
+    audited.fetch("kv/put", put("w"))
+    audited.fetch("kv/put", put("x"))
+    audited.fetch("kv/txn", {"success": [{"request_put": put("x")}]})
+    audited.fetch("kv/range", {"key": base64("x")})
+    audited.fetch("watch", {"create_request": {"key": base64("x")}})
     denied = {"key": "x", "status": "PERMISSION_DENIED"}
     sign_in = "Auth/Authenticate"
     assert audited.lines.take() == [
@@ -167,7 +167,7 @@ def test_logins_denials_and_user_changes_are_audited_without_passwords(audited):
 
 
 def test_lock_is_audited_as_its_underlying_lease_and_kv_calls(audited):
-    audited.ask("lock/lock", {"name": base64("l")})
+    audited.fetch("lock/lock", {"name": base64("l")})
     grant, taken, *_ = audited.lines.take()
     assert grant["what"] == "Lease/LeaseGrant"
     assert taken["what"] == "KV/Txn"
@@ -178,10 +178,10 @@ def test_revoked_or_expired_lease_is_audited_with_its_deleted_keys(audited):
     ours = []
     audited.audit.audit_lease_expiry(lambda time_ns: time_ns == NOW_NS and bool(ours))
     for lease in (0xA1, 0xB1, 0xC1):
-        audited.ask("lease/grant", {"ID": lease, "TTL": 60})
-        audited.ask("kv/put", put(f"of {lease:x}", lease=lease))
+        audited.fetch("lease/grant", {"ID": lease, "TTL": 60})
+        audited.fetch("kv/put", put(f"of {lease:x}", lease=lease))
     audited.lines.take()
-    audited.ask("lease/revoke", {"ID": 0xA1})
+    audited.fetch("lease/revoke", {"ID": 0xA1})
     audited.apply(lease_revoke=LeaseRevokeRequest(ID=0xB1))
     ours.append(True)
     audited.apply(lease_revoke=LeaseRevokeRequest(ID=0xC1))
@@ -200,9 +200,9 @@ def test_audit_log_remembers_which_user_created_each_revision(audited):
     audited.headers = f"{basic_auth_header('root')}\r\n"
     compare = {"key": base64("none"), "target": "VERSION", "version": 1}
     failed = [{"request_put": put("b")}]
-    audited.ask("kv/put", put("a"))
-    audited.ask("kv/txn", {"compare": [compare], "failure": failed})
-    audited.ask("kv/deleterange", {"key": base64("c")})
+    audited.fetch("kv/put", put("a"))
+    audited.fetch("kv/txn", {"compare": [compare], "failure": failed})
+    audited.fetch("kv/deleterange", {"key": base64("c")})
     found = map(audited.lines.log.client_of, range(1, 5))
     assert list(found) == ["", "root", "root", ""]
 
@@ -210,12 +210,12 @@ def test_audit_log_remembers_which_user_created_each_revision(audited):
 def test_immediately_rejected_put_by_v2_root_is_audited(audited):
     enable_auth(audited.port)
     audited.headers = f"{basic_auth_header('root')}\r\n"
-    audited.ask("kv/put", put("a"))  # caches the password
+    audited.fetch("kv/put", put("a"))  # caches the password
     audited.lines.take()
-    audited.port.member.refusal = Unavailable(
+    audited.port.member.rejection = Unavailable(
         UnavailableReason.TOO_MANY_REQUESTS, may_take_effect=False
     )
-    audited.ask("kv/put", put("b"))
+    audited.fetch("kv/put", put("b"))
     (refused,) = audited.lines.take()
     assert (refused["key"], refused["user"], refused["result"]) == (
         "b",
@@ -226,9 +226,9 @@ def test_immediately_rejected_put_by_v2_root_is_audited(audited):
 
 def test_membership_changes_are_audited_with_member_and_user(audited):
     enable_auth(audited.port)
-    audited.ask("cluster/member/remove", {"ID": 0x1F})
+    audited.fetch("cluster/member/remove", {"ID": 0x1F})
     audited.headers = f"{basic_auth_header('root')}\r\n"
-    audited.ask("cluster/member/add", {"peerURLs": ["http://10.0.0.9:2380"]})
+    audited.fetch("cluster/member/add", {"peerURLs": ["http://10.0.0.9:2380"]})
     refused, added = audited.lines.take()
     removal = {"id": "1f", "status": "PERMISSION_DENIED"}
     assert refused == audit_line("Cluster/MemberRemove", "refused", **removal)
@@ -239,22 +239,22 @@ def test_membership_changes_are_audited_with_member_and_user(audited):
 def test_listing_alarms_is_not_audited(audited):
     """The health check of etcdctl 3.5 and later lists the alarms."""
     for action in ("GET", "ACTIVATE"):
-        audited.ask("maintenance/alarm", {"action": action, "alarm": "NOSPACE"})
+        audited.fetch("maintenance/alarm", {"action": action, "alarm": "NOSPACE"})
     assert audited.lines.take() == [audit_line("Maintenance/Alarm")]
 
 
 def test_put_with_ignore_value_is_audited_like_other_puts(audited):
-    audited.ask("kv/put", put("a"))
-    audited.ask("kv/put", {"key": base64("a"), "ignore_value": True})
+    audited.fetch("kv/put", put("a"))
+    audited.fetch("kv/put", {"key": base64("a"), "ignore_value": True})
     _, second = audited.lines.take()
     assert second == audit_line("KV/Put", key="a", revision=3)
 
 
 def test_failed_put_has_exactly_one_audit_record(audited):
-    audited.ask("kv/put", put("a", lease=5))
+    audited.fetch("kv/put", put("a", lease=5))
     no_leader = Unavailable(UnavailableReason.NO_LEADER, may_take_effect=False)
-    audited.port.member.refusal = no_leader
-    audited.ask("kv/put", put("b"))
+    audited.port.member.rejection = no_leader
+    audited.fetch("kv/put", put("b"))
     applied, not_proposed = audited.lines.take()
     assert applied == audit_line("KV/Put", "failed", key="a", status="NOT_FOUND")
     assert not_proposed == audit_line(
@@ -286,12 +286,12 @@ def test_write_is_audited_as_unknown_when_client_disconnects(audited):
 
 
 def test_a_write_whose_response_is_too_large_for_json_is_reported_as_applied(audited):
-    audited.ask("kv/put", put("a", "x" * 500_000))
+    audited.fetch("kv/put", put("a", "x" * 500_000))
     reads = [{"request_range": {"key": base64("a")}}] * 10
     assert (
-        audited.ask("kv/txn", {"success": reads})["code"] == Status.RESOURCE_EXHAUSTED
+        audited.fetch("kv/txn", {"success": reads})["code"] == Status.RESOURCE_EXHAUSTED
     )
-    error = audited.ask("kv/txn", {"success": [{"request_put": put("b")}, *reads]})
+    error = audited.fetch("kv/txn", {"success": [{"request_put": put("b")}, *reads]})
     assert error["code"] == Status.UNKNOWN
     assert "was applied at revision 3" in error["message"]
     assert audited.lines.take()[-1] == audit_line("KV/Txn", put=["b"], revision=3)
@@ -336,8 +336,8 @@ NEVER = {"key": base64("absent"), "target": "VERSION", "version": 7}
 def test_a_change_is_recorded_when_it_is_applied_without_a_client(
     audited, path, request_, fields, interruption
 ):
-    audited.ask("lease/grant", {"ID": 5, "TTL": 60})
-    audited.ask("kv/put", put("a", lease=5))
+    audited.fetch("lease/grant", {"ID": 5, "TTL": 60})
+    audited.fetch("kv/put", put("a", lease=5))
     audited.lines.take()
     client = send(audited, path, request_)
     if interruption == "disconnect":
@@ -353,9 +353,9 @@ def test_a_change_is_recorded_when_it_is_applied_without_a_client(
 def test_a_write_whose_response_exceeds_the_limit_is_recorded_as_applied(
     audited, monkeypatch
 ):
-    audited.ask("kv/put", put("a"))
+    audited.fetch("kv/put", put("a"))
     monkeypatch.setattr("kvd.frontend.v3.keys.TXN_BYTES_MAX", 1)
-    assert audited.ask("kv/txn", {"success": [DELETE_A]})["code"] == Status.UNKNOWN
+    assert audited.fetch("kv/txn", {"success": [DELETE_A]})["code"] == Status.UNKNOWN
     assert audited.lines.take()[1:] == [audit_line("KV/Txn", deleted=["a"], revision=3)]
 
 
@@ -375,11 +375,13 @@ def test_a_write_whose_response_exceeds_the_limit_is_recorded_as_applied(
     ],
 )
 def test_long_keys_do_not_hide_the_other_keys_of_a_change(audited, path, request_):
-    audited.ask("lease/grant", {"ID": 5, "TTL": 60})
+    audited.fetch("lease/grant", {"ID": 5, "TTL": 60})
     keys = [f"{number:02}" + "x" * 900 for number in range(30)] + ["target"]
-    audited.ask("kv/txn", {"success": [{"request_put": put(k, lease=5)} for k in keys]})
+    audited.fetch(
+        "kv/txn", {"success": [{"request_put": put(k, lease=5)} for k in keys]}
+    )
     assert [key for part in audited.lines.take()[1:] for key in part["put"]] == keys
-    audited.ask(path, request_)
+    audited.fetch(path, request_)
     parts = audited.lines.take()
     assert [key for part in parts for key in part["deleted"]] == keys
     assert [part.get("more", False) for part in parts] == [True, True, True, False]

@@ -133,7 +133,7 @@ def test_passwords_never_reach_the_raft_log(no_auth):
         ((_, _, body),) = no_auth.member.proposals
         assert b"secret" not in body
         assert b"forged" not in body
-        no_auth.member.turn()
+        no_auth.member.iterate()
         assert outcome[0].header.revision
         assert no_auth.v3.accounts.users["ann"].password_hash.startswith("$2a$04$")
 
@@ -263,7 +263,7 @@ def test_only_exempt_methods_can_be_called_without_a_user(cluster):
         protected = cluster.authorization.protect({path: rpc})[path]
         waiting = protected.unary(Caller(), method.request())
         if isinstance(waiting, Deferred):
-            cluster.member.turn()
+            cluster.member.iterate()
             assert isinstance(waiting.result, Failure)
             waiting.addErrback(lambda failure: failure.trap(RequestRejected))
     made_of_others = {path for path in served if path.startswith("/v3")}
@@ -282,7 +282,7 @@ def test_denied_put_is_not_proposed_and_uses_no_quota(cluster):
     cluster.become("ann")
     cluster.quota.bytes_max = cluster.v3.size + 1000
     outcome = cluster.start("Put", pb.PutRequest(key=b"/x", value=b"x" * 9000))
-    cluster.member.turn()
+    cluster.member.iterate()
     assert outcome == [rpc_errors.PERMISSION_DENIED]
     assert not cluster.member.proposals
     assert cluster.put(b"/w/1").header.revision
@@ -294,7 +294,7 @@ def test_unknown_fields_of_auth_requests_do_not_reach_the_raft_log(cluster):
     outcome = cluster.start("RoleAdd", pb.AuthRoleAddRequest.FromString(data))
     ((_, _, body),) = cluster.member.proposals
     assert b"new" not in body
-    cluster.member.turn()
+    cluster.member.iterate()
     assert outcome[0].header.revision
 
 
@@ -317,7 +317,7 @@ def test_password_is_checked_against_linearizable_state(cluster):
     outcome = cluster.start("Authenticate", request)
     delete = pb.AuthUserDeleteRequest(name="ann")
     cluster.v3.accounts.change("user_delete", delete)
-    cluster.member.turn()
+    cluster.member.iterate()
     assert outcome == [rpc_errors.AUTH_FAILED]
 
 
@@ -326,7 +326,7 @@ def test_user_list_rechecks_credentials_after_the_read_index(cluster):
     outcome = cluster.start("UserList", pb.AuthUserListRequest())
     change = pb.AuthUserChangePasswordRequest(name="root", hashedPassword="new")
     cluster.v3.accounts.change("user_change_password", change)
-    cluster.member.turn()
+    cluster.member.iterate()
     assert outcome == [rpc_errors.AUTH_OLD_REVISION]
 
 
@@ -348,7 +348,7 @@ def test_lagging_member_catches_up_before_denying_a_request(cluster):
     grant = pb.AuthUserGrantRoleRequest(user="ann", role="root")
     body = pb.Request(user_grant_role=grant).SerializeToString() + root.entry_field()
     cluster.v3.apply(index=50, time_ns=0, body=body)
-    cluster.member.turn()
+    cluster.member.iterate()
     cluster.clock.pump([0] * 9)
     assert outcome[0].hash
 
@@ -358,8 +358,8 @@ def test_lagging_member_catches_up_before_denying_a_request(cluster):
     by = Principal("ann", 99).entry_field()
     body = pb.Request(issue_token=issue).SerializeToString() + by
     cluster.v3.apply(index=51, time_ns=cluster.wall_time_ns(), body=body)
-    cluster.member.turn()
-    cluster.member.turn()
+    cluster.member.iterate()
+    cluster.member.iterate()
     assert outcome[0].header.revision == 2
 
 
@@ -368,7 +368,7 @@ def test_range_is_denied_if_permission_is_revoked_before_the_read(cluster):
     outcome = cluster.start("Range", pb.RangeRequest(key=b"/w/1"))
     revoke = pb.AuthUserRevokeRoleRequest(name="ann", role="web")
     cluster.v3.accounts.change("user_revoke_role", revoke)
-    cluster.member.turn()
+    cluster.member.iterate()
     assert outcome == [rpc_errors.PERMISSION_DENIED]
 
 
@@ -417,7 +417,7 @@ def test_denied_watcher_does_not_end_its_stream(cluster):
     outlet, stream = open_watch(cluster)
     waiting = stream.received(watch(cluster, b"/x"))
     assert not outlet.responses
-    cluster.member.turn()
+    cluster.member.iterate()
     assert waiting.called
     (refused,) = outlet.responses
     assert (refused.created, refused.canceled, refused.watch_id) == (True, True, -1)
@@ -445,7 +445,7 @@ def test_watcher_with_bad_credentials_is_canceled_with_the_reason(
     cluster.caller = Caller(metadata=metadata)
     outlet, stream = open_watch(cluster)
     stream.received(watch(cluster, b"/w/1"))
-    cluster.member.turn()
+    cluster.member.iterate()
     assert outlet.responses[0].cancel_reason == f"rpc error: code = {reason}"
 
 
@@ -525,7 +525,7 @@ def test_range_stream_is_denied_if_permission_is_revoked_before_the_read(cluster
     stream.received(pb.RangeRequest(key=b"/w/1"))
     revoke = pb.AuthUserRevokeRoleRequest(name="ann", role="web")
     cluster.v3.accounts.change("user_revoke_role", revoke)
-    cluster.member.turn()
+    cluster.member.iterate()
     assert outlet.ended == [rpc_errors.PERMISSION_DENIED]
 
 
@@ -535,7 +535,7 @@ def test_stream_accepts_a_token_that_this_member_applies_late(cluster):
     stream.received(watch(cluster, b"/w/1"))
     principal = Principal("ann", cluster.v3.accounts.revision)
     cluster.v3.token_issued("abc.51", principal, cluster.wall_time_ns())
-    cluster.member.turn()
+    cluster.member.iterate()
     assert not outlet.responses[0].canceled
     assert stream.received(watch(cluster, b"/w/2")) is None
 
@@ -548,7 +548,7 @@ def test_denied_request_ends_a_keep_alive_stream(cluster):
     outlet = Outlet()
     stream = cluster.authorization.protect({path: rpc})[path].open(Caller(), outlet)
     stream.received(pb.LeaseKeepAliveRequest(ID=7))
-    cluster.member.turn()
+    cluster.member.iterate()
     assert outlet.ended == [rpc_errors.USER_EMPTY]
     assert (stopped, received) == ([True], [])
 
@@ -557,7 +557,7 @@ def test_stream_stopped_during_permission_recheck_gets_no_response(cluster):
     outlet, stream = open_watch(cluster)
     stream.received(watch(cluster, b"/w/1"))
     stream.stop()
-    cluster.member.turn()
+    cluster.member.iterate()
     assert not outlet.responses
 
 
@@ -599,7 +599,7 @@ def test_up_to_date_member_accepts_a_new_token_despite_clock_skew(
     cluster,
 ):
     assert cluster.tokens.find("unknown") is None  # triggers a read index request
-    cluster.member.turn()
+    cluster.member.iterate()
     cluster.clock.advance(200)
     for wrong in (3600, -3600):
         token = apply_token_entry(cluster, seconds_ago=wrong)
@@ -607,12 +607,12 @@ def test_up_to_date_member_accepts_a_new_token_despite_clock_skew(
         assert cluster.tokens.find(token)
         cluster.clock.advance(301)
         assert cluster.tokens.find(token) is None
-        cluster.member.turn()
+        cluster.member.iterate()
 
 
 def test_lagging_member_ages_a_token_by_its_entry_timestamp(cluster):
     assert cluster.tokens.find("unknown") is None
-    cluster.member.turn()
+    cluster.member.iterate()
     cluster.clock.advance(600)
     assert cluster.tokens.find(apply_token_entry(cluster, seconds_ago=400)) is None
     assert cluster.tokens.find(apply_token_entry(cluster, seconds_ago=200))

@@ -54,7 +54,7 @@ def test_a_member_is_added_and_listed(harness):
 def test_linearizable_member_list_waits_for_a_read_index(harness):
     outcome = harness.start("MemberList", pb.MemberListRequest(linearizable=True))
     assert not outcome
-    harness.member.turn()
+    harness.member.iterate()
     assert outcome[0].members
 
 
@@ -109,7 +109,7 @@ def test_invalid_membership_change_is_rejected(harness, method, request_, reject
 
 
 def test_membership_change_rejected_by_the_leader_returns_etcds_error(harness):
-    harness.member.refusal = ReconfigurationRejected(ChangeRejection.UNHEALTHY.value)
+    harness.member.rejection = ReconfigurationRejected(ChangeRejection.UNHEALTHY.value)
     request = pb.MemberAddRequest(peerURLs=["http://b:1"])
     assert harness.call("MemberAdd", request) == rpc_errors.UNHEALTHY
 
@@ -128,11 +128,11 @@ def test_a_member_may_stay_a_learner_until_it_is_promoted(harness):
     second = pb.MemberAddRequest(peerURLs=["http://c:1"], isLearner=True)
     assert harness.call("MemberAdd", second) == rpc_errors.TOO_MANY_LEARNERS
     promotion = pb.MemberPromoteRequest(ID=added.ID)
-    harness.member.refusal = ReconfigurationRejected(
+    harness.member.rejection = ReconfigurationRejected(
         ChangeRejection.NOT_CAUGHT_UP.value
     )
     assert harness.call("MemberPromote", promotion) == rpc_errors.LEARNER_NOT_READY
-    harness.member.refusal = None
+    harness.member.rejection = None
     assert not any(
         m.isLearner for m in harness.call("MemberPromote", promotion).members
     )

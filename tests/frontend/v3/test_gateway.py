@@ -130,7 +130,7 @@ def post(path, body, headers=""):
 
 
 def call(port, path, body, headers=""):
-    output, _ = port.ask(post(path, body, headers))
+    output, _ = port.fetch(post(path, body, headers))
     (response,) = port.read(output)
     return response
 
@@ -240,7 +240,7 @@ def test_large_response_is_rendered_incrementally(port, service):
     client = port.connect().send(post("/v3/kv/range", "{}"))
     assert len(client.wire.written) == 0
     port.settle()
-    (response,) = port.read(client.said)
+    (response,) = port.read(client.output)
     assert response["Transfer-Encoding"] == "chunked"
     shown = json.loads(response.body)["kvs"]
     assert [base64.b64decode(item["key"]) for item in shown] == [
@@ -259,7 +259,7 @@ def test_nested_response_is_rendered_whole_up_to_a_size_limit(
         service.result = ChunkedMessage(len(whole), iter(parts), is_nested=True)
         client = port.connect().send(post("/v3/kv/range", "{}"))
         port.settle()
-        (response,) = port.read(client.said)
+        (response,) = port.read(client.output)
         return response
 
     assert len(json.loads(response().body)["kvs"]) == 500
@@ -323,9 +323,9 @@ def test_a_deadline_ends_a_call(port, service, translates_errors):
         waiting.addErrback(raise_as_rpc_error)
     client = port.connect().send(post("/v3/kv/range", "{}", "Grpc-Timeout: 300m\r\n"))
     port.clock.advance(0.2)
-    assert not client.said
+    assert not client.output
     port.clock.advance(0.1)
-    (response,) = port.read(client.said)
+    (response,) = port.read(client.output)
     assert response.status == 504
     assert json.loads(response.body)["error"] == "context deadline exceeded"
     assert service.cancelled == 1
@@ -344,7 +344,7 @@ def test_concurrent_large_requests_are_parsed_one_per_iteration(port, service):
         client.send(post("/v3/kv/range", '{"key":"YQ=="}' + " " * 300_000))
     called = [len(service.calls)]
     while port.is_due:
-        port.next_turn()
+        port.run_next_call()
         called.append(len(service.calls))
     assert max(after - before for before, after in pairwise(called)) == 1
     assert called[-1] == len(clients)
@@ -361,7 +361,7 @@ def test_lock_request_is_canceled_when_its_client_disconnects(port, service):
             client.lose()
         else:
             client.protocol.readConnectionLost()
-            (response,) = port.read(client.said)
+            (response,) = port.read(client.output)
             assert response.status == 408
             assert client.end == "closed"
     assert service.cancelled == 2
@@ -372,7 +372,7 @@ def test_half_closed_client_still_gets_its_unary_response(port, service):
     client = port.connect().send(post("/v3/kv/range", "{}"))
     client.protocol.readConnectionLost()
     waiting.callback(b"")
-    assert port.read(client.said)[0].status == 200
+    assert port.read(client.output)[0].status == 200
 
 
 def test_shutdown_cancels_a_waiting_lock_request(port, service):
@@ -380,7 +380,7 @@ def test_shutdown_cancels_a_waiting_lock_request(port, service):
     client = port.connect().send(post("/v3/lock/lock", "{}"))
     drained = port.site.drain(10)
     assert service.cancelled == 1
-    assert port.read(client.said)[0].status == 408
+    assert port.read(client.output)[0].status == 408
     client.lose()
     assert drained.called
 
@@ -394,9 +394,9 @@ def test_waiting_lock_request_is_evicted_at_the_connection_limit(port, service):
     assert (
         port.connect("b")
         .send("GET /version HTTP/1.1\r\nHost: k\r\n\r\n")
-        .said.startswith(b"HTTP/1.1 200 ")
+        .output.startswith(b"HTTP/1.1 200 ")
     )
-    assert port.read(waiting[0].said)[0].status == 408
+    assert port.read(waiting[0].output)[0].status == 408
     assert [client.end for client in waiting] == ["closed", "open"]
 
 
@@ -450,12 +450,12 @@ def test_each_response_of_a_stream_is_a_line_and_a_chunk(port, streams):
         pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"a")),
         "half closed",
     ]
-    assert not client.said, "the head leaves with the first response"
+    assert not client.output, "the head leaves with the first response"
     stream.outlet.send(pb.WatchResponse(created=True).SerializeToString())
-    assert chunks(client.said) == [b'{"result":{"created":true}}\n']
+    assert chunks(client.output) == [b'{"result":{"created":true}}\n']
     stream.outlet.send(pb.WatchResponse(watch_id=1).SerializeToString())
     stream.outlet.send(pb.WatchResponse(watch_id=2).SerializeToString())
-    assert split_chunks(client.said) == [
+    assert split_chunks(client.output) == [
         b'{"result":{"watch_id":"1"}}\n',
         b'{"result":{"watch_id":"2"}}\n',
     ]
@@ -465,7 +465,9 @@ def test_each_response_of_a_stream_is_a_line_and_a_chunk(port, streams):
 
 def test_several_requests_in_one_body_are_handled_in_order(port, streams):
     streams.settings = {"echo": True}
-    output, _ = port.ask(post("/v3/lease/keepalive", '{"ID":7}{"ID":8} {"ID":9} {"ID"'))
+    output, _ = port.fetch(
+        post("/v3/lease/keepalive", '{"ID":7}{"ID":8} {"ID":9} {"ID"')
+    )
     assert chunks(output) == [
         b'{"result":{"ID":"7","TTL":"5"}}\n',
         b'{"result":{"ID":"8","TTL":"5"}}\n',
@@ -510,7 +512,7 @@ def test_blocked_service_is_resumed_once_headers_are_sent(port, streams):
     assert not stream.outlet.blocked
     stream.waiting = None
     waiting.callback(None)
-    assert len(chunks(client.said)) == 3
+    assert len(chunks(client.output)) == 3
 
 
 def test_stream_without_requests_ends_with_an_empty_body(port, streams):
@@ -557,7 +559,7 @@ def test_stream_error_after_a_response_is_sent_as_the_last_line(port, streams):
     stream.outlet.send(keep_alive_response(7))
     stream.outlet.end(LEASE_NOT_FOUND)
     stream.outlet.send(keep_alive_response(8))
-    assert chunks(client.said)[1:] == [ERROR, b""]
+    assert chunks(client.output)[1:] == [ERROR, b""]
 
 
 def test_a_deadline_ends_a_stream(port, streams):
@@ -566,7 +568,7 @@ def test_a_deadline_ends_a_stream(port, streams):
     stream.outlet.send(keep_alive_response(7))
     port.clock.advance(1)
     assert stream.events_seen[-1] == "stop"
-    assert b'"grpc_code":4,"http_code":504' in chunks(client.said)[1]
+    assert b'"grpc_code":4,"http_code":504' in chunks(client.output)[1]
 
 
 def test_a_long_response_is_still_one_chunk(port, streams):
@@ -577,7 +579,7 @@ def test_a_long_response_is_still_one_chunk(port, streams):
     stream.outlet.send(pb.WatchResponse(watch_id=1).SerializeToString())
     assert stream.outlet.blocked
     port.settle()
-    first, second = chunks(client.said)
+    first, second = chunks(client.output)
     assert len(json.loads(first)["result"]["events"]) == 20
     assert second == b'{"result":{"watch_id":"1"}}\n'
     assert stream.events_seen[-1] == "resume"
@@ -590,17 +592,17 @@ def test_very_large_stream_response_is_chunked_with_backpressure(
     monkeypatch.setattr(gateway_stream, "HTTP_CHUNK_BYTES", 100_000)
     client = port.connect().send(post("/v3/watch", CREATE))
     (stream,) = streams.opened
-    client.wire.room = 10
+    client.wire.capacity = 10
     events = [pb.Event(kv=pb.KeyValue(key=b"a", value=b"x" * 50_000))] * 20
     stream.outlet.send(pb.WatchResponse(events=events).SerializeToString())
     port.settle()
-    output = client.said
+    output = client.output
     assert len(output) < 200_000, "the rest waits until it reads"
     assert client.protocol.held_bytes > 1_000_000
     while stream.outlet.blocked:
         client.wire.client_reads()
         port.settle()
-        output += client.said
+        output += client.output
     sent = chunks(output)
     assert 10 < len(sent) < 20
     assert len(json.loads(b"".join(sent))["result"]["events"]) == 20
@@ -610,15 +612,15 @@ def test_very_large_stream_response_is_chunked_with_backpressure(
 def test_a_client_that_does_not_read_blocks_its_stream_only(port, streams):
     client = port.connect().send(post("/v3/watch", CREATE))
     (stream,) = streams.opened
-    client.wire.room = 10
+    client.wire.capacity = 10
     stream.outlet.send(pb.WatchResponse(watch_id=1).SerializeToString())
     assert stream.outlet.blocked
-    assert client.said
+    assert client.output
     stream.outlet.send(pb.WatchResponse(watch_id=2).SerializeToString())
     assert not client.wire.written
     assert client.protocol.held_bytes > 64 << 10
     client.wire.client_reads()
-    assert split_chunks(client.said) == [b'{"result":{"watch_id":"2"}}\n']
+    assert split_chunks(client.output) == [b'{"result":{"watch_id":"2"}}\n']
     assert stream.events_seen[-1] == "resume"
     assert client.protocol.is_idle
 
@@ -628,8 +630,8 @@ def test_shutdown_ends_gateway_streams(port, streams):
     quiet = port.connect().send(post("/v3/watch", CREATE))
     streams.opened[0].outlet.send(keep_alive_response(7))
     port.site.drain(10)
-    assert chunks(client.said)[-1] == b""
-    assert port.read(quiet.said)[0].status == 408
+    assert chunks(client.output)[-1] == b""
+    assert port.read(quiet.output)[0].status == 408
     assert [stream.events_seen[-1] for stream in streams.opened] == ["stop", "stop"]
 
 

@@ -97,7 +97,7 @@ def test_linearizable_range_sees_all_previously_committed_writes(harness):
         time_ns=0,
         body=pb.Request(put=pb.PutRequest(key=b"a", value=b"2")).SerializeToString(),
     )
-    harness.member.turn()
+    harness.member.iterate()
     assert outcome[0].kvs[0].value == b"2"
     assert outcome[0].header.revision == 3
 
@@ -151,7 +151,7 @@ def test_slow_transaction_ranges_see_their_original_revision(
     write = operation(put=pb.PutRequest(key=b"x"))
     txn = pb.TxnRequest(success=[read, inner, write, read])
     outcome = harness.start("Txn", txn)
-    harness.member.turn()
+    harness.member.iterate()
     assert not outcome
     for number in range(9):
         put(harness, b"%d" % number, b"new")
@@ -226,7 +226,7 @@ def read_all_keys_in_txn(harness, times):
     response.addCallbacks(responses.append, responses.append)
     for _ in range(200):
         harness.clock.advance(0)
-        harness.member.turn()
+        harness.member.iterate()
     return responses[0]
 
 
@@ -282,7 +282,7 @@ def test_physical_compaction_responds_after_history_is_freed(harness):
         pass
     request = pb.CompactionRequest(revision=600, physical=True)
     outcome = harness.start("Compact", request)
-    harness.member.turn()
+    harness.member.iterate()
     assert not outcome
     assert harness.v3.has_garbage
     while not outcome:
@@ -327,7 +327,7 @@ def test_unavailable_member_errors_are_translated_to_v3_errors(harness):
     ]
     harness.member.fail(Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=True))
     assert [item for (item,) in outcomes] == [rpc_errors.TIMEOUT] * 2
-    harness.member.refusal = Unavailable(
+    harness.member.rejection = Unavailable(
         UnavailableReason.TOO_MANY_REQUESTS, may_take_effect=False
     )
     assert put(harness, b"a") is rpc_errors.TOO_MANY_REQUESTS
@@ -341,7 +341,7 @@ def test_canceling_a_large_response_stops_its_encoding(harness):
     request = pb.DeleteRangeRequest(**EVERYTHING, prev_kv=True)
     response, outcomes = delete(Caller(), request), []
     response.addErrback(lambda failure: outcomes.append(translate_error(failure.value)))
-    harness.member.turn()
+    harness.member.iterate()
     assert harness.clock.getDelayedCalls()
     response.cancel()
     assert outcomes == [rpc_errors.CANCELED]
@@ -383,7 +383,7 @@ def test_large_prev_kv_in_a_transaction_is_not_copied(harness):
     response = txn(Caller(), pb.TxnRequest(success=[put_]))
     tracemalloc.start()
     try:
-        harness.member.turn()
+        harness.member.iterate()
         _, most = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
@@ -417,7 +417,7 @@ def test_other_writes_run_between_expensive_transactions(harness, send_expensive
     for _ in responses:
         written.append(harness.start("Put", pb.PutRequest(key=b"x")))
         assert len(harness.member.proposals) == 2
-        harness.member.turn()
+        harness.member.iterate()
         harness.clock.advance(0)
         assert written[-1]
     assert not harness.member.proposals
@@ -434,7 +434,7 @@ def test_expensive_transaction_keeps_its_permit_after_cancellation(
     send_expensive_txn("b")
     harness.clock.advance(0)
     assert len(harness.member.proposals) == 1
-    harness.member.turn()
+    harness.member.iterate()
     harness.clock.advance(0)
     assert len(harness.member.proposals) == 1
 

@@ -53,7 +53,7 @@ class LockHarness:
         request = pb.CampaignRequest(name=b"e", lease=lease, value=value)
         return self.begin("/v3electionpb.Election/Campaign", request)
 
-    def ask(self, method, /, **request):
+    def fetch(self, method, /, **request):
         path = f"/v3electionpb.Election/{method}"
         return self.begin(path, getattr(pb, f"{method}Request")(**request))
 
@@ -81,12 +81,12 @@ class Observer:
     """A fake client of an Observe call."""
 
     def __init__(self):
-        self.told = []
+        self.notified = []
         self.blocked = False
         self.rejection = None
 
     def send(self, response):
-        self.told.append(pb.LeaderResponse.FromString(response).kv.value)
+        self.notified.append(pb.LeaderResponse.FromString(response).kv.value)
 
     def end(self, rejection=None):
         self.rejection = rejection
@@ -208,11 +208,11 @@ def test_campaign_returns_once_the_candidate_is_leader(calls):
     leader = calls.campaign(7).result.leader
     assert leader == pb.LeaderKey(name=b"e", key=b"e/7", rev=2, lease=7)
     second = calls.campaign(8, b"2")
-    assert calls.ask("Leader", name=b"e").result.kv.value == b"1"
-    assert calls.ask("Resign", leader=leader).result
+    assert calls.fetch("Leader", name=b"e").result.kv.value == b"1"
+    assert calls.fetch("Resign", leader=leader).result
     calls.clock.advance(0)
     assert second.result.leader.key == b"e/8"
-    assert calls.ask("Leader", name=b"e").result.kv.value == b"2"
+    assert calls.fetch("Leader", name=b"e").result.kv.value == b"2"
 
 
 def test_a_second_campaign_changes_the_value(calls):
@@ -223,31 +223,33 @@ def test_a_second_campaign_changes_the_value(calls):
 
 def test_only_the_leader_proclaims(calls):
     leader = calls.campaign(7).result.leader
-    assert calls.ask("Proclaim", leader=leader, value=b"2").result.header.revision == 3
+    assert (
+        calls.fetch("Proclaim", leader=leader, value=b"2").result.header.revision == 3
+    )
     calls.store.delete(b"e/7")
-    refused = calls.ask("Proclaim", leader=leader, value=b"3")
+    refused = calls.fetch("Proclaim", leader=leader, value=b"3")
     assert refused.rejection == ELECTION_NOT_LEADER
-    assert calls.ask("Resign", leader=leader).result
-    assert calls.ask("Leader", name=b"e").rejection == ELECTION_NO_LEADER
+    assert calls.fetch("Resign", leader=leader).result
+    assert calls.fetch("Leader", name=b"e").rejection == ELECTION_NO_LEADER
 
 
 @pytest.mark.parametrize("name", ["Proclaim", "Resign"])
 def test_proclaim_and_resign_require_a_leader_key(calls, name):
-    assert calls.ask(name).rejection == ELECTION_NO_KEY
+    assert calls.fetch(name).rejection == ELECTION_NO_KEY
 
 
 def test_observer_receives_every_leader_and_value(calls):
     observer = calls.observe()
-    assert not observer.told
+    assert not observer.notified
     leader = calls.campaign(7).result.leader
     calls.clock.advance(0)
-    calls.ask("Proclaim", leader=leader, value=b"2")
+    calls.fetch("Proclaim", leader=leader, value=b"2")
     calls.clock.advance(0)
     calls.campaign(8, b"3")
-    assert observer.told == [b"1", b"2"]
-    calls.ask("Resign", leader=leader)
+    assert observer.notified == [b"1", b"2"]
+    calls.fetch("Resign", leader=leader)
     calls.clock.advance(0)
-    assert observer.told == [b"1", b"2", b"3"]
+    assert observer.notified == [b"1", b"2", b"3"]
     observer.requests.stop()
     assert not calls.store.watches
 
@@ -259,13 +261,13 @@ def test_blocked_observer_applies_backpressure_to_its_watch(calls):
     for value in (b"2", b"3", b"4"):
         calls.campaign(7, value)
         calls.clock.advance(0)
-    assert observer.told == [b"1", b"2"]
+    assert observer.notified == [b"1", b"2"]
     (watch,) = calls.store.watches
     assert watch.outlet.blocked, "the store keeps its place"
     observer.blocked = False
     observer.requests.resume()
     calls.clock.advance(0)
-    assert observer.told == [b"1", b"2", b"3", b"4"]
+    assert observer.notified == [b"1", b"2", b"3", b"4"]
     observer.requests.stop()
 
 
@@ -299,6 +301,6 @@ def test_lock_canceled_while_joining_makes_no_further_calls(calls):
     joining = calls.lock(7)
     assert isinstance(joining.calling, Deferred)
     joining.calling.cancel()
-    calls.store.turn()
+    calls.store.iterate()
     assert joining.rejection.status == Status.CANCELLED
     assert not calls.store.waiting

@@ -30,7 +30,7 @@ class ResponseHarness:
         self.begun = []
         self.made = {}
 
-    def ask(self, name, items=LONG, steps=99):
+    def fetch(self, name, items=LONG, steps=99):
         """Request a response. The first letter of ``name`` is the client's address."""
 
         def make():
@@ -62,7 +62,7 @@ def harness(monkeypatch):
 
 def test_a_long_response_waits_until_others_are_sent(harness):
     for name in ("a1", "a2", "a3", "b1"):
-        harness.ask(name)
+        harness.fetch(name)
     harness.run()
     assert harness.begun == ["a1", "a2", "b1"]
     for name in ("a1", "b1"):
@@ -73,7 +73,7 @@ def test_a_long_response_waits_until_others_are_sent(harness):
 
 @pytest.mark.parametrize("when", ["waiting", "being made", "unsent"])
 def test_canceled_response_releases_its_memory_permit(harness, when):
-    given_up = [harness.ask(f"a{number}") for number in range(40)]
+    given_up = [harness.fetch(f"a{number}") for number in range(40)]
     if when != "waiting":
         harness.clock.advance(0)
     if when == "unsent":
@@ -85,7 +85,7 @@ def test_canceled_response_releases_its_memory_permit(harness, when):
     harness.made.clear()
     harness.run()
     harness.begun.clear()
-    harness.ask("a-last")
+    harness.fetch("a-last")
     harness.run()
     assert "a-last" in harness.made
 
@@ -107,8 +107,8 @@ def test_failed_response_releases_its_memory_permit(harness):
 
 
 def test_small_response_needs_no_memory_permit(harness):
-    harness.ask("a1")
-    harness.ask("a2")
+    harness.fetch("a1")
+    harness.fetch("a2")
     short = harness.responses.make(
         Caller(),
         SHORT_MAX,
@@ -121,8 +121,8 @@ def test_oversized_permit_is_granted_alongside_others():
     clock = Clock()
     permits = Permits(clock, 100)
     given = []
-    permits.ask("a", 1).addCallback(given.append)
-    permits.ask("b", 1000).addCallback(given.append)
+    permits.fetch("a", 1).addCallback(given.append)
+    permits.fetch("b", 1000).addCallback(given.append)
     assert len(given) == 2
 
 
@@ -130,12 +130,12 @@ def test_permit_granted_to_a_canceled_request_is_not_leaked():
     clock = Clock()
     permits = Permits(clock, 1)
     given = []
-    permits.ask("a", 1).addCallback(given.append)
-    late = permits.ask("a", 1)
+    permits.fetch("a", 1).addCallback(given.append)
+    late = permits.fetch("a", 1)
     late.addErrback(lambda failure: failure.trap(CancelledError))
     given.pop().end()
     clock.callLater(0, late.cancel)  # granted, but not delivered yet
     clock.advance(0)
-    permits.ask("a", 1).addCallback(given.append)
+    permits.fetch("a", 1).addCallback(given.append)
     clock.advance(0)
     assert given

@@ -14,7 +14,7 @@ def member(tmp_path):
 
 def import_key(member, **fields):
     kv = put("a", create_revision=5, mod_revision=2**60 + 1, version=2) | fields
-    return member.ask("kvd/import", {"kvs": [kv]})
+    return member.fetch("kvd/import", {"kvs": [kv]})
 
 
 def test_an_import_is_applied_and_audited_without_its_values(member):
@@ -39,14 +39,14 @@ def test_an_import_counts_against_the_quota(member):
 
 def test_a_user_who_may_write_all_keys_may_not_import(member):
     everything = {"permType": "READWRITE", "key": "AA==", "range_end": "AA=="}
-    member.ask("auth/role/add", {"name": "ann"})
-    member.ask("auth/role/grant", {"name": "ann", "perm": everything})
+    member.fetch("auth/role/add", {"name": "ann"})
+    member.fetch("auth/role/grant", {"name": "ann", "perm": everything})
     for user in ("root", "ann"):
-        member.ask("auth/user/add", {"name": user, "password": f"{user}'s"})
-        member.ask("auth/user/grant", {"user": user, "role": user})
-    member.ask("auth/enable", {})
+        member.fetch("auth/user/add", {"name": user, "password": f"{user}'s"})
+        member.fetch("auth/user/grant", {"user": user, "role": user})
+    member.fetch("auth/enable", {})
     member.become("ann")
-    assert "header" in member.ask("kv/put", put("a"))
+    assert "header" in member.fetch("kv/put", put("a"))
     assert import_key(member)["message"] == rpc_errors.PERMISSION_DENIED.text
     member.become("root")
     assert "header" in import_key(member)

@@ -38,7 +38,7 @@ class Store(ServiceHarness):
             self.call("Put", pb.PutRequest(key=key))
 
     def take_permit(self):
-        return self.context.responses._permits.ask("", 1).result
+        return self.context.responses._permits.fetch("", 1).result
 
     def overwrite_and_compact(self, megabytes):
         for _ in range(megabytes + 1):
@@ -104,7 +104,7 @@ def test_a_read_that_finishes_in_the_grace_period_sees_its_revision(store):
 def test_an_aborted_transaction_that_wrote_says_that_it_was_applied(store):
     _permit = store.take_permit()
     outcome = store.start("Txn", pb.TxnRequest(success=[WRITE, READ]))
-    store.member.turn()
+    store.member.iterate()
     store.overwrite_and_compact(5)
     store.clock.advance(CHECK_SECONDS)
     assert outcome[0].status == Status.UNKNOWN

@@ -44,7 +44,7 @@ def test_full_store_rejects_puts_until_the_alarm_is_disarmed():
     harness = make_harness(3000)
     while (response := call_or_error(harness, "Put", PUT)) != rpc_errors.NO_SPACE:
         assert isinstance(response, pb.PutResponse)
-    harness.member.turn()
+    harness.member.iterate()
     alarm = (harness.member.member_id, 1)
     assert harness.v3.alarms == [alarm], "raised once, through the log"
     size = harness.v3.size
@@ -65,14 +65,14 @@ def test_full_store_rejects_puts_until_the_alarm_is_disarmed():
     assert call_or_error(harness, "Put", pb.PutRequest(key=b"b")) == rpc_errors.NO_SPACE
     disarm = pb.AlarmRequest(action=2, memberID=alarm[0], alarm=alarm[1])
     harness.member.propose("v3", pb.Request(alarm=disarm).SerializeToString())
-    harness.member.turn()
+    harness.member.iterate()
     assert isinstance(call_or_error(harness, "Put", PUT), pb.PutResponse)
     assert grant.TTL == 60
 
 
 def change(harness, **request):
     harness.member.propose("v3", pb.Request(**request).SerializeToString())
-    harness.member.turn()
+    harness.member.iterate()
 
 
 def test_leases_are_limited_to_a_quarter_of_the_quota_without_an_alarm():
@@ -144,7 +144,7 @@ def test_concurrent_ignore_value_puts_cannot_exceed_the_quota(method):
         request = pb.TxnRequest(success=[pb.RequestOp(request_txn=inner)])
     responses = [harness.start(method, request) for _ in range(20)]
     for _ in range(50):
-        harness.member.turn()
+        harness.member.iterate()
         harness.clock.advance(0)
     assert 80_000 < harness.v3.size < 100_000
     assert [rpc_errors.NO_SPACE] in responses
@@ -170,7 +170,7 @@ def test_exceeding_the_quota_by_reservations_raises_no_alarm():
     responses = [harness.start("Put", PUT) for _ in range(30)]
     assert [rpc_errors.NO_SPACE] in responses
     harness.member.fail(Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=True))
-    harness.member.turn()
+    harness.member.iterate()
     assert harness.v3.alarms == []
     assert isinstance(call_or_error(harness, "Put", PUT), pb.PutResponse)
 

@@ -44,7 +44,7 @@ def stream(harness, outlet, **request):
 
 def run(harness):
     for _ in range(50):
-        harness.member.turn()
+        harness.member.iterate()
         harness.clock.advance(0)
 
 
@@ -83,7 +83,7 @@ def test_chunks_stay_bounded_when_large_values_follow_small_ones(harness):
 def test_all_chunks_show_one_revision_despite_concurrent_writes(harness):
     outlet = Outlet()
     call = stream(harness, outlet)
-    harness.member.turn()
+    harness.member.iterate()
     harness.clock.advance(0)
     outlet.blocked = True
     run(harness)

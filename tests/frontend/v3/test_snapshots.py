@@ -73,15 +73,15 @@ def test_bolt_file_holds_long_keys():
 
 
 class Outlet:
-    """:ivar room: the number of responses after which the outlet blocks."""
+    """:ivar capacity: the number of responses after which the outlet blocks."""
 
-    def __init__(self, room=1 << 30):
-        self.room = room
+    def __init__(self, capacity=1 << 30):
+        self.capacity = capacity
         self.responses, self.ended = [], []
 
     @property
     def blocked(self):
-        return len(self.responses) >= self.room
+        return len(self.responses) >= self.capacity
 
     def send(self, response):
         self.responses.append(pb.SnapshotResponse.FromString(response))
@@ -199,10 +199,10 @@ def test_snapshot_omits_compacted_revisions(harness):
 def test_snapshot_is_sent_with_backpressure(harness):
     for number in range(100):
         put(harness, b"%d" % number, b"x" * 10_000)
-    outlet, call = start_snapshot(harness, Outlet(room=3))
+    outlet, call = start_snapshot(harness, Outlet(capacity=3))
     harness.clock.pump([0] * 1000)
     assert 3 <= len(outlet.responses) < 40, "no more than one step makes"
-    outlet.room = 1 << 30
+    outlet.capacity = 1 << 30
     call.resume()
     assert len(finish_snapshot(harness, outlet)[b"key"]) == 100
 
@@ -222,7 +222,7 @@ def test_concurrent_snapshots_are_limited(harness):
 def test_slow_snapshot_times_out(harness):
     """Otherwise a client that does not read would pin compacted history forever."""
     put(harness, b"a", b"x" * 100_000)
-    slow, _ = start_snapshot(harness, Outlet(room=1))
+    slow, _ = start_snapshot(harness, Outlet(capacity=1))
     quick, _ = start_snapshot(harness)
     finish_snapshot(harness, quick)
     harness.clock.advance(snapshot_stream.SECONDS_MAX)
@@ -240,9 +240,9 @@ def test_slow_snapshot_times_out(harness):
 def test_canceled_snapshot_sends_nothing_more(harness, responses):
     for number in range(50):
         put(harness, b"%d" % number, b"x" * 100_000)
-    outlet, call = start_snapshot(harness, Outlet(room=responses))
+    outlet, call = start_snapshot(harness, Outlet(capacity=responses))
     harness.clock.pump([0] * 100)
-    outlet.room = 1 << 30
+    outlet.capacity = 1 << 30
     call.stop()
     sent = len(outlet.responses)
     assert sent >= responses

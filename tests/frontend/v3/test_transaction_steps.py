@@ -79,7 +79,7 @@ def test_the_ranges_of_a_transaction_are_evaluated_in_steps(harness, txn):
         applied = AppliedResult(1, 1, apply(harness, txn=txn))
         assert count_executed_lines(lambda: waiting.callback(applied)) < STEP_LINES_MAX
     else:
-        assert count_executed_lines(harness.member.turn) < STEP_LINES_MAX
+        assert count_executed_lines(harness.member.iterate) < STEP_LINES_MAX
     assert longest_step_lines(harness) < STEP_LINES_MAX
     assert len(outcome[0].responses) == len(txn.success)
 

@@ -39,7 +39,7 @@ class GuardedMethods:
             }
         )
 
-    def ask(self, path, request=None, **metadata):
+    def fetch(self, path, request=None, **metadata):
         """Call a method, and return its response or its error."""
         outcome = []
         response = self.rpcs[path].unary(Caller(metadata=metadata), request)
@@ -59,30 +59,30 @@ def test_only_v2_root_may_write_while_only_v2_auth_is_enabled():
     guarded = GuardedMethods()
     for path in METHODS.keys() - {AUTHENTICATE}:
         changes = not METHODS[path].traits & READ_ONLY_TRAITS
-        assert is_denied(guarded.ask(path)) == changes
-        assert guarded.ask(path, authorization=ROOT) == path.encode()
-        assert guarded.ask(path, token=ROOT) == path.encode()
+        assert is_denied(guarded.fetch(path)) == changes
+        assert guarded.fetch(path, authorization=ROOT) == path.encode()
+        assert guarded.fetch(path, token=ROOT) == path.encode()
     assert V2_ROOT_REQUIRED.status == Status.PERMISSION_DENIED
 
 
 def test_any_client_may_list_alarms():
     alarm = "/etcdserverpb.Maintenance/Alarm"
-    assert GuardedMethods().ask(alarm, pb.AlarmRequest()) == alarm.encode()
-    assert is_denied(GuardedMethods().ask(alarm, pb.AlarmRequest(action="ACTIVATE")))
+    assert GuardedMethods().fetch(alarm, pb.AlarmRequest()) == alarm.encode()
+    assert is_denied(GuardedMethods().fetch(alarm, pb.AlarmRequest(action="ACTIVATE")))
 
 
 def test_membership_changes_need_v2_root_even_with_v3_auth():
     guarded = GuardedMethods(v3=True)
     for path, method in METHODS.items():
         is_shared = "members" in method.traits
-        assert is_denied(guarded.ask(path, token=b"abc.7")) == is_shared
+        assert is_denied(guarded.fetch(path, token=b"abc.7")) == is_shared
 
 
 @pytest.mark.parametrize("v3", [False, True])
 def test_guard_allows_everything_while_v2_auth_is_disabled(v3):
     guarded = GuardedMethods(v2=False, v3=v3)
     for path in METHODS:
-        assert guarded.ask(path) == path.encode()
+        assert guarded.fetch(path) == path.encode()
 
 
 def test_streaming_methods_are_exempt_from_the_guard():
@@ -99,19 +99,19 @@ def test_v2_root_can_authenticate_and_use_the_token():
     """This lets ``etcdctl --user`` create the v3 users."""
     guarded = GuardedMethods()
     request = pb.AuthenticateRequest(name="root", password="pw")
-    response = guarded.ask(AUTHENTICATE, request)
+    response = guarded.fetch(AUTHENTICATE, request)
     token = pb.AuthenticateResponse.FromString(join_chunks(response)).token
-    assert guarded.ask(PUT, token=token.encode()) == PUT.encode()
+    assert guarded.fetch(PUT, token=token.encode()) == PUT.encode()
 
 
 def test_authenticate_by_other_users_falls_through_to_v3_auth():
     request = pb.AuthenticateRequest(name="ann", password="pw")
-    assert GuardedMethods().ask(AUTHENTICATE, request) == AUTHENTICATE.encode()
+    assert GuardedMethods().fetch(AUTHENTICATE, request) == AUTHENTICATE.encode()
 
 
 def test_asynchronous_password_check_can_succeed_deny_or_fail():
-    assert GuardedMethods(prove=lambda *_: succeed("root")).ask(PUT) == PUT.encode()
-    assert is_denied(GuardedMethods(prove=lambda *_: succeed(None)).ask(PUT))
+    assert GuardedMethods(prove=lambda *_: succeed("root")).fetch(PUT) == PUT.encode()
+    assert is_denied(GuardedMethods(prove=lambda *_: succeed(None)).fetch(PUT))
     busy = Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=False)
-    response = GuardedMethods(prove=lambda *_: fail(busy)).ask(PUT)
+    response = GuardedMethods(prove=lambda *_: fail(busy)).fetch(PUT)
     assert response.rejection == translate_error(busy)

@@ -12,10 +12,10 @@ class Outlet:
     blocked = False
 
     def __init__(self):
-        self.told = []
+        self.notified = []
 
     def send(self, response):
-        self.told.append(pb.WatchResponse.FromString(response))
+        self.notified.append(pb.WatchResponse.FromString(response))
 
 
 @pytest.fixture
@@ -31,8 +31,8 @@ def test_watchers_without_an_id_are_assigned_consecutive_ids(harness):
     for _ in range(3):
         create = pb.WatchCreateRequest(key=b"a")
         call.received(pb.WatchRequest(create_request=create))
-    assert [told.watch_id for told in outlet.told] == [0, 1, 2]
-    assert not any(told.canceled for told in outlet.told)
+    assert [told.watch_id for told in outlet.notified] == [0, 1, 2]
+    assert not any(told.canceled for told in outlet.notified)
 
 
 def test_a_new_store_can_be_watched_from_its_first_revision(harness):
@@ -47,6 +47,6 @@ def test_a_new_store_can_be_watched_from_its_first_revision(harness):
     harness.v3.apply(index=1, time_ns=0, body=put)
     while harness.v3.publish():
         pass
-    created, event = outlet.told
+    created, event = outlet.notified
     assert created.created
     assert event.events[0].kv.mod_revision == 2

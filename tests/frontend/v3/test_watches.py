@@ -28,13 +28,13 @@ class Outlet:
 
     def __init__(self):
         self.blocked = False
-        self.told = []
+        self.notified = []
         self.ended = []
 
     def send(self, response):
-        if self.told is None:
+        if self.notified is None:
             raise ZeroDivisionError
-        self.told.append(pb.WatchResponse.FromString(join_chunks(response)))
+        self.notified.append(pb.WatchResponse.FromString(join_chunks(response)))
 
     def end(self, rejection=None):
         self.ended.append(rejection)
@@ -92,7 +92,7 @@ class WatchHarness:
         for _ in range(2):
             self.v3.release_undelivered()
 
-    def turn(self):
+    def iterate(self):
         """Run all pending work without advancing the clock."""
         while self.v3.publish() or self.v3.has_garbage:
             self.v3.collect_garbage(100)
@@ -101,9 +101,9 @@ class WatchHarness:
 
     def take_responses(self, outlet=None):
         """Return ``(watch ID, summary)`` for each response since the last call."""
-        self.turn()
+        self.iterate()
         outlet = outlet or self.outlet
-        told, outlet.told = outlet.told, []
+        told, outlet.notified = outlet.notified, []
         return [(item.watch_id, summarize(item)) for item in told]
 
 
@@ -171,7 +171,7 @@ def test_watcher_of_a_future_revision_gets_no_earlier_events(harness):
     harness.clock.advance(700)
     assert harness.take_responses() == [(0, "created")]
     harness.put(b"a")
-    harness.turn()
+    harness.iterate()
     harness.clock.advance(1)
     # Revision 4 counts as delivered, so a client that resumes after it misses nothing.
     assert harness.take_responses()[:1] == [(-1, "progress 4")]
@@ -196,7 +196,7 @@ def test_progress_response_follows_the_events_of_all_watchers(harness):
     harness.put(b"b")
     harness.request_progress()
     harness.clock.advance(PROGRESS_SECONDS)
-    assert harness.outlet.told == []
+    assert harness.outlet.notified == []
     harness.take_responses()
     harness.clock.advance(PROGRESS_SECONDS)
     assert harness.take_responses() == [(-1, "progress 3")]
@@ -245,10 +245,10 @@ def test_watcher_too_slow_for_a_compaction_is_canceled(harness):
     harness.outlet.blocked = True
     for _ in range(5):
         harness.put(b"a")
-        harness.turn()
+        harness.iterate()
     harness.compact(5)
     harness.expire_stalled_watchers()
-    harness.turn()
+    harness.iterate()
     harness.outlet.blocked = False
     harness.call.resume()
     assert harness.take_responses() == [(0, "canceled 5")]
@@ -263,10 +263,10 @@ def test_each_compacted_watcher_is_canceled_exactly_once(harness):
     harness.outlet.blocked = True
     harness.put(b"a")
     harness.put(b"a")
-    harness.turn()
+    harness.iterate()
     harness.compact(3)
     harness.expire_stalled_watchers()
-    harness.turn()
+    harness.iterate()
     harness.outlet.blocked = False
     harness.call.resume()
     assert sorted(harness.take_responses()) == [
@@ -280,7 +280,7 @@ def test_deletion_at_the_compacted_revision_is_delivered(harness):
     harness.delete(b"a")
     harness.put(b"b")
     harness.compact(3)
-    harness.turn()
+    harness.iterate()
     assert not harness.v3.has_garbage
     harness.watch(start_revision=3)
     assert harness.take_responses() == [(0, "created"), (0, "-a3")]
@@ -323,7 +323,7 @@ def test_compacted_snapshot_cancels_watchers_that_missed_events(
     for _ in range(7):
         other.put(b"a")
     other.compact(6)
-    other.turn()
+    other.iterate()
     section = other.v3.snapshot()
     run_to_completion(
         harness.v3.prepare_restore(version=section.version, chunks=section.chunks)
@@ -363,9 +363,9 @@ def test_events_include_prev_kv_only_if_requested(harness):
     harness.put(b"a", value=b"2")
     harness.delete(b"a")
     harness.put(b"a", value=b"3")
-    harness.turn()
+    harness.iterate()
     events = {0: [], 1: []}
-    for response in harness.outlet.told:
+    for response in harness.outlet.notified:
         events[response.watch_id] += response.events
     assert [event.prev_kv.value for event in events[0]] == [b"1", b"2", b""]
     assert not events[0][2].HasField("prev_kv")
@@ -381,17 +381,17 @@ def test_prev_kv_is_delivered_even_if_a_compaction_follows(
     keys = [b"a%d" % item for item in range(SHORT_PREVIOUS + 1)]
     harness.put(*keys, value=b"1")
     harness.watch(b"a", b"b", prev_kv=True)
-    harness.turn()
-    del harness.outlet.told[:]
+    harness.iterate()
+    del harness.outlet.notified[:]
     for key in keys:
         harness.put(key, value=b"2")
     harness.delete(b"a", b"b")
     harness.compact(harness.v3.revision)
-    harness.turn()
-    events = [event for item in harness.outlet.told for event in item.events]
+    harness.iterate()
+    events = [event for item in harness.outlet.notified for event in item.events]
     before = [event.prev_kv.value for event in events]
     assert before == [b"1"] * len(keys) + [b"2"] * len(keys)
-    harness.turn()
+    harness.iterate()
     assert harness.v3.size == harness.v3.live_size
 
 
@@ -428,10 +428,10 @@ def test_long_history_is_split_at_revision_boundaries(harness):
     for keys in (b"ab", b"cd", b"efghijkl", b"m", b"n"):
         harness.put(*[bytes((key,)) for key in keys], value=b"x" * 15)
     harness.put(b"0")
-    harness.turn()
+    harness.iterate()
     harness.watch(b"a", b"z", start_revision=2)
-    harness.turn()
-    revisions = [item.header.revision for item in harness.outlet.told]
+    harness.iterate()
+    revisions = [item.header.revision for item in harness.outlet.notified]
     assert revisions == [7, 2, 3, 4, 7]
     assert [events for _, events in harness.take_responses()] == [
         "created",
@@ -462,7 +462,7 @@ def test_catch_up_responses_stay_below_4_mib(harness):
     sizes = []
     harness.outlet.send = lambda response: sizes.append(encoded_size(response))
     harness.watch(start_revision=2, prev_kv=True)
-    harness.turn()
+    harness.iterate()
     assert sum(sizes) > 15 * 700_000
     assert max(sizes) < 4 << 20
 
@@ -477,7 +477,7 @@ def test_large_prev_kv_values_are_sent_in_valid_chunks(harness):
     for _ in range(2):
         harness.watch(b"a", b"\0", prev_kv=True)
     harness.delete(b"a", b"\0")
-    harness.turn()
+    harness.iterate()
     responses = messages[-2:]
     assert all(isinstance(item, ChunkedMessage) for item in responses)
     for response in responses:
@@ -502,7 +502,7 @@ def test_large_records_are_shared_between_watchers(harness):
     harness.delete(b"a", b"b")
     tracemalloc.start()
     try:
-        harness.turn()
+        harness.iterate()
         waiting, _ = tracemalloc.get_traced_memory()
         being_sent = [[next(item.chunks), next(item.chunks)] for item in sent]
         begun, _ = tracemalloc.get_traced_memory()
@@ -530,7 +530,7 @@ def test_later_responses_wait_for_a_large_revision_to_be_encoded(harness):
     while harness.v3.publish():
         pass
     harness.request_progress()
-    assert harness.outlet.told == []
+    assert harness.outlet.notified == []
     heard = harness.take_responses()
     harness.clock.advance(PROGRESS_SECONDS)
     assert heard + harness.take_responses() == [
@@ -618,7 +618,7 @@ def test_one_address_can_take_only_half_of_the_free_watcher_slots(harness):
         create = pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"a"))
         for _ in range(400):
             call.received(create)
-        created = sum(not item.canceled for item in outlet.told)
+        created = sum(not item.canceled for item in outlet.notified)
         assert created == count
         if not count:
             break
@@ -645,7 +645,7 @@ def test_internal_error_ends_only_the_affected_watch_call(harness, logged_failur
     call.received(pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"a")))
     harness.take_responses()
     harness.take_responses(other)
-    harness.outlet.told = None
+    harness.outlet.notified = None
     harness.put(b"a")
     assert harness.take_responses(other) == [(0, "+a2")]
     assert harness.outlet.ended[0].status == rpc_errors.Status.INTERNAL
@@ -656,9 +656,9 @@ def test_internal_error_ends_only_the_affected_watch_call(harness, logged_failur
 def test_repeated_internal_error_does_not_crash_the_member(harness, logged_failures):
     harness.watch()
     harness.take_responses()
-    harness.outlet.told = harness.outlet.ended = None
+    harness.outlet.notified = harness.outlet.ended = None
     harness.put(b"a")
-    harness.turn()
+    harness.iterate()
     assert harness.service.watcher_count == 0
     assert len(logged_failures) == 2
     logged_failures.clear()
@@ -672,13 +672,13 @@ def test_internal_error_during_catch_up_ends_the_affected_calls(
     """
     other, call = harness.open()
     harness.put(b"a")
-    harness.turn()
+    harness.iterate()
     harness.watch()
     with monkeypatch.context() as broken:
         broken.setattr(WatcherGroup, "_collect_changes", lambda *_: 1 // 0)
         harness.watch(start_revision=2)
         harness.watch(start_revision=2)
-        harness.turn()
+        harness.iterate()
     assert [item.status for item in harness.outlet.ended] == [
         rpc_errors.Status.INTERNAL
     ]
@@ -704,7 +704,7 @@ def test_a_long_revision_is_not_copied_for_each_watcher(harness):
     """Each of 20 slow watchers receives 3,000 deletions."""
     for number in range(3000):
         harness.put(b"%0100d" % number)
-    harness.turn()
+    harness.iterate()
     outlet = harness.outlet
     for _ in range(20):
         harness.watch(b"0", b"1", prev_kv=True)
@@ -713,7 +713,7 @@ def test_a_long_revision_is_not_copied_for_each_watcher(harness):
     harness.delete(b"0", b"1")
     tracemalloc.start()
     try:
-        harness.turn()
+        harness.iterate()
         kept, _ = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
@@ -765,7 +765,7 @@ def test_progress_waits_for_a_confirmed_watcher_that_falls_behind(harness, check
     assert checks == [5, 4]
     harness.outlet.blocked = True
     harness.put(b"a")
-    harness.turn()
+    harness.iterate()
     harness.outlet.blocked = False
     for _ in range(9):
         harness.clock.advance(PROGRESS_SECONDS)
@@ -793,7 +793,7 @@ def test_many_watchers_are_canceled_in_batches(harness, checks):
         harness.watch()
     harness.call.stop()
     assert harness.service.watcher_count == 3
-    harness.turn()
+    harness.iterate()
     assert harness.service.watcher_count == 0
 
 
@@ -806,7 +806,7 @@ def test_progress_notifications_are_sent_in_batches(harness, checks, monkeypatch
     call_later = harness.clock.callLater
 
     def count(*call):
-        told.append(len(harness.outlet.told))
+        told.append(len(harness.outlet.notified))
         return call_later(*call)
 
     monkeypatch.setattr(harness.clock, "callLater", count)

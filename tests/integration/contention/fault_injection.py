@@ -62,8 +62,8 @@ class FaultInjectionRun:
         frozen_seconds: float = 4.5,
     ) -> None:
         self._servers = list(servers)
-        self._folder = directory
-        self._chance = random.Random(seed)
+        self._directory = directory
+        self._random = random.Random(seed)
         self._seconds = seconds
         self._frozen_seconds = frozen_seconds
         self.faults: list[str] = []
@@ -97,14 +97,14 @@ class FaultInjectionRun:
         :return: the workers' merged logs.
         :raises Failed: if a worker fails or a condition is not reached in time.
         """
-        self._folder.mkdir(parents=True)
+        self._directory.mkdir(parents=True)
         try:
             for worker in self._workers:
                 worker.start()
             self._await(BEGIN_SECONDS, self._all_started)
             self._inject_faults()
             self._await(SETTLE_SECONDS, enough)
-            (self._folder / CALM).touch()
+            (self._directory / CALM).touch()
             self._await(SETTLE_SECONDS, at_rest)
             for worker in self._workers:
                 worker.end()
@@ -119,7 +119,7 @@ class FaultInjectionRun:
         killed: dict[str, float] = {}
         for worker in self._workers:
             killed |= worker.killed
-        return RunLog.read(self._folder, killed)
+        return RunLog.read(self._directory, killed)
 
     def _await(self, seconds: float, come: Callable[[RunLog], bool]) -> None:
         deadline = time.monotonic() + seconds
@@ -148,7 +148,7 @@ class FaultInjectionRun:
         waiting: list[str] = []
         while time.monotonic() < end or (self._seconds and self._pending_faults):
             if not waiting:
-                waiting = self._chance.sample(FAULTS, len(FAULTS))
+                waiting = self._random.sample(FAULTS, len(FAULTS))
             self._pause(0.2, 0.8)
             fault = waiting.pop()
             self.faults.append(fault)
@@ -176,12 +176,12 @@ class FaultInjectionRun:
         able = [worker for worker in self._workers if worker.thaw_at is None]
         if not able:
             return
-        worker = self._chance.choice(able)
+        worker = self._random.choice(able)
         if how == "kill":
             worker.kill()
             worker.start()
         else:
-            worker.freeze(self._chance.uniform(0.5, self._frozen_seconds))
+            worker.freeze(self._random.uniform(0.5, self._frozen_seconds))
 
     def _freeze_holder(self) -> None:
         """
@@ -195,8 +195,8 @@ class FaultInjectionRun:
             found = [item for item in found if item.thaw_at is None]
             if found:
                 least = 0.75 * self._frozen_seconds
-                seconds = self._chance.uniform(least, self._frozen_seconds)
-                self._chance.choice(found).freeze(seconds)
+                seconds = self._random.uniform(least, self._frozen_seconds)
+                self._random.choice(found).freeze(seconds)
                 return
             self._pause(0.02, 0.02)
         self._inject_worker_fault("freeze")
@@ -204,7 +204,7 @@ class FaultInjectionRun:
     def _inject_member_fault(self, how: str, *, leads: bool) -> None:
         names = [item.leader_name() for item in self._servers]
         fitting = [item for item in self._servers if (item.name in names) == leads]
-        server = self._chance.choice(fitting or self._servers)
+        server = self._random.choice(fitting or self._servers)
         if how == "kill":
             server.kill()
             self._pause(0.0, 1.5)
@@ -219,7 +219,7 @@ class FaultInjectionRun:
 
     def _pause(self, least_seconds: float, most_seconds: float) -> None:
         """Sleep for a random time, resuming frozen workers as they become due."""
-        end = time.monotonic() + self._chance.uniform(least_seconds, most_seconds)
+        end = time.monotonic() + self._random.uniform(least_seconds, most_seconds)
         while (now := time.monotonic()) < end:
             for worker in self._workers:
                 if worker.thaw_at is not None and worker.thaw_at <= now:

@@ -39,7 +39,7 @@ class HistoryRecorder:
 
     def __init__(self, servers: Sequence[Server], directory: str, seed: int) -> None:
         self._ports = [item.port for item in servers]
-        self._chance = random.Random(f"{seed} chronicle")
+        self._random = random.Random(f"{seed} chronicle")
         self._directory = directory
         self._next = 1 + max(item.etcd_index() for item in servers)
         self._over = threading.Event()
@@ -57,10 +57,10 @@ class HistoryRecorder:
 
     def finish(self) -> list[HistoryEvent]:
         """Write a sentinel key, wait for its event, and return all events before it."""
-        client = Client(self._ports, self._chance)
+        client = Client(self._ports, self._random)
         deadline = time.monotonic() + END_SECONDS
         while not any(item.key == self._last for item in self.events):
-            client.ask("PUT", f"/v2/keys{self._last}?prevExist=false", value="")
+            client.fetch("PUT", f"/v2/keys{self._last}?prevExist=false", value="")
             if self._problem or time.monotonic() > deadline:
                 raise WorkerFailed(
                     f"the chronicle ends at {self._next}: {self._problem}"
@@ -71,10 +71,10 @@ class HistoryRecorder:
         return self.events[:-1]
 
     def _read(self) -> None:
-        client = Client(self._ports, self._chance)
+        client = Client(self._ports, self._random)
         path = f"/v2/keys{self._directory}?wait=true&recursive=true&waitIndex="
         while not self._over.is_set():
-            response = client.ask("GET", f"{path}{self._next}", seconds=2.0)
+            response = client.fetch("GET", f"{path}{self._next}", seconds=2.0)
             if response.status == 0 or response.status >= 500:
                 continue
             if response.status != 200:

@@ -45,12 +45,12 @@ class LossyHttpClient:
 
     def __init__(self, http, chance: random.Random, share: float) -> None:
         self._http = http
-        self._chance = chance
+        self._random = chance
         self._share = share
 
     def request(self, method: str, url: str, **options: object) -> Deferred:
         asked = self._http.request(method, url, **options)
-        if method != "GET" and self._chance.random() < self._share:
+        if method != "GET" and self._random.random() < self._share:
             asked.addCallback(self._lose)
         return asked
 
@@ -69,7 +69,7 @@ class RoleContext:
     The context passed to each worker role.
 
     :ivar over: True once the worker is shutting down.
-    :ivar chance: the role's own seeded random generator.
+    :ivar random: the role's own seeded random generator.
     :ivar who: the process's ID, made of ``name`` and a restart counter.
     :ivar peers: the names of all workers, including this one.
     :ivar root: the directory that contains all keys of the run.
@@ -85,7 +85,7 @@ class RoleContext:
         self.name = self.who.partition(".")[0]
         self.peers = settings["peers"]
         self.root = settings["root"]
-        self.chance = random.Random(f"{settings['seed']} {self.who} {role}")
+        self.random = random.Random(f"{settings['seed']} {self.who} {role}")
         self.over = False
         self._calm = Path(settings["folder"]) / CALM
         self._waiting: set[Deferred] = set()
@@ -119,7 +119,7 @@ class RoleContext:
             self._waiting.discard(waited)
 
     async def pause(self, least_seconds: float, most_seconds: float) -> None:
-        seconds = self.chance.uniform(least_seconds, most_seconds)
+        seconds = self.random.uniform(least_seconds, most_seconds)
         await self.wait_or_stop(deferLater(reactor, seconds))
 
 

@@ -129,7 +129,7 @@ async def toggle_barrier(work: RoleContext) -> None:
 async def wait_at_barriers(work: RoleContext) -> None:
     """Repeatedly wait at a random worker's barrier."""
     while not work.calm:
-        name = work.chance.choice(work.peers)
+        name = work.random.choice(work.peers)
         barrier = Barrier(work.client, f"{work.root}/gate/{name}")
         work.note("waiting", gate=name)
         await work.wait_or_stop(barrier.wait())
@@ -144,7 +144,7 @@ async def put(work: RoleContext) -> None:
     serial = 0
     while not work.calm:
         serial += 1
-        kind = POISON if work.chance.random() < 0.05 else "good"
+        kind = POISON if work.random.random() < 0.05 else "good"
         text = f"{work.who}-{serial}-{kind}"
         work.note("putting", text=text)
         try:
@@ -167,7 +167,7 @@ async def process_items(work: RoleContext) -> None:
         text = claim.item.text
         log_hold(work, f"item {text}", claim, attempts=claim.item.attempts)
         await work.pause(0.02, 0.1)
-        if text.endswith(POISON) or work.chance.random() < 0.1:
+        if text.endswith(POISON) or work.random.random() < 0.1:
             await claim.release()
             continue
         work.note("worked", text=text)

@@ -161,7 +161,7 @@ async def log_subscription(
         work.note("listens", of=of, after=begun, by="")
         while True:
             log_item(work, of, await work.wait_or_stop(subscription.next()), by="")
-            if work.chance.random() < dozes and not work.calm:
+            if work.random.random() < dozes and not work.calm:
                 await work.pause(1.0, 3.0)
                 await until_removed(work, of, subscription.position)
     finally:
@@ -199,7 +199,7 @@ async def consume(work: RoleContext) -> None:
             for _ in range(BEFORE_RESUMING):
                 item = await work.wait_or_stop(subscription.next())
                 log_item(work, KEPT, item, by=work.name)
-                if work.chance.random() < 0.5:
+                if work.random.random() < 0.5:
                     work.note("finishing", by=work.name, position=item.position)
                     await work.wait_or_stop(subscription.done(item))
                     work.note("finished", by=work.name, position=item.position)
@@ -242,10 +242,10 @@ async def configure(work: RoleContext) -> None:
     while left:
         serial += 1
         calm = work.calm
-        name = min(left) if calm else work.chance.choice(KEYS)
+        name = min(left) if calm else work.random.choice(KEYS)
         key = f"{work.name}/{name}"
         path = f"{work.root}/config/{key}"
-        value = None if work.chance.random() < 0.2 and not calm else str(serial)
+        value = None if work.random.random() < 0.2 and not calm else str(serial)
 
         async def send(path: str = path, value: str | None = value) -> Response:
             if value is None:

@@ -61,7 +61,7 @@ def test_ordinary_klein_route_reads_and_writes_its_request(example):
         "PUT /v2/auth/plain?a=b HTTP/1.1\r\nHost: k\r\nX-Sent: 1\r\n"
         "Content-Length: 4\r\n\r\nbody"
     )
-    (response,) = parse_responses(client.said)
+    (response,) = parse_responses(client.output)
     assert (response.status, response["X-Seen"]) == (201, "1")
     assert response.body == b"::1 /v2/auth/plain?a=b body"
 

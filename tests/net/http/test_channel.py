@@ -32,7 +32,7 @@ def test_pipelined_requests_are_served_in_order_and_see_earlier_writes(port, rea
     client.send(put("/a", "value=1") + get("/v2/keys/a") + put("/a", "value=2"))
     assert len(port.member.proposals) == 1
     port.settle()
-    responses = read(client.said)
+    responses = read(client.output)
     assert [a.status for a in responses] == [201, 200, 200]
     assert b'"value":"1"' in responses[1].body
     assert b'"prevNode"' in responses[2].body
@@ -46,19 +46,19 @@ def test_responses_of_one_iteration_are_sent_in_one_write(port):
 def test_connection_yields_after_pipelined_max_requests(make_port, read):
     port = make_port(pipelined_max=4)
     client = port.connect().send(get() * 10)
-    assert len(read(client.said)) == 4
+    assert len(read(client.output)) == 4
     client.send(get())
-    assert client.said == b""
+    assert client.output == b""
     port.clock.advance(0)  # Clock runs both remaining iterations here
-    assert len(read(client.said)) == 7
+    assert len(read(client.output)) == 7
     assert client.wire.writes == 3
-    assert client.send(get()).said
+    assert client.send(get()).output
 
 
 def test_connection_does_not_yield_at_exactly_pipelined_max(make_port, read):
     port = make_port(pipelined_max=4)
     client = port.connect().send(get() * 4)
-    assert len(read(client.said)) == 4
+    assert len(read(client.output)) == 4
     assert not port.clock.getDelayedCalls()
 
 
@@ -67,34 +67,34 @@ def test_buffered_requests_pause_the_transport_until_processed(port, read):
     big = put("/b", f"value={'x' * 70_000}")
     client.send(big)
     assert not client.wire.reading
-    assert client.send(get()).said == b""
+    assert client.send(get()).output == b""
     port.settle()
-    assert [a.status for a in read(client.said)] == [201, 201, 200]
+    assert [a.status for a in read(client.output)] == [201, 201, 200]
     assert client.wire.reading
 
 
 def test_no_request_starts_while_the_client_is_not_reading(port, read):
     port.request("PUT", "/v2/keys/a", f"value={'x' * 30_000}")
     client = port.connect()
-    client.wire.room = 1000
+    client.wire.capacity = 1000
     client.send(get("/v2/keys/a") * 4 + put("/b", "value=1"))
-    assert len(read(client.said)) == 3  # the first write of over 64 KiB blocked it
+    assert len(read(client.output)) == 3  # the first write of over 64 KiB blocked it
     assert not port.member.proposals
     client.send(get() + " " * 70_000)
     assert not client.wire.reading
     client.wire.client_reads()
-    assert len(read(client.said)) == 1
+    assert len(read(client.output)) == 1
     port.settle()
-    assert [a.status for a in read(client.said)] == [201, 200]
+    assert [a.status for a in read(client.output)] == [201, 200]
 
 
 def test_pending_response_is_sent_even_if_client_is_not_reading(port):
     client = port.connect().send(put("/a", "value=1") + get())
     client.protocol.pauseProducing()
-    port.member.turn()
-    assert client.said.count(b"HTTP/1.1") == 1
+    port.member.iterate()
+    assert client.output.count(b"HTTP/1.1") == 1
     client.wire.client_reads()
-    assert client.said.count(b"HTTP/1.1") == 1
+    assert client.output.count(b"HTTP/1.1") == 1
 
 
 # -- limits -------------------------------------------------------------------------
@@ -104,10 +104,10 @@ def test_long_request_line_is_accepted_up_to_the_limit(make_port, read):
     """etcd, in contrast, drops a connection whose first line is this long."""
     port = make_port(request_line_bytes_max=10_000)
     fits = "x" * (10_000 - len("GET /version? HTTP/1.1"))
-    said, end = port.ask(get(f"/version?{fits}"))
+    said, end = port.fetch(get(f"/version?{fits}"))
     assert read(said)[0].status == 200
     assert end == "open"
-    said, end = port.ask(get(f"/version?{fits}x"))
+    said, end = port.fetch(get(f"/version?{fits}x"))
     assert said.startswith(b"HTTP/1.1 431 ")
     assert end == "half"
 
@@ -116,31 +116,31 @@ def test_long_request_line_is_accepted_up_to_the_limit(make_port, read):
 def test_headers_over_the_size_limit_get_431(make_port, read, complete):
     port = make_port(header_bytes_max=5_000)
     fits = 5_000 - len(get("/version", "A: \r\n")) + 2 + 2
-    said, _ = port.ask(get("/version", f"A: {'x' * fits}\r\n"))
+    said, _ = port.fetch(get("/version", f"A: {'x' * fits}\r\n"))
     assert read(said)[0].status == 200
     data = get("/version", f"A: {'x' * (fits + 1)}\r\n")
-    said, end = port.ask(data if complete else data[:-2])
+    said, end = port.fetch(data if complete else data[:-2])
     assert said.startswith(b"HTTP/1.1 431 Request Header Fields Too Large\r\n")
     assert end == "half"
 
 
 def test_unterminated_request_line_gets_431(make_port):
     port = make_port(request_line_bytes_max=5_000)
-    said, _ = port.ask("x" * 5_001)
+    said, _ = port.fetch("x" * 5_001)
     assert said.startswith(b"HTTP/1.1 431 ")
 
 
 def test_too_many_header_fields_get_431(make_port, read):
     port = make_port(header_count_max=10)
-    assert read(port.ask(get("/version", "A: b\r\n" * 9))[0])[0].status == 200
-    assert port.ask(get("/version", "A: b\r\n" * 10))[0].startswith(b"HTTP/1.1 431 ")
+    assert read(port.fetch(get("/version", "A: b\r\n" * 9))[0])[0].status == 200
+    assert port.fetch(get("/version", "A: b\r\n" * 10))[0].startswith(b"HTTP/1.1 431 ")
 
 
 def test_body_limit_is_enforced_before_buffering(make_port, read):
     """This covers fault H03 in ``docs/design/faults.rst``."""
     port = make_port(request_bytes_max=1000)
     form = f"value={'x' * 994}"
-    assert read(port.ask(put("/a", form))[0])[0].status == 201
+    assert read(port.fetch(put("/a", form))[0])[0].status == 201
     too_large = (
         b'{"errorCode":210,"message":"Invalid POST form",'
         b'"cause":"http: POST too large","index":0}\n'
@@ -148,20 +148,20 @@ def test_body_limit_is_enforced_before_buffering(make_port, read):
     for length in ("1001", str(2**63 - 1)):
         head = put("/a", "").replace("Length: 0", f"Length: {length}")
         client = port.connect().send(head)
-        (response,) = read(client.said)
+        (response,) = read(client.output)
         assert (response.status, response.body) == (400, too_large)
         assert response["Connection"] == "close"
         assert client.end == "half"
-        assert client.send("x" * 100_000).said == b""
+        assert client.send("x" * 100_000).output == b""
         assert client.protocol._parser.unread == 0
     head = put("/a", "").replace("Length: 0", f"Length: {2**64}")
-    assert port.ask(head)[0].startswith(b"HTTP/1.1 400 Bad Request\r\n")
+    assert port.fetch(head)[0].startswith(b"HTTP/1.1 400 Bad Request\r\n")
     # A chunked body is rejected as soon as it exceeds the limit.
     head = f"PUT /v2/keys/a HTTP/1.1\r\n{HOST}{FORM}Transfer-Encoding: chunked\r\n\r\n"
     client = port.connect().send(head + "3e8\r\n" + form + "\r\n")
-    assert client.said == b""
+    assert client.output == b""
     client.send("1\r\nx")
-    (response,) = read(client.said)
+    (response,) = read(client.output)
     assert (response.status, response.body) == (400, too_large)
 
 
@@ -170,7 +170,7 @@ def test_body_within_a_huge_limit_is_awaited(make_port):
     port = make_port(request_bytes_max=2**62)
     head = put("/a", "").replace("Length: 0", "Length: 1001")
     client = port.connect().send(head)
-    assert client.said == b""
+    assert client.output == b""
     assert client.end == "open"
 
 
@@ -180,9 +180,9 @@ def test_body_within_a_huge_limit_is_awaited(make_port):
 def test_an_unneeded_body_is_discarded_up_to_256_kib(port, read, length, waits):
     client = port.connect().send(get("/version", f"Content-Length: {length}\r\n"))
     if waits:
-        assert client.said == b""
+        assert client.output == b""
         client.send("x" * length)
-    (response,) = read(client.said)
+    (response,) = read(client.output)
     assert response.status == 200
     assert (response["Connection"] == "close") != waits
     assert client.end == ("open" if waits else "half")
@@ -192,7 +192,7 @@ def test_put_with_non_form_content_type_ignores_its_body(port, read):
     head = put("/a", "").replace("Length: 0", f"Length: {2**40}").replace("x-www", "y")
     client = port.connect().send(head)
     port.settle()
-    (response,) = read(client.said)
+    (response,) = read(client.output)
     assert response.status == 201
     assert response["Connection"] == "close"
 
@@ -201,16 +201,16 @@ def test_connections_beyond_the_limit_get_503(make_port, read):
     port = make_port(connections_max=2)
     first, second = port.connect(), port.connect()
     third = port.connect()
-    assert third.said == (
+    assert third.output == (
         b"HTTP/1.1 503 Service Unavailable\r\n"
         b"Content-Type: text/plain; charset=utf-8\r\nConnection: close\r\n\r\n"
         b"too many connections"
     )
     assert third.end == "half"
     third.lose()
-    assert first.send(get()).said
+    assert first.send(get()).output
     second.lose()
-    assert port.connect().send(get()).said.startswith(b"HTTP/1.1 200")
+    assert port.connect().send(get()).output.startswith(b"HTTP/1.1 200")
 
 
 # -- deadlines ----------------------------------------------------------------------
@@ -227,7 +227,7 @@ def test_header_deadline_is_absolute(port):
         if client.end != "open":
             break
     assert port.clock.seconds() == pytest.approx(3660, abs=11)
-    assert client.said.startswith(b"HTTP/1.1 408 Request Timeout\r\n")
+    assert client.output.startswith(b"HTTP/1.1 408 Request Timeout\r\n")
     assert client.end == "half"
 
 
@@ -257,19 +257,19 @@ def test_body_deadline_is_absolute_and_starts_after_the_headers(port):
         assert client.end == "open"
         client.send("v")
     port.clock.pump([1] * 10)
-    assert client.said.startswith(b"HTTP/1.1 408 Request Timeout\r\n")
+    assert client.output.startswith(b"HTTP/1.1 408 Request Timeout\r\n")
 
 
 def test_deadline_is_cleared_when_the_request_is_complete(port):
     client = port.connect().send(get()[:20])
     client.send(get()[20:])
-    assert client.said
+    assert client.output
     client.send(put("/a", "value=1")[:-3])
     client.send(put("/a", "value=1")[-3:])
     port.clock.pump([1] * 400)
     assert client.end == "open"
     port.settle()
-    assert client.said
+    assert client.output
     assert not port.site.deadlines
 
 
@@ -277,10 +277,10 @@ def test_request_with_a_slow_response_has_no_deadline(port):
     client = port.connect().send(put("/a", "value=1") + get()[:10])
     port.clock.pump([1] * 400)
     assert client.end == "open"
-    port.member.turn()
-    assert client.said
+    port.member.iterate()
+    assert client.output
     port.clock.pump([1] * 62)
-    assert client.said.startswith(b"HTTP/1.1 408")
+    assert client.output.startswith(b"HTTP/1.1 408")
 
 
 def test_client_that_never_closes_after_an_error_is_aborted(port):
@@ -315,21 +315,21 @@ EXPECT = "Expect: 100-continue\r\n"
 def test_a_client_that_expects_100_continue_gets_it(port, read):
     data = put("/a", "value=1", EXPECT)
     client = port.connect().send(data[:-7])
-    assert client.said == b"HTTP/1.1 100 Continue\r\n\r\n"
+    assert client.output == b"HTTP/1.1 100 Continue\r\n\r\n"
     client.send("value=1")
     port.settle()
-    assert read(client.said)[0].status == 201
+    assert read(client.output)[0].status == 201
 
 
 def test_client_that_sends_body_early_still_gets_100_continue(port, read):
     client = port.connect().send(put("/a", "value=1", EXPECT))
     port.settle()
-    assert [a.status for a in read(client.said)] == [100, 201]
+    assert [a.status for a in read(client.output)] == [100, 201]
 
 
 def test_unneeded_body_is_not_requested_with_100_continue(port, read):
     client = port.connect().send(get("/version", EXPECT + "Content-Length: 7\r\n"))
-    (response,) = read(client.said)
+    (response,) = read(client.output)
     assert response.status == 200
     assert response["Connection"] == "close"
 
@@ -337,14 +337,14 @@ def test_unneeded_body_is_not_requested_with_100_continue(port, read):
 def test_oversized_body_is_rejected_without_100_continue(make_port, read):
     port = make_port(request_bytes_max=5)
     client = port.connect().send(put("/a", "value=1", EXPECT)[:-7])
-    assert [a.status for a in read(client.said)] == [400]
+    assert [a.status for a in read(client.output)] == [400]
 
 
 def test_http_1_0_gets_no_100_continue(port):
     client = port.connect().send(
         put("/a", "value=1", EXPECT).replace("1.1", "1.0")[:-7]
     )
-    assert client.said == b""
+    assert client.output == b""
 
 
 # -- client disconnects ----------------------------------------------------------------
@@ -355,7 +355,7 @@ def test_disconnect_cancels_the_pending_request(port):
     client.lose()
     assert port.member.cancelled == 1
     port.settle()
-    assert client.said == b""
+    assert client.output == b""
     assert not port.site.connections
 
 
@@ -371,7 +371,7 @@ def test_half_closed_client_still_gets_its_responses(port, read):
     client = port.connect().send(put("/a", "value=1") + get())
     client.protocol.readConnectionLost()
     port.settle()
-    assert [a.status for a in read(client.said)] == [201, 200]
+    assert [a.status for a in read(client.output)] == [201, 200]
     assert client.end == "closed"
 
 
@@ -397,7 +397,7 @@ def test_request_truncated_by_half_close_gets_a_response_if_possible(
 ):
     client = port.connect().send(sent)
     client.protocol.readConnectionLost()
-    responses = read(client.said)
+    responses = read(client.output)
     assert [a.status for a in responses] == ([status] if status else [])
     assert all(cause in a.body for a in responses)
     assert client.end != "open"
@@ -419,7 +419,7 @@ def test_connection_close_header_after_truncated_body_matches_etcd(port, sent, s
     client = port.connect().send(sent)
     client.protocol.readConnectionLost()
     port.settle()
-    assert (b"\r\nConnection: close\r\n" in client.said) == says_so
+    assert (b"\r\nConnection: close\r\n" in client.output) == says_so
     assert client.end == "closed"
 
 
@@ -431,11 +431,11 @@ def test_requests_wait_until_the_member_is_ready(make_port, read):
     client = port.connect().send(get() + get("/v2/keys"))
     flood = port.connect().send("x" * 70_000)
     port.clock.pump([1] * 100)
-    assert client.said == b""
+    assert client.output == b""
     assert client.end == "open"
     assert not flood.wire.reading
     port.site.start_serving()
-    assert [a.status for a in read(client.said)] == [200, 200]
+    assert [a.status for a in read(client.output)] == [200, 200]
     port.clock.pump([1] * 100)
     assert flood.end == "aborted"  # its request line never ended
 
@@ -445,16 +445,16 @@ def test_early_requests_are_served_before_the_member_is_ready(make_port, read):
     port.site.early = (b"GET /version",)
     client = port.connect().send(get("/version") * 2 + get("/v2/keys") * 2)
     port.settle()
-    assert [a.status for a in read(client.said)] == [200, 200]
+    assert [a.status for a in read(client.output)] == [200, 200]
     half = port.connect().send(get("/version")[:-2])
     port.clock.pump([1] * 100)
-    assert (client.said, half.said) == (b"", b"")
+    assert (client.output, half.output) == (b"", b"")
     half.send("\r\n")
     port.settle()
-    assert [a.status for a in read(half.said)] == [200]
+    assert [a.status for a in read(half.output)] == [200]
     port.site.start_serving()
     port.settle()
-    assert [a.status for a in read(client.said)] == [200, 200]
+    assert [a.status for a in read(client.output)] == [200, 200]
     assert (client.end, half.end) == ("open", "open")
 
 
@@ -465,11 +465,11 @@ def test_drain_completes_in_flight_requests_and_closes_the_rest(port, read):
     gone: list[None] = []
     port.site.drain(5).addCallback(gone.append)
     assert (idle.end, half.end, watching.end) == ("closed", "closed", "closed")
-    assert watching.said.endswith(b"\r\n\r\n0\r\n\r\n")
+    assert watching.output.endswith(b"\r\n\r\n0\r\n\r\n")
     assert port.site.buildProtocol(None) is None
     assert busy.end == "open"
     port.settle()
-    (response,) = read(busy.said)
+    (response,) = read(busy.output)
     assert response.status == 201
     assert response["Connection"] == "close"
     assert busy.end == "closed"
@@ -514,7 +514,7 @@ def test_handler_exception_is_logged_and_returns_500(
     port.site.keys = broken
     client = port.connect().send(get("/v2/keys") + get())
     port.clock.advance(1)
-    (response,) = read(client.said)
+    (response,) = read(client.output)
     assert response.status == 500
     assert client.end == "closed"
     assert [f.type for f in logged_failures] == [ZeroDivisionError]

@@ -18,14 +18,14 @@ def ends(clients) -> list[str]:
 def test_an_address_with_all_connections_makes_room_for_others(make_port):
     port = make_port(connections_max=4)
     greedy = [port.connect("a").send(WATCH) for _ in range(4)]
-    assert all(client.said for client in greedy)
-    assert port.connect("a").said.startswith(b"HTTP/1.1 503 ")
+    assert all(client.output for client in greedy)
+    assert port.connect("a").output.startswith(b"HTTP/1.1 503 ")
     others = [port.connect("b"), port.connect("b")]
     assert ends(greedy) == ["closed", "closed", "open", "open"]
-    assert greedy[0].said == b"0\r\n\r\n"  # its client asks again with an index
-    assert all(client.send(GET).said for client in others)
+    assert greedy[0].output == b"0\r\n\r\n"  # its client asks again with an index
+    assert all(client.send(GET).output for client in others)
     # Now both have as many.
-    assert port.connect("b").said.startswith(b"HTTP/1.1 503 ")
+    assert port.connect("b").output.startswith(b"HTTP/1.1 503 ")
     assert len(port.site.connections) == 4
     for client in (*greedy, *others):
         client.lose()
@@ -36,7 +36,7 @@ def test_an_address_with_all_connections_makes_room_for_others(make_port):
 def test_many_addresses_with_one_connection_each_lose_none(make_port):
     port = make_port(connections_max=3)
     clients = [port.connect(address) for address in "abc"]
-    assert port.connect("d").said.startswith(b"HTTP/1.1 503 ")
+    assert port.connect("d").output.startswith(b"HTTP/1.1 503 ")
     assert ends(clients) == ["open"] * 3
 
 
@@ -67,10 +67,10 @@ def test_what_is_being_answered_is_never_cut_off(make_port):
     port = make_port(connections_max=2)
     clients = [port.connect("a").send(PUT + "1") for _ in range(2)]
     other = port.connect("b").send(GET)
-    assert other.said.startswith(b"HTTP/1.1 200 ")
+    assert other.output.startswith(b"HTTP/1.1 200 ")
     assert ends(clients) == ["open"] * 2
     port.settle()
-    assert all(client.said.startswith(b"HTTP/1.1 20") for client in clients)
+    assert all(client.output.startswith(b"HTTP/1.1 20") for client in clients)
     assert ends(clients) == ["closed", "open"]
 
 
@@ -93,7 +93,7 @@ def test_new_connections_of_one_address_keep_nobody_out(make_port):
     port = make_port(connections_max=4)
     clients = [port.connect("a") for _ in range(4 + REJECTIONS_MAX)]
     other = port.connect("b").send(GET)
-    assert other.said.startswith(b"HTTP/1.1 200 ")
+    assert other.output.startswith(b"HTTP/1.1 200 ")
     assert ends(clients[:4]) == ["aborted", "open", "open", "open"]
 
 

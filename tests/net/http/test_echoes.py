@@ -25,10 +25,10 @@ def longest_request_iteration_ms(
         prepare(port)
         client = port.connect()
         turn(lambda: client.send(data))
-        turn(port.member.turn)
+        turn(port.member.iterate)
         while port.is_due:
-            turn(port.next_turn)
-        assert client.said.startswith(b"HTTP/1.1 ")
+            turn(port.run_next_call)
+        assert client.output.startswith(b"HTTP/1.1 ")
 
     return longest_iteration_ms(run)
 

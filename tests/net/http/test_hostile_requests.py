@@ -67,9 +67,9 @@ def longest_request_iteration_ms(
             for call, done in calls:
                 result = call()
                 turn(lambda: done.callback(result))
-            turn(member.turn)
+            turn(member.iterate)
             if port.is_due:
-                turn(port.next_turn)
+                turn(port.run_next_call)
         assert written.data.startswith(
             b"HTTP/1.1 %b" % (b"%d" % status if status else b"")
         )
@@ -188,7 +188,7 @@ def test_huge_credentials_do_not_block_the_reactor(make_port, value):
 def test_long_user_name_is_truncated_in_failed_login_records(port):
     enable_auth(port)
     name = b64encode(b"a" * 100_000 + b":pw")
-    port.ask(get(b"/v2/keys/a", b"Authorization: Basic " + name + b"\r\n"))
+    port.fetch(get(b"/v2/keys/a", b"Authorization: Basic " + name + b"\r\n"))
     suspects = port.site._keys._authorization._authentication._checks._suspects
     assert max(len(name) for _, name in suspects) == 256
 

@@ -29,9 +29,9 @@ def get(target: str, headers: str = "") -> str:
 def output_after(seconds: int, data: str) -> Callable:
     def reach(port):
         client = port.connect().send(data)
-        assert client.said == b""
+        assert client.output == b""
         port.clock.pump([1] * seconds)
-        return client.said, client.end
+        return client.output, client.end
 
     return reach
 
@@ -40,25 +40,25 @@ def one_more_connection(port):
     held = port.connect()
     assert held.end == "open"
     client = port.connect()
-    return client.said, client.end
+    return client.output, client.end
 
 
 def one_more_watcher(port):
     held = port.connect().send(WATCH)
-    assert held.said.startswith(b"HTTP/1.1 200 ")
-    return port.ask(WATCH)
+    assert held.output.startswith(b"HTTP/1.1 200 ")
+    return port.fetch(WATCH)
 
 
 def too_many_requests(port):
     """Make the member reject a proposal as overloaded. See tests/replica/node."""
     reason = UnavailableReason.TOO_MANY_REQUESTS
-    port.member.refusal = Unavailable(reason, may_take_effect=False)
-    return port.ask(form_of(7) + "value=1")
+    port.member.rejection = Unavailable(reason, may_take_effect=False)
+    return port.fetch(form_of(7) + "value=1")
 
 
 def many_levels(port):
     body = '{"a":' * 5 + "1" + "}" * 5
-    return port.ask(
+    return port.fetch(
         f"PUT /v2/members/1f HTTP/1.1\r\n{HOST}Content-Type: application/json\r\n"
         f"Content-Length: {len(body)}\r\n\r\n{body}"
     )
@@ -69,35 +69,39 @@ def too_many_passwords(port):
     for number in range(4):  # two password checks run concurrently
         field = f"{basic_auth_header('ann', str(number))}\r\n"
         client = port.connect().send(get("/v2/keys/a", field))
-    return client.said, client.end
+    return client.output, client.end
 
 
 # Maps each option to its value, a function that hits the limit, and the expected text.
 REACHED = {
-    "request-bytes-max": (1024, lambda port: port.ask(form_of(1025)), "POST too large"),
+    "request-bytes-max": (
+        1024,
+        lambda port: port.fetch(form_of(1025)),
+        "POST too large",
+    ),
     "header-bytes-max": (
         1024,
-        lambda port: port.ask(get("/version", f"A: {'x' * 1024}\r\n")),
+        lambda port: port.fetch(get("/version", f"A: {'x' * 1024}\r\n")),
         "Too Large",
     ),
     "header-count-max": (
         8,
-        lambda port: port.ask(get("/version", "A: b\r\n" * 8)),
+        lambda port: port.fetch(get("/version", "A: b\r\n" * 8)),
         "Too Large",
     ),
     "request-line-bytes-max": (
         256,
-        lambda port: port.ask(get(f"/{'x' * 256}")),
+        lambda port: port.fetch(get(f"/{'x' * 256}")),
         "Too Large",
     ),
     "path-depth-max": (
         3,
-        lambda port: port.ask(get("/v2/keys/a/b/c/d")),
+        lambda port: port.fetch(get("/v2/keys/a/b/c/d")),
         "path has more components than path-depth-max=3",
     ),
     "path-bytes-max": (
         64,
-        lambda port: port.ask(get(f"/v2/keys/{'x' * 64}")),
+        lambda port: port.fetch(get(f"/v2/keys/{'x' * 64}")),
         "path is longer than path-bytes-max=64",
     ),
     "header-timeout": (5000, output_after(7, GET[:-2]), "Timeout"),
@@ -205,16 +209,16 @@ def test_idle_timeout_closes_connection_without_a_response(make_port):
     port = make_port(idle_timeout=10_000)
     silent, once = port.connect(), port.connect()
     port.clock.pump([1] * 6)
-    assert once.send(GET).said
+    assert once.send(GET).output
     port.clock.pump([1] * 6)
-    assert (silent.end, silent.said) == ("closed", b"")
+    assert (silent.end, silent.output) == ("closed", b"")
     assert once.end == "open"
     once.send(GET)
     port.clock.pump([1] * 9)
     assert once.end == "open"
-    assert once.said
+    assert once.output
     port.clock.pump([1] * 3)
-    assert (once.end, once.said) == ("closed", b"")
+    assert (once.end, once.output) == ("closed", b"")
     for client in (silent, once):
         client.lose()
     assert not port.site.connections
@@ -225,11 +229,11 @@ def test_idle_timeout_closes_connection_without_a_response(make_port):
 def test_idle_timeout_does_not_apply_to_a_watch(make_port):
     port = make_port(idle_timeout=10_000)
     client = port.connect().send(WATCH)
-    assert client.said
+    assert client.output
     port.clock.pump([1] * 60)
     assert client.end == "open"
     port.request("PUT", "/v2/keys/a", "value=1")
-    assert b'"value":"1"' in client.said
+    assert b'"value":"1"' in client.output
     port.clock.pump([1] * 12)
     assert client.end == "closed"
 
@@ -239,8 +243,8 @@ def test_idle_timeout_does_not_apply_to_a_slow_request(make_port):
     client = port.connect().send(form_of(7) + "value=1")
     port.clock.pump([1] * 60)
     assert client.end == "open"
-    port.member.turn()
-    assert client.said
+    port.member.iterate()
+    assert client.output
 
 
 def test_header_timeout_starts_at_the_first_byte(make_port):
@@ -251,7 +255,7 @@ def test_header_timeout_starts_at_the_first_byte(make_port):
     port.clock.pump([1] * 25)
     assert client.end == "open"
     port.clock.pump([1] * 10)
-    assert client.said.startswith(b"HTTP/1.1 408")
+    assert client.output.startswith(b"HTTP/1.1 408")
 
 
 def test_idle_timeout_does_not_apply_before_the_member_serves(make_port):
@@ -260,7 +264,7 @@ def test_idle_timeout_does_not_apply_before_the_member_serves(make_port):
     port.clock.pump([1] * 60)
     assert client.end == "open"
     port.site.start_serving()
-    assert client.said
+    assert client.output
     port.clock.pump([1] * 12)
     assert client.end == "closed"
 
@@ -271,12 +275,12 @@ def test_idle_timeout_does_not_apply_before_the_member_serves(make_port):
 def test_a_connection_has_one_watcher_at_a_time(port, read):
     """Requests pipelined behind a watch are not parsed until it ends."""
     client = port.connect().send(WATCH * 100)
-    assert len(read(client.said)) == 1
+    assert len(read(client.output)) == 1
     assert port.v2.stats.watchers == 1
     for number in range(3):
         port.request("PUT", "/v2/keys/a", f"value={number}")
         assert port.v2.stats.watchers == 1
-        assert client.said.count(b"HTTP/1.1 200 OK") == 1
+        assert client.output.count(b"HTTP/1.1 200 OK") == 1
     client.lose()
     assert port.v2.stats.watchers == 0
 
@@ -308,12 +312,12 @@ def test_oversized_json_body_gets_413(port, method, target, most):
         f"{method} {target} HTTP/1.1\r\n{HOST}Content-Type: application/json\r\n"
         "Content-Length: {}\r\n\r\n"
     )
-    said, end = port.ask(head.format(most + 1))
+    said, end = port.fetch(head.format(most + 1))
     assert said.startswith(b"HTTP/1.1 413 ")
     assert said.endswith(b'{"message":"request body too large"}')
     assert end == "half"
     client = port.connect().send(head.format(most))
-    assert client.said == b""
+    assert client.output == b""
     assert client.end == "open"
 
 
@@ -325,8 +329,8 @@ def test_connection_limit_is_lower_of_option_and_descriptor_limit(
     port.site.limit_connections(possible)
     assert port.site.connections_max == expected
     for _ in range(expected):
-        assert port.connect().said == b""
-    assert b"too many connections" in port.connect().said
+        assert port.connect().output == b""
+    assert b"too many connections" in port.connect().output
 
 
 def test_connections_beyond_the_503_limit_are_closed_immediately(
@@ -336,10 +340,10 @@ def test_connections_beyond_the_503_limit_are_closed_immediately(
     port = make_port(connections_max=1)
     held = port.connect()
     told = [port.connect() for _ in range(REJECTIONS_MAX)]
-    assert all(b"too many connections" in rejected.said for rejected in told)
+    assert all(b"too many connections" in rejected.output for rejected in told)
     assert port.site.buildProtocol(None) is None
     told[0].lose()
-    assert b"too many connections" in port.connect().said
+    assert b"too many connections" in port.connect().output
     assert port.site.buildProtocol(None) is None
     assert held.end == "open"
 
@@ -348,5 +352,5 @@ def test_scarce_descriptors_reduce_the_number_of_concurrent_503s(make_port):
     port = make_port()
     port.site.limit_connections(16)
     told = [port.connect() for _ in range(16 + 4)][16:]
-    assert all(b"too many connections" in rejected.said for rejected in told)
+    assert all(b"too many connections" in rejected.output for rejected in told)
     assert port.site.buildProtocol(None) is None

@@ -57,7 +57,7 @@ def test_incremental_form_parser_matches_the_direct_parser(monkeypatch, text, si
 
 
 def test_large_form_value_is_stored_unchanged(port, read):
-    response, after = read(port.ask(put() + GET)[0])
+    response, after = read(port.fetch(put() + GET)[0])
     assert response.status == 201
     # The pipelined GET waits for the PUT, and so reads the new value.
     for each in (response, after):
@@ -65,18 +65,18 @@ def test_large_form_value_is_stored_unchanged(port, read):
 
 
 def test_query_parameters_are_merged_with_a_large_form(port, read):
-    (response,) = read(port.ask(put().replace("/a ", "/a?ttl=5&value=x ", 1))[0])
+    (response,) = read(port.fetch(put().replace("/a ", "/a?ttl=5&value=x ", 1))[0])
     node = json.loads(response.body)["node"]
     assert (node["value"], node["ttl"]) == (LONG, 5)
 
 
 def test_other_clients_are_served_while_a_large_form_is_parsed(port):
     slow = port.connect().send(put())
-    assert port.connect().send(GET).said.startswith(b"HTTP/1.1 404 ")
+    assert port.connect().send(GET).output.startswith(b"HTTP/1.1 404 ")
     assert not port.member.proposals
-    assert not slow.said
+    assert not slow.output
     port.settle()
-    assert slow.said.startswith(b"HTTP/1.1 201 ")
+    assert slow.output.startswith(b"HTTP/1.1 201 ")
 
 
 def test_disconnect_during_form_parsing_cancels_the_write(port):
@@ -92,7 +92,7 @@ def test_drain_waits_for_a_form_that_is_being_parsed(port):
     drained = port.site.drain(5.0)
     assert client.end == "open"
     port.settle()
-    assert client.said.startswith(b"HTTP/1.1 201 ")
+    assert client.output.startswith(b"HTTP/1.1 201 ")
     assert client.end == "closed"
     client.lose()
     assert drained.called

@@ -59,9 +59,9 @@ def test_incremental_response_matches_response_rendered_at_once(
 ):
     body = expected_body(large_port, path, **how)
     client = large_port.connect().send(get(target) + get("/a/b"))
-    assert client.said == b""
+    assert client.output == b""
     large_port.settle()
-    long, short = read(client.said)
+    long, short = read(client.output)
     assert (long.status, long.body) == (200, body)
     assert long["Transfer-Encoding"] == "chunked"
     assert long["Content-Length"] is None
@@ -73,7 +73,7 @@ def test_incremental_response_matches_response_rendered_at_once(
 def test_large_http_1_0_response_ends_by_closing_the_connection(large_port):
     client = large_port.connect().send(get(version="1.0"))
     large_port.settle()
-    head, _, body = client.said.partition(b"\r\n\r\n")
+    head, _, body = client.output.partition(b"\r\n\r\n")
     assert b"chunked" not in head
     assert body == expected_body(large_port, "/a")
     assert client.end == "closed"
@@ -83,7 +83,7 @@ def test_large_http_1_0_response_ends_by_closing_the_connection(large_port):
 def test_head_of_a_large_body_has_no_content_length(large_port, read, target):
     client = large_port.connect().send(get(target, method="HEAD") + get("/x"))
     large_port.settle()
-    long, short = read(client.said, ["HEAD", "GET"])
+    long, short = read(client.output, ["HEAD", "GET"])
     assert long.status == 200
     assert long["Content-Length"] is None
     assert long["Transfer-Encoding"] is None
@@ -95,9 +95,9 @@ def test_incremental_body_that_turns_out_short_has_content_length(large_port, re
     for number in range(10_000):
         put(large_port, f"/e/_{number}")
     client = large_port.connect().send(get("/e"))
-    assert client.said == b""
+    assert client.output == b""
     large_port.settle()
-    (response,) = read(client.said)
+    (response,) = read(client.output)
     assert response.body == expected_body(large_port, "/e")
     assert response["Content-Length"] == str(len(response.body))
 
@@ -110,7 +110,7 @@ def test_write_response_includes_a_large_previous_value(large_port, read):
         "Content-Length: 7\r\n\r\nvalue=1"
     )
     large_port.settle()
-    (response,) = read(client.said)
+    (response,) = read(client.output)
     event = json.loads(response.body)
     assert event["node"]["value"] == "1"
     assert event["prevNode"]["value"] == LONG.replace("\udcff", "\ufffd")
@@ -123,10 +123,10 @@ def test_error_quoting_a_large_value_is_rendered_incrementally(large_port, read)
         "Content-Type: application/x-www-form-urlencoded\r\n"
         f"Content-Length: {len(form)}\r\n\r\n{form}"
     )
-    large_port.member.turn()
-    assert client.said == b""
+    large_port.member.iterate()
+    assert client.output == b""
     large_port.settle()
-    (response,) = read(client.said)
+    (response,) = read(client.output)
     assert response.status == 412
     error = json.loads(response.body)
     assert error["cause"] == f"[2 != {LONG}]".replace("\udcff", "\ufffd")
@@ -148,9 +148,9 @@ def test_listing_is_consistent_despite_concurrent_writes(large_port, read, query
             body=encode_command(Command(Op.DELETE, f"/d/{number % 7}", recursive=True)),
         )
         number += 1
-        large_port.next_turn()
+        large_port.run_next_call()
     assert number > 2
-    (response,) = read(client.said)
+    (response,) = read(client.output)
     assert response.body == body
     assert expected_body(large_port, "/", recursive=True) != body
 
@@ -160,54 +160,54 @@ def test_other_clients_are_served_during_a_large_response(large_port):
     other = large_port.connect()
     served = 0
     while large_port.is_due:
-        assert other.send(get("/d")).said.startswith(b"HTTP/1.1 200")
-        large_port.next_turn()
+        assert other.send(get("/d")).output.startswith(b"HTTP/1.1 200")
+        large_port.run_next_call()
         served += 1
     assert served > 3
-    assert client.said.endswith(b"0\r\n\r\n")
+    assert client.output.endswith(b"0\r\n\r\n")
 
 
 def test_rendering_pauses_while_the_client_is_not_reading(large_port):
     client = large_port.connect()
-    client.wire.room = 100_000
+    client.wire.capacity = 100_000
     client.send(get())
     large_port.settle()
     assert len(client.wire.written) < 500_000 < len(expected_body(large_port, "/a"))
     assert not large_port.is_due
     client.wire.client_reads()
     large_port.settle()
-    assert client.said.endswith(b"0\r\n\r\n")
+    assert client.output.endswith(b"0\r\n\r\n")
 
 
 def test_rendering_stops_when_the_client_disconnects(large_port):
     waiting = large_port.connect().send(get())
     waiting.lose()
     begun = large_port.connect().send(get())
-    while not begun.said:
-        large_port.next_turn()
+    while not begun.output:
+        large_port.run_next_call()
     begun.lose()
     large_port.settle()
-    assert waiting.said == begun.said == b""
+    assert waiting.output == begun.output == b""
 
 
 @pytest.mark.parametrize("turns", [0, 1, 3])
 def test_large_response_completes_after_client_half_closes(large_port, turns):
     client = large_port.connect().send(get())
     for _ in range(turns):
-        large_port.next_turn()
+        large_port.run_next_call()
     client.protocol.readConnectionLost()
     large_port.settle()
-    assert client.said.endswith(b"0\r\n\r\n")
+    assert client.output.endswith(b"0\r\n\r\n")
     assert client.end == "closed"
 
 
 def test_large_response_completes_during_drain(large_port):
     client = large_port.connect().send(get())
-    large_port.next_turn()
+    large_port.run_next_call()
     drained = large_port.site.drain(5.0)
     assert not drained.called
     large_port.settle()
-    assert client.said.endswith(b"0\r\n\r\n")
+    assert client.output.endswith(b"0\r\n\r\n")
     client.lose()
     assert drained.called
 
@@ -226,9 +226,9 @@ def test_error_during_large_response_does_not_look_like_its_end(
     client = large_port.connect().send(get())
     large_port.settle()
     if good:
-        assert not client.said.endswith(b"0\r\n\r\n")
+        assert not client.output.endswith(b"0\r\n\r\n")
         assert client.end == "aborted"
     else:
-        assert client.said.startswith(b"HTTP/1.1 500 ")
+        assert client.output.startswith(b"HTTP/1.1 500 ")
     assert len(logged_failures) == 1
     logged_failures.clear()

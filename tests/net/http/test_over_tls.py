@@ -13,10 +13,10 @@ class Browser(Protocol):
     """A client protocol that records everything it receives."""
 
     def __init__(self):
-        self.said = b""
+        self.output = b""
 
     def dataReceived(self, data):
-        self.said += data
+        self.output += data
 
 
 @pytest.fixture(scope="module")
@@ -50,7 +50,7 @@ def test_idle_close_does_not_wait_for_clients_close_notify(make_port, certificat
     browser, wire = connect(port, certificates)
     browser.transport.write(b"GET /version HTTP/1.1\r\nHost: kvd\r\n\r\n")
     wire.carry()
-    assert browser.said.startswith(b"HTTP/1.1 200 OK\r\n")
+    assert browser.output.startswith(b"HTTP/1.1 200 OK\r\n")
     (_, below), _ = wire.ends
     for _ in range(7):
         assert not below.disconnecting
@@ -71,7 +71,7 @@ def test_response_is_sent_completely_before_the_tls_connection_closes(
     browser.transport.write(request)
     wire.carry()
     assert below.disconnecting
-    assert browser.said.endswith(b"}")
+    assert browser.output.endswith(b"}")
 
 
 @pytest.mark.parametrize(
@@ -89,7 +89,7 @@ def test_client_that_sends_close_notify_still_gets_its_response(
     (server, below), _ = wire.ends
     server.dataReceived(client.bio_read(1 << 16))
     wire.carry()
-    assert browser.said[:15] == (b"HTTP/1.1 200 OK" if request_line else b"")
+    assert browser.output[:15] == (b"HTTP/1.1 200 OK" if request_line else b"")
     assert below.disconnecting
     wire.end()
     assert not port.site.connections

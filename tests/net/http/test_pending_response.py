@@ -67,7 +67,7 @@ def test_error_rendering_a_write_response_affects_only_its_client(
 
     keys._raft_headers = headers
     port.settle()
-    assert b"500 Internal Server Error" in unlucky.said
-    assert b"201 Created" in other.said
+    assert b"500 Internal Server Error" in unlucky.output
+    assert b"201 Created" in other.output
     assert [each.type for each in logged_failures] == [ZeroDivisionError]
     logged_failures.clear()

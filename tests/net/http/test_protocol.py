@@ -294,7 +294,7 @@ def test_response_matches_etcd_byte_for_byte(port, name, split):
     client = port.connect()
     for piece in [data[i : i + 1] for i in range(len(data))] if split else [data]:
         client.send(piece)
-    assert client.said.decode("latin-1") == said
+    assert client.output.decode("latin-1") == said
     assert client.end == end
 
 
@@ -341,7 +341,7 @@ class TestHosts:
     )
     def test_only_whitelisted_hosts_are_served(self, make_port, read, host, status):
         port = make_port(host_whitelist=("good", "::1"))
-        said, end = port.ask(f"GET /version HTTP/1.1\r\nHost: {host}\r\n\r\n")
+        said, end = port.fetch(f"GET /version HTTP/1.1\r\nHost: {host}\r\n\r\n")
         (response,) = read(said)
         assert response.status == status
         assert (response["Access-Control-Allow-Origin"] == "*") == (status == 200)
@@ -349,11 +349,11 @@ class TestHosts:
 
     def test_host_in_absolute_target_overrides_host_header(self, make_port, read):
         port = make_port(host_whitelist=("good",))
-        said, _ = port.ask("GET http://bad/version HTTP/1.1\r\nHost: good\r\n\r\n")
+        said, _ = port.fetch("GET http://bad/version HTTP/1.1\r\nHost: good\r\n\r\n")
         assert read(said)[0].status == 421
 
     def test_request_without_host_fails_the_whitelist(self, make_port, read):
-        said, _ = make_port(host_whitelist=("good",)).ask("GET / HTTP/1.0\r\n\r\n")
+        said, _ = make_port(host_whitelist=("good",)).fetch("GET / HTTP/1.0\r\n\r\n")
         assert read(said)[0].status == 421
 
 
@@ -382,7 +382,7 @@ def test_a_body_over_2048_bytes_is_chunked(port, read, size):
     head = port.request("HEAD", "/v2/keys/a")
     assert head["Content-Length"] == (None if chunked else "2048")
     assert head["Transfer-Encoding"] is None
-    said, end = port.ask("GET /v2/keys/a HTTP/1.0\r\nConnection: keep-alive\r\n\r\n")
+    said, end = port.fetch("GET /v2/keys/a HTTP/1.0\r\nConnection: keep-alive\r\n\r\n")
     (old,) = read(said)
     assert len(old.body) == size
     assert old["Transfer-Encoding"] is None
@@ -398,7 +398,7 @@ def test_no_header_injection(port, read):
         "/v2/members/%0d%0a",
         "/v2/keys/a%0d%0aX:y?prevIndex=%0d%0a",
     ):
-        said, _ = port.ask(f"GET {target} HTTP/1.1\r\nHost: kvd\r\n\r\n")
+        said, _ = port.fetch(f"GET {target} HTTP/1.1\r\nHost: kvd\r\n\r\n")
         (response,) = read(said)
         names = {name for name, _ in response.headers}
         assert names <= {
@@ -415,5 +415,7 @@ def test_no_header_injection(port, read):
         }
     origin = "http://a\tb"
     port.site.framing._origins = frozenset([origin.encode()])
-    said, _ = port.ask(f"GET /x HTTP/1.1\r\nHost: k\r\nOrigin: {origin}\rX: y\r\n\r\n")
+    said, _ = port.fetch(
+        f"GET /x HTTP/1.1\r\nHost: k\r\nOrigin: {origin}\rX: y\r\n\r\n"
+    )
     assert b"X: y" not in said

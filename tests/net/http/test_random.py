@@ -79,7 +79,7 @@ def server_output(make_port, data: bytes, cuts: list[int]) -> tuple[bytes, str]:
     for _ in range(20):
         port.settle()
         port.clock.advance(0)
-    return client.said, client.end
+    return client.output, client.end
 
 
 @SETTINGS
@@ -182,6 +182,8 @@ def test_responses_to_garbage_do_not_depend_on_read_boundaries(
         assert not port.site.connections
         assert not port.site.deadlines
         assert port.v2.stats.watchers == 0
-        return client.said.replace(b"HTTP/1.1 100 Continue\r\n\r\n", b""), end == "open"
+        return client.output.replace(
+            b"HTTP/1.1 100 Continue\r\n\r\n", b""
+        ), end == "open"
 
     assert final_output(cuts) == final_output([])

@@ -117,7 +117,7 @@ def test_ambiguous_framing_cannot_smuggle_a_request(
     for piece in [data[i : i + 1] for i in range(len(data))] if split else [data]:
         client.send(piece)
         port.settle()
-    statuses = [answer.status for answer in read(client.said)]
+    statuses = [answer.status for answer in read(client.output)]
     expected = {
         REFUSED: [400],
         CODED: [501],
@@ -136,7 +136,7 @@ def test_ambiguous_framing_cannot_smuggle_a_request(
 
 
 def test_http_1_0_with_transfer_encoding_and_length_closes_connection(port, read):
-    said, end = port.ask(
+    said, end = port.fetch(
         OLD
         + CHUNKED
         + b"Connection: keep-alive\r\nContent-Length: 7\r\n\r\nvalue=q"

@@ -41,13 +41,13 @@ def test_large_bodies_wait_unread_and_small_ones_do_not(port, read):
     assert small.wire.reading
     small.send("1")
     port.settle()
-    assert read(small.said)[0].status == 201
+    assert read(small.output)[0].status == 201
     first[0].lose()
     port.settle()
     assert waiting.wire.reading
     waiting.send("x" * (size - 6))
     port.settle()
-    assert read(waiting.said)[0].status == 200
+    assert read(waiting.output)[0].status == 200
 
 
 def test_a_client_that_waits_to_go_on_is_told_when_there_is_room(port):
@@ -55,10 +55,10 @@ def test_a_client_that_waits_to_go_on_is_told_when_there_is_room(port):
     other = port.connect("b").send(head(10 * MIB))
     data = head(10 * MIB).replace("\r\n\r\n", "\r\nExpect: 100-continue\r\n\r\n")
     waiting = port.connect().send(data)
-    assert waiting.said == b""
+    assert waiting.output == b""
     first.lose()
     port.settle()
-    assert waiting.said == b"HTTP/1.1 100 Continue\r\n\r\n"
+    assert waiting.output == b"HTTP/1.1 100 Continue\r\n\r\n"
     assert other.end == "open"
 
 
@@ -70,11 +70,11 @@ def test_a_body_that_lacks_a_byte_is_refused_once_others_wait(port, read):
     honest = port.connect("c").send(head(size) + "value=")
     assert not honest.wire.reading
     port.clock.pump([1] * 2)
-    assert all(client.said.startswith(b"HTTP/1.1 408 ") for client in slow)
+    assert all(client.output.startswith(b"HTTP/1.1 408 ") for client in slow)
     assert honest.wire.reading
     honest.send("x" * (size - 6))
     port.settle()
-    assert read(honest.said)[0].status == 201
+    assert read(honest.output)[0].status == 201
 
 
 def test_a_long_head_that_does_not_end_needs_room_too(port):
@@ -82,7 +82,7 @@ def test_a_long_head_that_does_not_end_needs_room_too(port):
     clients = [port.connect(f"{host}").send(begun) for host in range(32)]
     assert [client.wire.reading for client in clients] == [True] * 31 + [False]
     clients[0].send("\r\nHost: k\r\n\r\n")
-    assert clients[0].said.startswith(b"HTTP/1.1 200")
+    assert clients[0].output.startswith(b"HTTP/1.1 200")
     port.settle()
     assert clients[-1].wire.reading
 
@@ -93,7 +93,7 @@ def test_an_unneeded_body_is_not_kept(port, read):
     client.send("x" * 199_999)
     assert not client.protocol._parser._body.data
     client.send("x")
-    assert read(client.said)[0].status == 200
+    assert read(client.output)[0].status == 200
 
 
 # -- what is not taken -----------------------------------------------------------------
@@ -103,7 +103,7 @@ def test_a_client_that_takes_nothing_is_cut_off_in_the_end(make_port):
     port = make_port(body_timeout=60_000)
     store(port, "x" * 200_000)
     client = port.connect()
-    client.wire.room = 1000
+    client.wire.capacity = 1000
     client.send(GET)
     port.settle()
     port.clock.pump([1] * 58)
@@ -118,13 +118,13 @@ def test_a_client_that_takes_a_little_now_and_then_is_not_cut_off(make_port):
     port = make_port(body_timeout=60_000)
     store(port, "x" * 900_000)
     client = port.connect()
-    client.wire.room = 1000
+    client.wire.capacity = 1000
     client.send(GET)
     port.settle()
     for _ in range(5):
         port.clock.pump([1] * 50)
         assert client.end == "open"
-        client.wire.room = 1000
+        client.wire.capacity = 1000
         client.protocol.resumeProducing()
         port.settle()
 
@@ -133,7 +133,7 @@ def test_a_client_that_takes_a_little_now_and_then_is_not_cut_off(make_port):
 def test_a_watch_without_events_may_last_for_ever(make_port, query):
     port = make_port(body_timeout=60_000)
     client = port.connect().send(GET.replace("/a", f"/a?{query}"))
-    assert client.said
+    assert client.output
     port.clock.pump([60] * 60)
     assert client.end == "open"
 
@@ -141,7 +141,7 @@ def test_a_watch_without_events_may_last_for_ever(make_port, query):
 def test_a_stream_whose_reader_is_stalled_is_cut_off(make_port):
     port = make_port(body_timeout=60_000)
     client = port.connect().send(GET.replace("/a", "/a?wait=true&stream=true"))
-    client.wire.room = 0
+    client.wire.capacity = 0
     store(port, "1")
     port.clock.pump([1] * 62)
     assert client.end == "aborted"
@@ -155,7 +155,7 @@ def test_with_too_much_untaken_the_longest_stalled_are_cut_off_soon(port, monkey
     clients = []
     for _ in range(4):
         client = port.connect()
-        client.wire.room = 1000
+        client.wire.capacity = 1000
         client.send(GET)
         port.settle()
         port.clock.advance(0.5)
@@ -180,7 +180,7 @@ def test_stalled_clients_of_one_long_value_share_its_memory(port, target):
     try:
         for _ in range(30):
             client = port.connect()
-            client.wire.room = 0
+            client.wire.capacity = 0
             client.send(data)
             port.settle()
         if target == "/a?wait=true":

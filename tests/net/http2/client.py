@@ -17,7 +17,7 @@ class StreamResponse:
     """Everything that the client has received on one stream."""
 
     def __init__(self) -> None:
-        self.heads: list[dict[str, str]] = []
+        self.header_blocks: list[dict[str, str]] = []
         self.body = b""
         self.trailers: dict[str, str] = {}
         self.ended = False
@@ -25,8 +25,8 @@ class StreamResponse:
 
     @property
     def head(self) -> dict[str, str]:
-        assert len(self.heads) == 1, self.heads
-        return self.heads[0]
+        assert len(self.header_blocks) == 1, self.header_blocks
+        return self.header_blocks[0]
 
     @property
     def status(self) -> int:
@@ -40,26 +40,26 @@ class Http2Client:
     :ivar goaways: the error code and last stream ID of each GOAWAY received.
     """
 
-    def __init__(self, port: Port, address: str = "", *, takes: bool = True) -> None:
+    def __init__(self, port: Port, address: str = "", *, consumes: bool = True) -> None:
         self.port = port
         self.client = Client(port, address)
         self.h2 = H2Connection(H2Configuration(header_encoding="utf-8"))
         self.answers: dict[int, StreamResponse] = {}
         self.goaways: list[tuple[int, int]] = []
         self.pongs: list[bytes] = []
-        self.takes = takes  # whether to replenish flow-control windows
+        self.consumes = consumes  # whether to replenish flow-control windows
         self.frames: list[tuple[int, int]] = []  # (stream ID, size) of DATA frames
         self.h2.initiate_connection()
-        self.turn()
+        self.iterate()
 
-    def turn(self) -> None:
+    def iterate(self) -> None:
         """Exchange data with the server until neither side has more to send."""
         while True:
             data = self.h2.data_to_send()
             if data and self.client.end == "open":
                 self.client.send(data)
             self.port.clock.advance(0)
-            said = self.client.said
+            said = self.client.output
             if not (data or said):
                 return
             for event in self.h2.receive_data(said):
@@ -67,11 +67,11 @@ class Http2Client:
 
     def settle(self) -> None:
         """Exchange data, and run the fake member and threads, until all are idle."""
-        self.turn()
+        self.iterate()
         while True:
             self.port.settle()
             before = len(self.client.wire.written)
-            self.turn()
+            self.iterate()
             if not before:
                 return
 
@@ -82,13 +82,13 @@ class Http2Client:
             case events.PingAckReceived():
                 self.pongs.append(event.ping_data)
             case events.ResponseReceived() | events.InformationalResponseReceived():
-                self._response_for(event).heads.append(dict(event.headers))
+                self._response_for(event).header_blocks.append(dict(event.headers))
             case events.TrailersReceived():
                 self._response_for(event).trailers = dict(event.headers)
             case events.DataReceived():
                 self._response_for(event).body += event.data
                 self.frames.append((event.stream_id, len(event.data)))
-                if self.takes and event.flow_controlled_length:
+                if self.consumes and event.flow_controlled_length:
                     self.h2.acknowledge_received_data(
                         event.flow_controlled_length, event.stream_id
                     )
@@ -105,7 +105,7 @@ class Http2Client:
         stream_id = self.h2.get_next_available_stream_id()
         self.answers[stream_id] = StreamResponse()
         self.h2.send_headers(stream_id, fields, end_stream=last)
-        self.turn()
+        self.iterate()
         return stream_id
 
     def send(self, stream_id: int, data: bytes, *, last: bool = False) -> None:
@@ -118,13 +118,13 @@ class Http2Client:
             )
             piece, data = data[:size], data[size:]
             self.h2.send_data(stream_id, piece, end_stream=last and not data)
-            self.turn()
+            self.iterate()
             if not data:
                 return
             if not self.h2.local_flow_control_window(stream_id):
                 self.settle()
 
-    def ask(
+    def fetch(
         self,
         method: str,
         path: str,

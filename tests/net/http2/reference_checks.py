@@ -26,7 +26,7 @@ class RecordingReceiver(StreamReceiver):
     """A stream receiver that records the requests it receives."""
 
     def __init__(self) -> None:
-        self.heads: list[RequestHeaders] = []
+        self.header_blocks: list[RequestHeaders] = []
         self.bodies: dict[int, bytes] = {}
         self.ended: list[int] = []
         self.lost: list[int] = []
@@ -35,7 +35,7 @@ class RecordingReceiver(StreamReceiver):
         head.receiver = self
 
     def opened(self, stream: Stream) -> None:
-        self.heads.append(stream.head)
+        self.header_blocks.append(stream.head)
         self.bodies[stream.id] = b""
 
     def received(self, stream: Stream, data: bytes, ended: bool) -> None:

@@ -156,13 +156,13 @@ def test_watch_opened_during_drain_does_not_delay_the_close():
     watch = [*CALL[:2], (":path", WATCH), CALL[3]]
     client.send(headers(1, watch, flags=END_HEADERS))
     client.send(frame(frames.PING, frames.ACK, 0, b"kvd ping"))
-    assert port.watches[0].told == ["stop"]
+    assert port.watches[0].notified == ["stop"]
     assert client.end != "open"
 
 
 def test_no_request_starts_while_client_leaves_responses_unread():
     port = GrpcPort()
-    port.put_answer = b"x" * (1 << 20)
+    port.put_result = b"x" * (1 << 20)
     client = RawClient(port)
     client.send(settings({frames.INITIAL_WINDOW_SIZE: 0}))
     begun = HELD_BYTES_MAX >> 20
@@ -183,7 +183,7 @@ def test_no_request_starts_while_client_leaves_responses_unread():
 
 def test_unread_responses_of_all_clients_share_a_memory_budget():
     port = GrpcPort()
-    port.put_answer = b"x" * (1 << 20)  # shared, so it uses little real memory
+    port.put_result = b"x" * (1 << 20)  # shared, so it uses little real memory
     body = [frame(frames.DATA, frames.END_STREAM, item, bytes(5)) for item in range(20)]
     sent = [headers(i, CALL, flags=END_HEADERS) + body[i] for i in range(1, 20, 2)]
     clients = [RawClient(port) for _ in range(100)]
@@ -202,7 +202,7 @@ def test_unread_responses_of_all_clients_share_a_memory_budget():
 
 def test_client_not_reading_a_huge_response_is_aborted_early():
     port = GrpcPort()
-    port.range_answer = ChunkedMessage(1 << 30, iter([b"x" * 1000]))
+    port.range_result = ChunkedMessage(1 << 30, iter([b"x" * 1000]))
     client = RawClient(port)
     client.send(settings({frames.INITIAL_WINDOW_SIZE: 0}))
     call = [*CALL[:2], (":path", RANGE), CALL[3]]
@@ -215,7 +215,7 @@ def test_client_not_reading_a_huge_response_is_aborted_early():
 
 def test_client_trickle_reading_a_large_response_is_aborted():
     port = GrpcPort(body_timeout=60_000)
-    port.put_answer = b"x" * (1 << 20)
+    port.put_result = b"x" * (1 << 20)
     client = RawClient(port)
     client.send(settings({frames.INITIAL_WINDOW_SIZE: 0}))
     body = frame(frames.DATA, frames.END_STREAM, 1, bytes(5))
@@ -230,7 +230,7 @@ def test_client_trickle_reading_a_large_response_is_aborted():
 
 def test_client_that_never_opens_its_window_is_aborted():
     port = GrpcPort(body_timeout=60_000)
-    port.put_answer = b"x" * 1000
+    port.put_result = b"x" * 1000
     client = RawClient(port)
     client.send(settings({frames.INITIAL_WINDOW_SIZE: 0}))
     body = frame(frames.DATA, frames.END_STREAM, 1, bytes(5))
@@ -259,7 +259,7 @@ def test_client_that_does_not_read_ping_acks_is_aborted(port):
 def test_tiny_window_updates_do_not_produce_tiny_frames():
     # One-byte DATA frames would allow the "data dribble" attack (CVE-2019-9511).
     port = GrpcPort()
-    port.put_answer = b"x" * 60_000
+    port.put_result = b"x" * 60_000
     client = RawClient(port)
     client.send(settings({frames.INITIAL_WINDOW_SIZE: 0}))
     body = frame(frames.DATA, frames.END_STREAM, 1, bytes(5))
@@ -280,7 +280,7 @@ def test_settings_that_resize_many_windows_count_toward_rate_limit():
         for size in (1000, 2000)
     ]
     assert is_enhance_your_calm(client.send(b"".join(change) * 10))
-    assert all(item.told == ["stop"] for item in port.watches)
+    assert all(item.notified == ["stop"] for item in port.watches)
 
 
 def streams_in_memory() -> int:
@@ -293,10 +293,10 @@ def test_streams_reset_while_queued_are_freed(held):
     client = RawClient(port)
     client.send(settings({frames.INITIAL_WINDOW_SIZE: 1 << 30}))
     body = frame(frames.DATA, frames.END_STREAM, 1, bytes(5))
-    port.put_answer = b"x" * (65_535 - 5 + held)
+    port.put_result = b"x" * (65_535 - 5 + held)
     # fills the connection window
     client.send(headers(1, CALL, flags=END_HEADERS) + body)
-    port.put_answer = b"x" * 10
+    port.put_result = b"x" * 10
     before = streams_in_memory()
     for stream_id in range(3, 2003, 2):
         body = frame(frames.DATA, frames.END_STREAM, stream_id, bytes(5))
@@ -317,9 +317,9 @@ def test_many_streams_are_ended_over_several_iterations(end):
         client.client.lose()
     else:
         client.client.protocol.drain()
-    assert sum(item.told == ["stop"] for item in port.watches) == STREAMS_PER_SLICE
+    assert sum(item.notified == ["stop"] for item in port.watches) == STREAMS_PER_SLICE
     port.settle()
-    assert all(item.told == ["stop"] for item in port.watches)
+    assert all(item.notified == ["stop"] for item in port.watches)
 
 
 def test_full_connection_blocks_all_its_streams_until_client_reads():
@@ -337,8 +337,8 @@ def test_full_connection_blocks_all_its_streams_until_client_reads():
             item.outlet.send(event)
     assert len(blocked) == 300 - HELD_BYTES_MAX // len(event) - 1
     client.send(window_update(0, 1 << 30))
-    assert not any(item.told for item in port.watches)
+    assert not any(item.notified for item in port.watches)
     client.send(settings({frames.INITIAL_WINDOW_SIZE: 1 << 24}))
-    assert [item.told == ["resume"] for item in port.watches] == [
+    assert [item.notified == ["resume"] for item in port.watches] == [
         item in blocked for item in port.watches
     ]

@@ -27,11 +27,11 @@ def client(port):
 
 
 def test_v2_key_can_be_written_and_read_over_http2(client):
-    written = client.ask("PUT", "/v2/keys/a", b"value=1", FORM)
+    written = client.fetch("PUT", "/v2/keys/a", b"value=1", FORM)
     assert written.status == 201
     assert written.ended
     assert json.loads(written.body)["node"]["value"] == "1"
-    read = client.ask("GET", "/v2/keys/a?quorum=true")
+    read = client.fetch("GET", "/v2/keys/a?quorum=true")
     assert json.loads(read.body)["node"]["value"] == "1"
     assert read.head["x-etcd-index"] == "1"
     assert read.head["content-length"] == str(len(read.body))
@@ -40,7 +40,7 @@ def test_v2_key_can_be_written_and_read_over_http2(client):
 
 
 def test_head_response_has_no_body(client):
-    response = client.ask("HEAD", "/v2/keys/")
+    response = client.fetch("HEAD", "/v2/keys/")
     assert response.status == 200
     assert response.ended
     assert not response.body
@@ -58,7 +58,7 @@ def test_long_poll_responds_when_the_key_changes(client):
     )
     client.settle()
     assert not client.answers[stream].ended
-    client.ask("PUT", "/v2/keys/a", b"value=1", FORM)
+    client.fetch("PUT", "/v2/keys/a", b"value=1", FORM)
     assert client.answers[stream].ended
     assert json.loads(client.answers[stream].body)["action"] == "set"
 
@@ -75,30 +75,30 @@ def test_resetting_the_stream_cancels_its_watch(client, port):
     )
     client.settle()
     for value in (b"value=1", b"value=2"):
-        client.ask("PUT", "/v2/keys/a", value, FORM)
+        client.fetch("PUT", "/v2/keys/a", value, FORM)
     assert client.answers[stream].body.count(b'"action":"set"') == 2
     assert port.site.calls
     client.h2.reset_stream(stream)
-    client.turn()
+    client.iterate()
     assert not port.site.calls
 
 
 def test_body_is_ignored_if_the_route_takes_none(client):
-    response = client.ask("GET", "/version", b"x" * 100_000)
+    response = client.fetch("GET", "/version", b"x" * 100_000)
     assert response.status == 200
     assert response.ended
 
 
 def test_oversized_form_is_rejected_before_it_is_complete(make_port):
     client = Http2Client(make_port(request_bytes_max=100_000))
-    response = client.ask("PUT", "/v2/keys/a", b"value=" + b"x" * 200_000, FORM)
+    response = client.fetch("PUT", "/v2/keys/a", b"value=" + b"x" * 200_000, FORM)
     assert response.status == 400
     assert response.ended
 
 
 def test_host_not_in_whitelist_gets_421(make_port):
     client = Http2Client(make_port(host_whitelist=("elsewhere",)))
-    assert client.ask("GET", "/version").status == 421
+    assert client.fetch("GET", "/version").status == 421
 
 
 @pytest.mark.parametrize(
@@ -128,12 +128,12 @@ def test_http1_still_requires_host_after_http2_request_without_one(port):
         last=True,
     )
     refused = port.connect().send("GET /version HTTP/1.1\r\na: b\r\n\r\n")
-    assert refused.said.startswith(b"HTTP/1.1 400 ")
+    assert refused.output.startswith(b"HTTP/1.1 400 ")
 
 
 def test_allowed_origin_gets_cors_headers_over_http2(make_port):
     client = Http2Client(make_port(cors=("http://a",)))
-    response = client.ask("GET", "/version", fields=[("origin", "http://a")])
+    response = client.fetch("GET", "/version", fields=[("origin", "http://a")])
     assert response.head["access-control-allow-origin"] == "http://a"
 
 
@@ -147,10 +147,10 @@ def test_expect_100_continue_gets_an_interim_response(client):
         ("expect", "100-continue"),
     ]
     stream = client.begin(fields)
-    assert client.answers[stream].heads == [{":status": "100"}]
+    assert client.answers[stream].header_blocks == [{":status": "100"}]
     client.send(stream, b"value=1", last=True)
     client.settle()
-    assert client.answers[stream].heads[1][":status"] == "201"
+    assert client.answers[stream].header_blocks[1][":status"] == "201"
     # As in etcd, only HTTP/1 rejects other expectations.
     other = client.begin([*fields[:-1], ("expect", "something")])
     client.send(other, b"value=1", last=True)
@@ -168,7 +168,7 @@ def test_request_beyond_the_call_limit_gets_503(make_port):
     ]
     client.begin(watch, last=True)
     client.settle()
-    assert client.ask("GET", "/version").status == 503
+    assert client.fetch("GET", "/version").status == 503
 
 
 def test_overdue_request_body_gets_408(make_port):
@@ -185,9 +185,9 @@ def test_overdue_request_body_gets_408(make_port):
     )
     for _ in range(12):
         port.clock.advance(1)
-    client.turn()
+    client.iterate()
     assert client.answers[stream].status == 408
-    assert client.ask("GET", "/version").status == 200
+    assert client.fetch("GET", "/version").status == 200
 
 
 def test_ports_without_http2_close_on_its_preface():

@@ -59,7 +59,7 @@ def test_large_messages_of_all_clients_share_a_memory_budget():
     for client, was_granted in zip(clients, granted, strict=True):
         if was_granted:
             client.send(frames.reset(1, frames.CANCEL))
-    assert window_growth(waiting.said, 1) > 0
+    assert window_growth(waiting.output, 1) > 0
 
 
 def test_many_partial_messages_count_against_the_memory_budget():
@@ -83,8 +83,8 @@ def test_stalled_large_request_is_ended_when_others_are_waiting():
         start_rpc(item, 1, MIB, 5)
     for _ in range(4):
         port.clock.advance(1)
-    assert b"grpc-status" in clients[0].client.said
-    assert window_growth(clients[-1].said, 1) > 0
+    assert b"grpc-status" in clients[0].client.output
+    assert window_growth(clients[-1].output, 1) > 0
 
 
 def test_body_timeout_ends_only_the_overdue_rpc():
@@ -96,7 +96,7 @@ def test_body_timeout_ends_only_the_overdue_rpc():
     start_rpc(client, 3, 100, 10)
     for _ in range(30):
         port.clock.advance(1)
-    said = client.said
+    said = client.output
     assert {item.stream_id for item in said} == {1}
     assert client.end == "open"
     said = client.send(frame(frames.DATA, frames.END_STREAM, 3, bytes(95)))
@@ -141,7 +141,7 @@ def test_idle_connection_is_closed_with_goaway(make_port):
     client.send(headers(1))
     for _ in range(6):
         port.clock.advance(1)
-    assert [item.kind for item in client.said] == [frames.GOAWAY, frames.PING]
+    assert [item.kind for item in client.output] == [frames.GOAWAY, frames.PING]
     client.send(frame(frames.PING, frames.ACK, 0, b"kvd ping"))
     assert client.end == "closed"
 
@@ -162,7 +162,7 @@ def test_connection_limit_counts_both_http1_and_http2(make_port):
     first = RawClient(port)
     Client(port)
     full = Client(port).send(PREFACE + settings({}))
-    assert full.said.startswith(b"HTTP/1.1 503")
+    assert full.output.startswith(b"HTTP/1.1 503")
     first.client.lose()
     assert len(port.site.connections) == 1
     assert RawClient(port).send(headers(1))
@@ -174,8 +174,8 @@ def test_idle_connection_is_evicted_for_another_address():
     watching.send(headers(1, [*CALL[:2], (":path", WATCH), CALL[3]], flags=END_HEADERS))
     start_rpc(calling, 1, 100, 10)
     other = Client(port, "other")
-    assert not other.said
-    ended = [item for item in (watching, calling, idle) if item.said]
+    assert not other.output
+    ended = [item for item in (watching, calling, idle) if item.output]
     assert len(ended) == 1
     assert ended != [calling]
 
@@ -202,7 +202,7 @@ def test_silent_client_gets_a_keepalive_ping():
     port = GrpcPort(grpc_keepalive_interval=60_000, grpc_keepalive_timeout=5000)
     client, other = RawClient(port), RawClient(port)
     port.clock.advance(60)
-    (ping,) = client.said
+    (ping,) = client.output
     assert (ping.kind, ping.flags) == (frames.PING, 0)
     client.send(frame(frames.PING, frames.ACK, 0, ping.content))
     port.clock.advance(5)
@@ -210,9 +210,9 @@ def test_silent_client_gets_a_keepalive_ping():
     port.clock.advance(50)
     client.send(headers(1))
     port.clock.advance(59)
-    assert client.said == []
+    assert client.output == []
     port.clock.advance(1)
-    assert len(client.said) == 1
+    assert len(client.output) == 1
     client.client.lose()
     assert not port.clock.getDelayedCalls()
 
@@ -221,9 +221,9 @@ def test_keepalive_interval_is_at_least_one_second():
     port = GrpcPort(grpc_keepalive_interval=1, grpc_keepalive_timeout=5000)
     client = RawClient(port)
     port.clock.advance(0.9)
-    assert client.said == []
+    assert client.output == []
     port.clock.advance(0.1)
-    assert [item.kind for item in client.said] == [frames.PING]
+    assert [item.kind for item in client.output] == [frames.PING]
 
 
 def test_connection_yields_after_pipelined_max_requests(make_port):
@@ -233,9 +233,9 @@ def test_connection_yields_after_pipelined_max_requests(make_port):
     wire = client.client.wire
     turns = []
     while not turns or not wire.reading:
-        turns.append(len({item.stream_id for item in client.said}))
-        port.next_turn()
-    turns.append(len({item.stream_id for item in client.said}))
+        turns.append(len({item.stream_id for item in client.output}))
+        port.run_next_call()
+    turns.append(len({item.stream_id for item in client.output}))
     assert max(turns) <= 4
     assert len(turns) >= 3
     port.settle()
@@ -252,7 +252,7 @@ def test_streaming_rpc_yields_after_64_messages():
     assert len(called.requests) == 64
     port.settle()
     assert len(called.requests) == 200
-    assert called.told == ["half closed"]
+    assert called.notified == ["half closed"]
 
 
 def test_one_address_cannot_take_all_stream_slots():
@@ -314,7 +314,7 @@ def test_drain_rejects_incomplete_requests_with_refused_stream(make_port):
     put = [(":method", "PUT"), REQUEST[1], (":path", "/v2/keys/a"), REQUEST[3]]
     client.send(headers(1, put, flags=END_HEADERS), headers(3, put, flags=END_HEADERS))
     port.site.drain(5)
-    said = client.said + client.send(frame(frames.PING, frames.ACK, 0, b"kvd ping"))
+    said = client.output + client.send(frame(frames.PING, frames.ACK, 0, b"kvd ping"))
     refused = [item for item in said if item.kind == frames.RST_STREAM]
     assert [item.content[3] for item in refused] == [frames.REFUSED_STREAM] * 2
     assert client.end == "closed"

@@ -62,12 +62,12 @@ class RawClient:
         self.client = Client(port, address)
         if begin:
             self.client.send(PREFACE + frames.settings({}))
-            kinds = [each.kind for each in self.said]
+            kinds = [each.kind for each in self.output]
             assert kinds == [frames.SETTINGS, frames.WINDOW_UPDATE, frames.SETTINGS]
 
     @property
-    def said(self) -> list[Frame]:
-        return read_frames(self.client.said)
+    def output(self) -> list[Frame]:
+        return read_frames(self.client.output)
 
     @property
     def end(self) -> str:
@@ -77,4 +77,4 @@ class RawClient:
         """Send frames, and return the frames that the server sends in response."""
         self.client.send(b"".join(data))
         self.port.settle()
-        return self.said
+        return self.output

@@ -82,7 +82,7 @@ class World:
         if what == "write":
             client.write(detail)
         elif what == "room":
-            socket.room = detail
+            socket.capacity = detail
         elif what == "end":
             client.is_there = False
             socket.error = detail
@@ -117,7 +117,7 @@ def test_each_client_receives_all_its_bytes_in_order(steps) -> None:
         for client, socket in zip(world.clients, world.sockets, strict=True):
             assert client.written.startswith(socket.taken)
     for socket in world.sockets:
-        socket.room = 1 << 30
+        socket.capacity = 1 << 30
     for _ in range(40):
         world.talk.reactor.readable()
         world.talk.reactor.writable()

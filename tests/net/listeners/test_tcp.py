@@ -23,7 +23,7 @@ class FakeSocket:
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
         self.taken = b""
-        self.room = 1 << 20
+        self.capacity = 1 << 20
         self.calls = 0
         self.error: int | None = None
         self.closed = False
@@ -50,11 +50,11 @@ class FakeSocket:
         self.calls += 1
         if self.error is not None:
             raise OSError(self.error, "broken")
-        if data and not self.room:
+        if data and not self.capacity:
             raise OSError(EWOULDBLOCK, "full")
-        sent = min(len(data), self.room)
+        sent = min(len(data), self.capacity)
         self.taken += bytes(data[:sent])
-        self.room -= sent
+        self.capacity -= sent
         return sent
 
     def setsockopt(self, *option: object) -> None:
@@ -465,11 +465,11 @@ def test_batched_response_precedes_later_writes_and_closes(
     harness, then, taken, room
 ) -> None:
     socket, _, connection = harness.accept(Echo(then))
-    socket.room = room
+    socket.capacity = room
     socket.unread.append(b"answer")
     harness.reactor.readable()
     assert socket.taken == taken[:room]
-    socket.room = 100
+    socket.capacity = 100
     harness.reactor.writable()
     harness.reactor.writable()
     assert socket.taken == (taken[:3] if connection._aborting and room == 3 else taken)
@@ -500,7 +500,7 @@ def test_event_reaches_client_that_closes_in_the_same_iteration(harness) -> None
 
 
 def test_data_for_a_full_socket_is_left_to_the_reactor(harness) -> None:
-    harness.socket.room = 3
+    harness.socket.capacity = 3
     harness.connection.write(b"abcdef")
     harness.finish_iteration()
     assert harness.socket.taken == b"abc"
@@ -508,7 +508,7 @@ def test_data_for_a_full_socket_is_left_to_the_reactor(harness) -> None:
     harness.connection.write(b"ghi")
     harness.finish_iteration()
     assert harness.socket.taken == b"abc"
-    harness.socket.room = 100
+    harness.socket.capacity = 100
     harness.reactor.writable()
     harness.reactor.writable()
     assert harness.socket.taken == b"abcdefghi"
@@ -562,13 +562,13 @@ def test_producer_is_paused_and_resumed_with_the_write_buffer(
 ) -> None:
     @implementer(IPushProducer)
     class Producer:
-        said: list[str] = []
+        output: list[str] = []
 
         def pauseProducing(self) -> None:
-            self.said.append("pause")
+            self.output.append("pause")
 
         def resumeProducing(self) -> None:
-            self.said.append("resume")
+            self.output.append("resume")
 
         def stopProducing(self) -> None: ...
 
@@ -576,9 +576,9 @@ def test_producer_is_paused_and_resumed_with_the_write_buffer(
     harness.connection.registerProducer(producer, True)
     harness.connection.write(b"x")
     harness.connection.write(b"x" * (1 << 17))
-    assert producer.said == ["pause"]
+    assert producer.output == ["pause"]
     harness.finish_iteration()
-    assert producer.said == ["pause", "resume"]
+    assert producer.output == ["pause", "resume"]
 
 
 def test_producer_exception_aborts_only_its_own_connection(
@@ -627,12 +627,12 @@ def test_batched_response_precedes_large_write_of_next_iteration(harness) -> Non
 
 
 def test_no_data_is_sent_after_an_abort_dropped_bytes(harness) -> None:
-    harness.socket.room = 3
+    harness.socket.capacity = 3
     harness.connection.write(b"abcdef")
     harness.finish_iteration()
     harness.reactor.readable()
     harness.connection.abortConnection()
-    harness.socket.room = 100
+    harness.socket.capacity = 100
     harness.connection.write(b"ghi")
     harness.finish_iteration()
     assert harness.socket.taken == b"abc"

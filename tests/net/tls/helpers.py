@@ -145,7 +145,7 @@ class TlsSession:
             self.factory.buildProtocol = lambda _: None
         accept = accepting.accept_plain_or_tls if either else accepting.accept
         self.accepted = accept(self.factory)
-        self.said = []
+        self.output = []
         plain = FakeEndpoint()
         outer = self
 
@@ -154,7 +154,7 @@ class TlsSession:
                 self.transport.write(b"hello")
 
             def dataReceived(self, data):
-                outer.said.append(data)
+                outer.output.append(data)
 
         self.outcome = []
         self.attempt = dialling.endpoint(plain, host).connect(

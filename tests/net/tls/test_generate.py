@@ -47,7 +47,7 @@ def test_generated_certificates_complete_mutual_tls_handshakes(tmp_path):
             meeting = TlsSession(
                 port(directory, accepting), port(directory, dialling), host=host
             )
-            assert meeting.said == [b"echo hello"], (dialling, accepting)
+            assert meeting.output == [b"echo hello"], (dialling, accepting)
     for name in os.listdir(directory):
         mode = os.stat(os.path.join(directory, name)).st_mode
         assert stat.S_IMODE(mode) == 0o600
@@ -62,8 +62,8 @@ def test_second_run_renews_and_revokes_but_keeps_other_files(tmp_path):
     changed = {name for name in before if before[name] != after[name]}
     assert changed == {"crl.pem", "server.pem", "server.key", "peer.pem", "peer.key"}
     accepting = port(directory, "server", crl_file=f"{directory}/crl.pem")
-    assert TlsSession(accepting, port(directory, "client-bert")).said
-    assert not TlsSession(accepting, port(directory, "client-anna")).end().said
+    assert TlsSession(accepting, port(directory, "client-bert")).output
+    assert not TlsSession(accepting, port(directory, "client-anna")).end().output
 
 
 def certificate(directory, name):

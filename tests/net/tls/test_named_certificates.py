@@ -97,7 +97,7 @@ def connect_with(certificates, name):
 def test_valid_client_certificate_is_accepted(certificates, name, lines):
     session = connect_with(certificates, name)
     assert session.heard == [b"hello"]
-    assert session.said == [b"echo hello"]
+    assert session.output == [b"echo hello"]
     assert lines == []
 
 
@@ -105,7 +105,7 @@ def test_valid_client_certificate_is_accepted(certificates, name, lines):
 def test_invalid_client_certificate_is_rejected_and_logged(certificates, name, lines):
     session = connect_with(certificates, name).end()
     assert session.heard == []
-    assert session.said == []
+    assert session.output == []
     assert len(lines) == 1
     assert lines[0].startswith(
         "rejected a client connection from 192.0.2.7:4711: TLS handshake failed: "

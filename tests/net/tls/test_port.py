@@ -65,8 +65,8 @@ def handshake_error(tls_session):
 
 def test_outbound_connection_verifies_the_server_hostname(certificates):
     client_port = certificates.port(CA_ONLY, Clock())
-    assert TlsSession(server(certificates), client_port, host="127.0.0.1").said
-    assert TlsSession(server(certificates), client_port, host="localhost").said
+    assert TlsSession(server(certificates), client_port, host="127.0.0.1").output
+    assert TlsSession(server(certificates), client_port, host="localhost").output
     for host in ("127.0.0.2", "other.example"):
         tls_session = TlsSession(server(certificates), client_port, host=host)
         assert tls_session.heard in ([], ["gone"])
@@ -84,7 +84,7 @@ def test_invalid_name_in_certificate_does_not_affect_other_names(host, odd):
     made.add("server", made.issue("server", hosts=hosts))
     tls_session = TlsSession(server(made), made.port(CA_ONLY, Clock()), host=host)
     is_named = host != "a.local" or odd == "*.local"
-    assert bool(tls_session.said) is is_named
+    assert bool(tls_session.output) is is_named
     tls_session.end()
 
 
@@ -120,8 +120,8 @@ def test_system_cas_are_trusted_if_no_ca_is_configured(
     monkeypatch.setenv("SSL_CERT_FILE", str(file))
     client_port = certificates.port(TlsSettings(), Clock())
     client_port.load()
-    assert TlsSession(server(certificates), client_port).said
-    assert TlsSession(server(certificates), client_port).said
+    assert TlsSession(server(certificates), client_port).output
+    assert TlsSession(server(certificates), client_port).output
     monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "none.pem"))
     stranger = certificates.port(TlsSettings(), Clock())
     assert "TLS handshake failed: certificate of" in handshake_error(
@@ -148,7 +148,7 @@ def test_auto_tls_skips_server_certificate_verification(
     tls_session = TlsSession(
         server(certificates), certificates.port(own, Clock()), host="any.where"
     )
-    assert tls_session.said == [b"echo hello"]
+    assert tls_session.output == [b"echo hello"]
 
 
 @pytest.mark.parametrize(
@@ -348,7 +348,7 @@ def test_cipher_suites_are_honoured_with_tls_1_2(certificates):
     client_port.load()
     client_port._current.outbound.set_max_proto_version(SSL.TLS1_2_VERSION)
     tls_session = TlsSession(server_port, client_port)
-    assert tls_session.said
+    assert tls_session.output
     server_end = tls_session.wire.ends[0][0]
     assert server_end.getHandle().get_cipher_name() == "ECDHE-ECDSA-AES256-GCM-SHA384"
 
@@ -366,7 +366,7 @@ def test_reload_affects_new_connections_but_not_existing_ones(certificates):
     assert shown.subject.rfc4514_string() == "CN=renewed"
     before.wire.ends[1][0].wrappedProtocol.transport.write(b"again")
     before.wire.carry()
-    assert before.said == [b"echo hello", b"echo again"]
+    assert before.output == [b"echo hello", b"echo again"]
 
 
 def test_unchanged_crl_is_not_parsed_again():
@@ -391,13 +391,13 @@ def test_invalid_reloaded_certificate_keeps_the_old_one_in_use(certificates):
     clock = Clock()
     server_port = server(certificates, clock)
     client_port = certificates.port(CA_ONLY, clock)
-    assert TlsSession(server_port, client_port).said
+    assert TlsSession(server_port, client_port).output
     certificates.put("server.pem", b"rubbish")
     with pytest.raises(
         ConfigError, match=r"cert-file: server\.pem contains no PEM cert"
     ):
         server_port.load()
-    assert TlsSession(server_port, client_port).said
+    assert TlsSession(server_port, client_port).output
 
 
 def test_revoked_client_cannot_resume_its_session(certificates):
@@ -423,12 +423,12 @@ def test_revoked_client_cannot_resume_its_session(certificates):
     original = client_port.outbound_connection
     client_port.outbound_connection = resuming
     again = TlsSession(server_port, client_port)
-    assert again.said
+    assert again.output
     revoked = revoke(certificates.ca, [client.certificate], now=NOW)
     certificates.put("crl.pem", revoked)
     server_port.load()
     refused = TlsSession(server_port, client_port).end()
-    assert refused.said == []
+    assert refused.output == []
     assert list(server_port._rejections_logged) == [
         "certificate of anna: it has been revoked"
     ]
@@ -465,7 +465,7 @@ def test_crl_issuer_is_matched_regardless_of_encoding_and_case(certificates, spe
     client_port = certificates.port(
         certificates.settings("client", trusted_ca_file="ca.pem"), clock
     )
-    assert TlsSession(server_port, client_port).end().said == []
+    assert TlsSession(server_port, client_port).end().output == []
     assert list(server_port._rejections_logged) == [
         "certificate of anna: it has been revoked"
     ]

@@ -63,7 +63,7 @@ def test_tls_handshake_is_detected_and_completed(certificates, clock):
     )
     meeting = TlsSession(accepting, dialling, either=True)
     assert meeting.heard == [b"hello"]
-    assert meeting.said == [b"echo hello"]
+    assert meeting.output == [b"echo hello"]
 
 
 def test_silent_connection_is_closed_after_the_handshake_timeout(certificates, clock):

@@ -50,7 +50,7 @@ class TlsConversation:
         self.meeting = TlsSession(accepting, dialling)
         self.heard = self.meeting.heard
         self.heard.clear()
-        self.meeting.said.clear()
+        self.meeting.output.clear()
         (self.server, self.below), (client, _) = self.meeting.wire.ends
         self.client = client.getHandle()
         self.reads = 0
@@ -315,7 +315,7 @@ def test_server_flooding_key_updates_is_aborted(certificates):
         stream += writer.record(b"\x18\0\0\1\1", b"\x16")
         writer.renew()
     dialled.dataReceived(stream)
-    assert conversation.meeting.said == [b"late"]
+    assert conversation.meeting.output == [b"late"]
     assert below.disconnecting
     assert records(below.value()) < 50
 

@@ -170,7 +170,7 @@ class Network:
         copy = decode_message(encode_message(message))
         self.clock.callLater(0.0005, self._arrive, target, copy)
 
-    def ask(self, sender: int, to: int, kind: bytes, body: bytes) -> Deferred:
+    def submit(self, sender: int, to: int, kind: bytes, body: bytes) -> Deferred:
         """Deliver an RPC and its response with a delay, or fail it if a link is cut."""
         answer: Deferred = Deferred()
         target = self.members.get(to)
@@ -229,7 +229,7 @@ class FakeTransport:
         pass
 
     def call_member(self, member_id, kind, body):
-        return self.network.ask(self.member_id, member_id, kind, body)
+        return self.network.submit(self.member_id, member_id, kind, body)
 
     def set_peers(self, peer_urls):
         self.peers = peer_urls

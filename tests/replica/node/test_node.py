@@ -1433,13 +1433,13 @@ def test_long_running_apply_does_not_delay_heartbeats():
 
 class RecordingListener:
     def __init__(self):
-        self.told = []
+        self.notified = []
 
     def applied(self, applied):
-        self.told.append(applied.value.node.value)
+        self.notified.append(applied.value.node.value)
 
     def failed(self, error):
-        self.told.append(error.reason)
+        self.notified.append(error.reason)
 
 
 def propose_with_listener(
@@ -1455,10 +1455,10 @@ def test_proposal_listener_receives_the_result_unless_forgotten():
     follower = world.followers[0]
     propose_with_listener(follower, listener, "1")
     follower.node.forget(propose_with_listener(follower, nobody, "2"))
-    assert listener.told == [], "in a later turn"
+    assert listener.notified == [], "in a later turn"
     world.run(1.0)
-    assert listener.told == ["1"]
-    assert nobody.told == []
+    assert listener.notified == ["1"]
+    assert nobody.notified == []
     assert value_of(follower, "/a") == "2", "what was forgotten goes on"
 
 
@@ -1469,13 +1469,13 @@ def test_proposal_listener_is_notified_of_a_timeout_but_not_of_a_rejection():
         one.stop()
     propose_with_listener(world.leader, late, "1")
     world.run(3.0)
-    assert len(late.told) == 1
-    assert isinstance(late.told[0], UnavailableReason)
+    assert len(late.notified) == 1
+    assert isinstance(late.notified[0], UnavailableReason)
     one = next(item for item in world.all() if item.running)
     one.stop()
     with pytest.raises(Unavailable):
         propose_with_listener(one, stopped, "1")
-    assert stopped.told == []
+    assert stopped.notified == []
 
 
 def test_observers_get_the_results_of_proposals_that_nobody_waits_for():

@@ -28,7 +28,7 @@ class Reactor:
     def addSystemEventTrigger(self, phase, event, call):
         self.triggers.append((phase, event, call))
 
-    def turn(self):
+    def iterate(self):
         call, args = self.calls.get(timeout=10)
         call(*args)
 
@@ -36,7 +36,7 @@ class Reactor:
         results = []
         deferred.addBoth(results.append)
         while not results:
-            self.turn()
+            self.iterate()
         if isinstance(results[0], Failure):
             results[0].raiseException()
         return results[0]
@@ -56,7 +56,7 @@ class PollingReactor(Reactor):
     def removeReader(self, reader):
         self.readers.remove(reader)
 
-    def turn(self):
+    def iterate(self):
         until = time.monotonic() + 10
         while time.monotonic() < until:
             ready, _, _ = select.select(self.readers, (), (), 0.001)
@@ -64,7 +64,7 @@ class PollingReactor(Reactor):
                 assert reader.logPrefix()
                 reader.doRead()
             if not self.calls.empty():
-                super().turn()
+                super().iterate()
             elif not ready:
                 continue
             return
@@ -193,7 +193,7 @@ def test_worker_thread_exits_at_reactor_shutdown(reactor):
     ((phase, event, call),) = reactor.triggers
     assert (phase, event) == ("after", "shutdown")
     call()
-    reactor.turn()
+    reactor.iterate()
     assert [item for item in threading.enumerate() if item.name == "kvd-storage"] == []
 
 

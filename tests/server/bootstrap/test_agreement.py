@@ -247,12 +247,12 @@ class SimulatedMember:
             self.directory_id = self.world.random.randrange(1, 1 << 64)
         others = {member: str(member) for member in self.world.initial_members}
         del others[self.member_id]
-        self.told = InitialMembers(
+        self.notified = InitialMembers(
             {self.member_id: self.directory_id if is_known else UNKNOWN},
             self.world.random.randint(1, 3),
         )
         asking = BootstrapAgreement(
-            bootstrap_list=self.told,
+            bootstrap_list=self.notified,
             directory_id=self.directory_id,
             others=others,
             query=self.query,
@@ -274,11 +274,11 @@ class SimulatedMember:
         self.met = set()
 
     def persist(self, founders):
-        self.told = self.kept = founders
+        self.notified = self.kept = founders
         return succeed(None)
 
     def query(self, member_id):
-        folder_id = self.told.directory_ids[self.member_id]
+        folder_id = self.notified.directory_ids[self.member_id]
         return self.world.respond(self.member_id, folder_id, member_id)
 
     def on_rejected(self, failure):
@@ -322,7 +322,7 @@ class World:
             elif other.life:
                 answer = state_with_list(other.kept, begun=True)
             else:
-                answer = state_with_list(other.told)
+                answer = state_with_list(other.notified)
             self.clock.callLater(back, answered, answer)
 
         def answered(answer):

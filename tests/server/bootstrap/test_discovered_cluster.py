@@ -67,7 +67,7 @@ def test_failed_discovery_is_logged_and_creates_no_identity(harness, discovery):
     discovery.put("1", "other=http://10.0.0.9:2380")
     harness.start(attrs.evolve(DISCOVERED, discovery_fallback="exit"))
     harness.run(0.1)
-    assert harness.process.said == ["prepare", 1]
+    assert harness.process.output == ["prepare", 1]
     assert [text for level, text in harness.lines if level == "critical"] == [
         "cannot start: failed to join discovery cluster (discovery: cluster is full)",
         (
@@ -90,7 +90,7 @@ def test_duplicate_discovered_urls_are_rejected(harness, discovery):
     harness.start(DISCOVERED)
     harness.run(0.1)
     harness.line(level="critical", text="has duplicate url")
-    assert harness.process.said == ["prepare", 1]
+    assert harness.process.output == ["prepare", 1]
     harness.stop()
 
 
@@ -104,7 +104,7 @@ def test_stop_cancels_discovery_and_creates_no_identity(harness, discovery):
     ports = [harness.reactor.ports[where, 2380] for where in ("127.0.0.1", "::1")]
     assert all(port.reading for port in ports)  # peers that connect are rejected
     harness.stop()
-    assert harness.process.said == ["prepare"]
+    assert harness.process.output == ["prepare"]
     assert not any(level == "critical" for level, _ in harness.lines)
     assert not harness.disk.exists("/data/member/identity")
 
@@ -210,7 +210,7 @@ def test_advertised_peer_url_must_resolve_to_its_initial_cluster_entry(harness):
         "(http://10.0.0.7:2380 resolves to 10.0.0.7)"
     )
     harness.line(level="critical", text=text)
-    assert harness.process.said == ["prepare", 1]
+    assert harness.process.output == ["prepare", 1]
     harness.stop()
     assert not harness.disk.exists("/data/member/identity")
 
@@ -225,7 +225,7 @@ def test_member_falls_back_to_proxy_when_the_cluster_is_full(harness, discovery)
     harness.run(0.1)
     assert reported == [("http://10.0.0.9:2380",)]
     harness.line(level="warn", text="cluster is full; falling back to proxy")
-    assert harness.process.said == ["prepare"]
+    assert harness.process.output == ["prepare"]
     harness.stop()
     assert all(port.closed for port in harness.reactor.ports.values())
     harness.disk.lock("/data/lock").release()
@@ -245,6 +245,6 @@ def test_member_exits_if_the_cluster_is_full_and_it_cannot_be_a_proxy(
     harness.start(config, become_proxy=reported.append if proxies else None)
     harness.run(0.1)
     assert reported == []
-    assert harness.process.said == ["prepare", 1]
+    assert harness.process.output == ["prepare", 1]
     harness.line(level="critical", text="(discovery: cluster is full)")
     harness.stop()

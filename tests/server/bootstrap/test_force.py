@@ -95,7 +95,7 @@ def back_up_member(harness, folder="/backup"):
 
 
 def members(harness):
-    return harness.ask(b"GET /v2/members HTTP/1.1\r\nHost: x\r\n\r\n").split(
+    return harness.fetch(b"GET /v2/members HTTP/1.1\r\nHost: x\r\n\r\n").split(
         b"\r\n\r\n"
     )[1]
 
@@ -107,7 +107,7 @@ def test_force_turns_a_lone_survivor_into_a_single_member_cluster(harness, monke
     skip_bootstrap_agreement(monkeypatch)
     harness.start(THREE)
     harness.run(15.0)  # the peers are down, so there is no leader
-    assert harness.ask(GET) == b""
+    assert harness.fetch(GET) == b""
     harness.stop()
     # The initial-* options are ignored. The member keeps its ID and peer URLs.
     forced = attrs.evolve(
@@ -122,7 +122,7 @@ def test_force_turns_a_lone_survivor_into_a_single_member_cluster(harness, monke
         harness.line(level="warn", text=f"force-new-cluster: removed member {gone:x};")
     harness.line(level="warn", text="the only member is now default (ID ")
     harness.line(level="warn", text="omit force-new-cluster from future starts")
-    assert b"201 Created" in harness.ask(PUT)
+    assert b"201 Created" in harness.fetch(PUT)
     assert members(harness).count(b'"id"') == 1
     assert b'"peerURLs":["http://localhost:2380"]' in members(harness)
     harness.stop()
@@ -133,7 +133,7 @@ def test_force_turns_a_lone_survivor_into_a_single_member_cluster(harness, monke
         service = harness.start(config)
         harness.run()
         assert not any("removed member" in text for _, text in harness.lines)
-        assert b'"value":"1"' in harness.ask(GET)
+        assert b'"value":"1"' in harness.fetch(GET)
         assert members(harness).count(b'"id"') == 1
         harness.stop()
         read = service._opened.recovered.entries
@@ -150,7 +150,7 @@ def test_leftover_force_option_does_not_remove_newly_added_members(harness):
     harness.run()
     body = b'{"peerURLs":["http://10.0.0.2:2380"]}'
     head = b"POST /v2/members HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\n"
-    added = harness.ask(head + b"Content-Length: %d\r\n\r\n" % len(body) + body)
+    added = harness.fetch(head + b"Content-Length: %d\r\n\r\n" % len(body) + body)
     assert b"201 Created" in added
     harness.stop()
     for config, is_ignored, is_removed in (
@@ -197,7 +197,7 @@ def test_force_recovers_a_survivor_with_uncommitted_removals(harness):
     harness.disk = machine.disk
     harness.start(attrs.evolve(CONFIG, force_new_cluster=True))
     harness.run()
-    assert b"201 Created" in harness.ask(PUT)
+    assert b"201 Created" in harness.fetch(PUT)
     assert members(harness).count(b'"id"') == 1
     harness.stop()
 
@@ -250,7 +250,7 @@ def test_raft_messages_are_dropped_until_the_snapshot_is_restored(harness):
     news = AppendEntries(ME, 2, 3, 7, 2, (entry(8, 3),), 8)
     node.received(news)
     harness.run(0.5)
-    assert harness.process.said == ["prepare"]
+    assert harness.process.output == ["prepare"]
     assert (node.applied_index, node.status().leader) == (7, 0)
     node.received(news)  # the leader retries
     harness.run(0.5)
@@ -261,13 +261,13 @@ def test_raft_messages_are_dropped_until_the_snapshot_is_restored(harness):
 def test_backup_starts_only_with_force_new_cluster(harness):
     harness.start()
     harness.run()
-    harness.ask(PUT)
-    before = harness.ask(GET)
+    harness.fetch(PUT)
+    before = harness.fetch(GET)
     back_up_member(harness)  # while the member is running
     harness.stop()
     harness.start(attrs.evolve(RESTORED, force_new_cluster=False))
     harness.run()
-    assert harness.process.said == ["prepare", 1]
+    assert harness.process.output == ["prepare", 1]
     line = harness.line(level="critical", text="cannot start")
     assert (
         "data-dir /backup: this is a backup of member 8e9e05c52164694d of cluster"
@@ -282,7 +282,7 @@ def test_backup_starts_only_with_force_new_cluster(harness):
         harness.line(
             level="info", text="starting member restored (ID 1234) of cluster 5678"
         )
-        after = harness.ask(GET)
+        after = harness.fetch(GET)
         assert after.split(b"\r\n\r\n")[1] == before.split(b"\r\n\r\n")[1]
         assert b'"id":"1234","name":"restored"' in members(harness)
         harness.stop()
@@ -303,7 +303,7 @@ def test_backup_resets_an_implausibly_high_term(harness, snapshot):
     back_up_member(harness)
     service = harness.start(RESTORED)
     harness.run()
-    assert b"201 Created" in harness.ask(PUT)
+    assert b"201 Created" in harness.fetch(PUT)
     assert service._components.node.status().raft.term < 10
     harness.stop()
 
@@ -313,19 +313,19 @@ def test_a_backup_restored_without_a_bump_keeps_every_index(harness):
     harness.start(config)
     harness.run()
     for _ in range(8):
-        harness.ask(PUT)
+        harness.fetch(PUT)
     post = PUT.replace(b"PUT /v2/keys/a", b"POST /v2/keys/queue")
-    harness.ask(post)
+    harness.fetch(post)
     every = GET.replace(b"/a", b"/?recursive=true&sorted=true")
     watch = GET.replace(b"/a", b"/?recursive=true&wait=true&waitIndex=5")
-    before = [harness.ask(item).split(b"\r\n\r\n")[1] for item in (every, watch)]
+    before = [harness.fetch(item).split(b"\r\n\r\n")[1] for item in (every, watch)]
     back_up_member(harness)
     harness.stop()
     harness.start(attrs.evolve(RESTORED, bump_revision=0))
     harness.run()
     harness.line(level="warn", text="revisions are not raised")
     harness.line(level="info", text="recovered from disk in 0.0 s: snapshot at index")
-    after = [harness.ask(item).split(b"\r\n\r\n")[1] for item in (every, watch)]
+    after = [harness.fetch(item).split(b"\r\n\r\n")[1] for item in (every, watch)]
     assert after == before
     harness.stop()
 
@@ -337,7 +337,7 @@ def test_force_new_cluster_fails_without_data(harness):
             attrs.evolve(CONFIG, force_new_cluster=True, initial_cluster_state=state)
         )
         harness.run()
-        assert harness.process.said == ["prepare", 1]
+        assert harness.process.output == ["prepare", 1]
         line = harness.line(level="critical", text="cannot start: force-new-cluster: ")
         assert "contains no member data" in line
         harness.stop()
@@ -388,7 +388,7 @@ def test_backup_contains_every_write_acknowledged_before_it_started(harness, see
     for directory, (least, most) in begun.items():
         harness.start(attrs.evolve(RESTORED, data_dir=directory))
         harness.run()
-        value = int(re.search(rb'"value":"(\d+)"', harness.ask(GET))[1])
+        value = int(re.search(rb'"value":"(\d+)"', harness.fetch(GET))[1])
         assert least <= value <= most
         harness.stop()
 

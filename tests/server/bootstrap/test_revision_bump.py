@@ -37,7 +37,7 @@ def harness(monkeypatch):
 def post(harness, method, **message):
     body = json.dumps(message).encode()
     head = b"POST /v3/%b HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n"
-    return harness.ask(head % (method, len(body)) + body)
+    return harness.fetch(head % (method, len(body)) + body)
 
 
 def document(response):
@@ -46,7 +46,7 @@ def document(response):
 
 def write(harness):
     """Write through both APIs; return the v2 index and the v3 revision."""
-    index = document(harness.ask(PUT))["node"]["modifiedIndex"]
+    index = document(harness.fetch(PUT))["node"]["modifiedIndex"]
     header = document(post(harness, b"kv/put", key="YQ=="))["header"]
     return index, int(header["revision"])
 
@@ -64,10 +64,10 @@ def restore_and_check(harness, data_dir, **options):
         index, revision = write(harness)
     restart(harness, attrs.evolve(RESTORED, data_dir=data_dir, **options))
     watch = GET.replace(b"/a", b"/a?wait=true&waitIndex=%d" % (index + 1))
-    assert b'"errorCode":401' in harness.ask(watch)
+    assert b'"errorCode":401' in harness.fetch(watch)
     create = {"key": "YQ==", "start_revision": revision + 1}
     assert b"compact_revision" in post(harness, b"watch", create_request=create)
-    assert b'"value":"1"' in harness.ask(GET)
+    assert b'"value":"1"' in harness.fetch(GET)
     assert b'"count":"1"' in post(harness, b"kv/range", key="YQ==")
     new_index, new_revision = write(harness)
     assert index < new_index < 2**53

@@ -198,7 +198,7 @@ class Case:
     """
     A third-party etcd configuration, and the expected result.
 
-    :ivar told: the options that cause a warning.
+    :ivar warnings: the options that cause a warning.
     :ivar rejected_option: the option that prevents the member from starting, if any.
     :ivar sets: some of the expected configuration values.
     """
@@ -207,7 +207,7 @@ class Case:
     flags: str = ""
     environ: str = ""
     file: dict[str, object] = attrs.field(factory=dict)
-    told: tuple[str, ...] = ()
+    warnings: tuple[str, ...] = ()
     rejected_option: str = ""
     sets: dict[str, object] = attrs.field(factory=dict)
     has_data: bool = False
@@ -255,7 +255,7 @@ CASES = (
             "socket-options": {"reuse-address": True, "reuse-port": True},
         },
         has_data=True,
-        told=("socket-reuse-port",),
+        warnings=("socket-reuse-port",),
         sets={"force_new_cluster": True},
     ),
     Case(
@@ -269,7 +269,7 @@ CASES = (
             "grpc-keepalive-interval": 7_200_000_000_000,
             "socket-options": {"reuse-port": True},
         },
-        told=("socket-reuse-port",),
+        warnings=("socket-reuse-port",),
         sets={"grpc_keepalive_interval": 7_200_000},
     ),
     Case(
@@ -280,7 +280,7 @@ CASES = (
     Case(
         "Kubespray with tracing",
         environ=KUBESPRAY + TRACED,
-        told=("enable-distributed-tracing",),
+        warnings=("enable-distributed-tracing",),
     ),
     Case(
         "Milvus' compose file",
@@ -300,11 +300,11 @@ CASES = (
         },
         sets={"compaction_revisions": 1000},
     ),
-    Case("etcd's sample file", file=SAMPLE, told=("enable-pprof",)),
+    Case("etcd's sample file", file=SAMPLE, warnings=("enable-pprof",)),
     Case(
         "a file that is tuned for large values",
         file=TUNED,
-        told=("enable-log-rotation", "backend-batch-interval"),
+        warnings=("enable-log-rotation", "backend-batch-interval"),
         sets={"quota_backend_bytes": 1 << 33, "grpc_keepalive_timeout": 20_000},
     ),
     Case(
@@ -325,8 +325,8 @@ def test_etcd_config_is_accepted_or_rejected_with_option_and_reason(case):
         assert len(line) > len(case.rejected_option) + 40
         return
     result = load_config(**case.sources())
-    assert len(result.warnings) == len(case.told)
-    for option in case.told:
+    assert len(result.warnings) == len(case.warnings)
+    for option in case.warnings:
         assert any(f"{option} " in line for line in result.warnings)
     found = {name: getattr(result.config, name) for name in case.sets}
     assert found == case.sets

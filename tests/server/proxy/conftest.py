@@ -44,7 +44,7 @@ class FakeSource:
 
     def __init__(self) -> None:
         self.taker: BodyReceiver | None = None
-        self.said: list[str] = []
+        self.output: list[str] = []
         # delivered during deliverBody(); None ends the body
         self.early: list[bytes | None] = []
 
@@ -58,13 +58,13 @@ class FakeSource:
                 self.taker.piece(chunk)
 
     def pauseProducing(self) -> None:
-        self.said.append("pause")
+        self.output.append("pause")
 
     def resumeProducing(self) -> None:
-        self.said.append("resume")
+        self.output.append("resume")
 
     def loseConnection(self) -> None:
-        self.said.append("drop")
+        self.output.append("drop")
 
 
 @attrs.frozen
@@ -176,10 +176,10 @@ class ProxyHarness:
         data = f"{first} HTTP/1.1\r\nHost: kvd\r\n{rest}\r\n".encode()
         return self.connect().send(data + body)
 
-    def ask(self, head: str, body: bytes = b"") -> ParsedResponse:
+    def fetch(self, head: str, body: bytes = b"") -> ParsedResponse:
         """Send a request that the proxy serves itself, and return the response."""
         client = self.send(head, body)
-        (response,) = parse_responses(client.said, [head.split(maxsplit=1)[0]])
+        (response,) = parse_responses(client.output, [head.split(maxsplit=1)[0]])
         return response
 
 

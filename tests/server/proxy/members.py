@@ -47,7 +47,7 @@ class FakeConnection(StringTransport):
             reason = Failure(error.ConnectionDone())
             self.clock.callLater(0, self.protocol.connectionLost, reason)
 
-    def said(self) -> bytes:
+    def output(self) -> bytes:
         said = self.value()
         self.clear()
         return said

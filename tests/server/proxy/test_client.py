@@ -48,9 +48,9 @@ def members():
 
 def test_request_is_sent_to_the_member_unchanged(members):
     members.send(URL, GET)
-    assert members.last.said() == b"GET /v2/keys/a?x=1 HTTP/1.1\r\nHost: kvd\r\n\r\n"
+    assert members.last.output() == b"GET /v2/keys/a?x=1 HTTP/1.1\r\nHost: kvd\r\n\r\n"
     members.send(URL, PUT)
-    head, _, body = members.last.said().partition(b"\r\n\r\n")
+    head, _, body = members.last.output().partition(b"\r\n\r\n")
     first, *fields = head.split(b"\r\n")
     assert first == b"PUT /v2/keys/a HTTP/1.1"
     assert sorted(fields) == [b"Content-Length: 7", b"Host: kvd", b"X-Mine: 1"]
@@ -60,7 +60,7 @@ def test_request_is_sent_to_the_member_unchanged(members):
 def test_missing_host_header_defaults_to_the_member_address(members):
     members.send("http://[::1]:2379", DELETE)
     assert members.dialled == ["http://[::1]:2379"]
-    assert b"\r\nHost: [::1]:2379\r\n" in members.last.said()
+    assert b"\r\nHost: [::1]:2379\r\n" in members.last.output()
 
 
 def test_response_keeps_its_status_headers_and_body(members):
@@ -195,7 +195,7 @@ def make_pooled_connection(members, question):
     members.last.answer(OK)
     body_of(got[0])
     wire = members.last
-    wire.said()
+    wire.output()
     return wire
 
 
@@ -205,7 +205,7 @@ def test_read_is_retried_if_the_pooled_connection_was_closed(members):
     wire.disconnect()
     assert got == []
     assert len(members.wires) == 2
-    assert members.last.said().startswith(b"GET ")
+    assert members.last.output().startswith(b"GET ")
     members.last.answer(OK)
     assert got[0].status == 200
 
@@ -214,7 +214,7 @@ def test_read_is_retried_if_the_pooled_connection_was_closed(members):
 def test_write_is_not_retried_if_the_pooled_connection_was_closed(members, question):
     wire = make_pooled_connection(members, question)
     got = results(members.send(URL, question))
-    assert wire.said()
+    assert wire.output()
     wire.disconnect()
     assert isinstance(problem(got), ResponseLostError)
     assert len(members.wires) == 1

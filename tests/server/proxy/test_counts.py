@@ -38,7 +38,7 @@ def test_failed_attempts_and_failed_requests_are_counted_as_dropped(harness):
     harness.upstream.last.fail(ResponseLostError("reset"))
     assert harness.counts.dropped[("GET", DropReason.NOT_SENT)] == 1
     assert harness.counts.dropped[("GET", DropReason.NO_RESPONSE)] == 1
-    harness.ask("DELETE /v2/keys/a")
+    harness.fetch("DELETE /v2/keys/a")
     assert harness.counts.dropped[("DELETE", DropReason.NO_ENDPOINT)] == 1
     assert harness.counts.requests == {"PUT": 1, "GET": 1, "DELETE": 1}
     assert harness.counts.handled == {}
@@ -46,9 +46,9 @@ def test_failed_attempts_and_failed_requests_are_counted_as_dropped(harness):
 
 def test_rejected_request_body_is_counted_as_dropped(make_harness):
     harness = make_harness("http://m:1", request_bytes_max=1024, outbox_bytes_max=1024)
-    harness.ask("PUT /a", b"a" * 1025)
+    harness.fetch("PUT /a", b"a" * 1025)
     harness.send("PUT /a", b"a" * 1000)
-    harness.ask("POST /a", b"a" * 1000)
+    harness.fetch("POST /a", b"a" * 1000)
     assert harness.counts.dropped == {
         ("PUT", DropReason.NO_BODY): 1,
         ("POST", DropReason.NO_BODY): 1,

@@ -26,12 +26,12 @@ class RefreshHarness:
         self.refreshing = EndpointRefresh(
             clock=self.clock,
             endpoints=self.endpoints,
-            fetch_members=self.ask,
+            fetch_members=self.fetch,
             save_peer_urls=self.keep,
             interval_seconds=interval_seconds,
         )
 
-    async def ask(self, peer_urls):
+    async def fetch(self, peer_urls):
         self.asked.append(peer_urls)
         self.question = Deferred()
         return await self.question

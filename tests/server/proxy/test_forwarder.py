@@ -64,7 +64,7 @@ def test_first_response_is_relayed_regardless_of_status(harness, read, status):
     harness.upstream.last.answer(
         status, b"body", ((b"Content-Length", b"4"), (b"X-Etcd-Index", b"7")), length=4
     )
-    (response,) = read(client.said)
+    (response,) = read(client.output)
     assert response.status == status
     assert response.headers == [
         ("Access-Control-Allow-Headers", "accept, content-type, authorization"),
@@ -83,7 +83,7 @@ def test_response_without_a_reason_phrase_is_relayed(harness, status, phrase):
     client = harness.send("GET /v2/keys/a")
     date = (b"Date", b"then")
     harness.upstream.last.answer(status, b"body", (date,), length=4, phrase=b"")
-    said = client.said
+    said = client.output
     assert said.startswith(b"HTTP/1.1 %d %b\r\n" % (status, phrase))
     assert said.count(b"Date: ") == 1
 
@@ -106,7 +106,7 @@ def test_read_fails_over_when_the_response_is_lost(harness, read, method):
     harness.upstream.last.fail(ResponseLostError("reset"))
     assert harness.endpoints.available() == (TWO, THREE)
     harness.upstream.last.answer(200, b"", length=0)
-    assert read(client.said, [method])[0].status == 200
+    assert read(client.output, [method])[0].status == 200
     assert [pending.url for pending in harness.upstream.asked] == [ONE, TWO]
 
 
@@ -115,7 +115,7 @@ def test_write_that_may_have_taken_effect_is_never_retried(harness, read, method
     # etcd's client retried writes that are not idempotent (etcd #18424).
     client = harness.send(f"{method} /v2/keys/a")
     harness.upstream.last.fail(ResponseLostError("reset"))
-    (response,) = read(client.said)
+    (response,) = read(client.output)
     assert response.status == 502
     assert message(response) == (
         "httpproxy: unable to get response from 1 endpoint(s); the request may have "
@@ -126,7 +126,7 @@ def test_write_that_may_have_taken_effect_is_never_retried(harness, read, method
 
 
 def test_no_available_endpoint_gives_503(make_harness):
-    response = make_harness().ask("GET /v2/keys/a")
+    response = make_harness().fetch("GET /v2/keys/a")
     assert response.status == 503
     assert message(response) == "httpproxy: zero endpoints currently available"
     assert response["Content-Type"] == "application/json"
@@ -136,10 +136,10 @@ def test_failure_of_all_endpoints_gives_502_and_then_503(harness, read):
     client = harness.send("PUT /v2/keys/a")
     for _ in range(3):
         harness.upstream.last.fail(RequestNotSentError("refused"))
-    (response,) = read(client.said)
+    (response,) = read(client.output)
     assert response.status == 502
     assert message(response) == "httpproxy: unable to get response from 3 endpoint(s)"
-    assert harness.ask("PUT /v2/keys/a").status == 503
+    assert harness.fetch("PUT /v2/keys/a").status == 503
 
 
 def test_client_disconnect_cancels_the_forwarded_request(harness):
@@ -166,7 +166,7 @@ def test_half_closed_client_does_not_wait_for_the_rest_of_a_response(harness):
     client.protocol.readConnectionLost()
     assert client.end == "closed"
     client.lose()
-    assert source.said == ["drop"]
+    assert source.output == ["drop"]
 
 
 # -- bodies ----------------------------------------------------------------------------
@@ -193,7 +193,7 @@ def test_unreadable_request_body_gives_500(harness, read):
     client = harness.connect().send(
         "PUT /a HTTP/1.1\r\nHost: k\r\nTransfer-Encoding: chunked\r\n\r\nzz\r\n"
     )
-    (response,) = read(client.said)
+    (response,) = read(client.output)
     assert response.status == 500
     assert message(response) == (
         "httpproxy: failed to read request body: invalid byte in chunk length"
@@ -210,7 +210,7 @@ def test_oversized_body_gives_413_and_is_not_forwarded(make_harness, read, chunk
     else:
         data = "Content-Length: 1025\r\n\r\n"
     client = harness.connect().send(f"PUT /a HTTP/1.1\r\nHost: k\r\n{data}")
-    (response,) = read(client.said)
+    (response,) = read(client.output)
     assert response.status == 413
     assert message(response) == "httpproxy: request body too large"
     assert not harness.upstream.asked
@@ -226,7 +226,7 @@ def test_total_size_of_pending_request_bodies_is_limited(make_harness, read):
     harness = make_harness(ONE, outbox_bytes_max=2000)
     clients = [harness.send("PUT /a", b"a" * 1000) for _ in range(3)]
     assert len(harness.upstream.asked) == 2
-    (response,) = read(clients[2].said)
+    (response,) = read(clients[2].output)
     assert response.status == 503
     assert message(response) == "httpproxy: too many request bodies"
     # A response or a client disconnect frees capacity.
@@ -236,7 +236,7 @@ def test_total_size_of_pending_request_bodies_is_limited(make_harness, read):
     for _ in range(2):
         harness.send("PUT /a", b"a" * 1000)
     assert len(harness.upstream.asked) == 4
-    assert harness.ask("PUT /a", b"a").status == 503
+    assert harness.fetch("PUT /a", b"a").status == 503
 
 
 def test_one_client_cannot_use_all_capacity_for_bodies(make_harness):
@@ -257,7 +257,7 @@ def test_expect_header_gets_100_continue(harness):
         "PUT /a HTTP/1.1\r\nHost: k\r\nExpect: 100-continue\r\nContent-Length: "
         "3\r\n\r\n"
     )
-    assert client.said == b"HTTP/1.1 100 Continue\r\n\r\n"
+    assert client.output == b"HTTP/1.1 100 Continue\r\n\r\n"
     client.send("abc")
     assert harness.upstream.last.question.body == b"abc"
     assert b"Expect" not in dict(harness.upstream.last.question.fields)
@@ -271,16 +271,16 @@ WATCH = "GET /v2/keys/a?wait=true&stream=true"
 def test_headers_and_chunks_are_relayed_as_they_arrive(harness):
     client = harness.send(WATCH)
     source = harness.upstream.last.answer(fields=((b"X-Etcd-Index", b"7"),))
-    head = client.said
+    head = client.output
     assert head.startswith(b"HTTP/1.1 200 OK\r\n")
     assert head.endswith(b"X-Etcd-Index: 7\r\nTransfer-Encoding: chunked\r\n\r\n")
     for _ in range(2):
         source.taker.piece(b'{"action":"set"}\n')
-        assert client.said == b'11\r\n{"action":"set"}\n\r\n'
+        assert client.output == b'11\r\n{"action":"set"}\n\r\n'
     source.taker.piece(b"")
-    assert client.said == b""
+    assert client.output == b""
     source.taker.ended()
-    assert client.said == b"0\r\n\r\n"
+    assert client.output == b"0\r\n\r\n"
     assert client.end == "open"
     harness.upstream.asked.clear()
     client.send("GET /b HTTP/1.1\r\nHost: k\r\n\r\n")
@@ -290,11 +290,11 @@ def test_headers_and_chunks_are_relayed_as_they_arrive(harness):
 def test_slow_client_pauses_reading_from_the_member(harness):
     client = harness.send(WATCH)
     source = harness.upstream.last.answer()
-    client.wire.room = 0
+    client.wire.capacity = 0
     source.taker.piece(b"1\n")
-    assert source.said == ["pause"]
+    assert source.output == ["pause"]
     client.wire.client_reads()
-    assert source.said == ["pause", "resume"]
+    assert source.output == ["pause", "resume"]
 
 
 def test_already_blocked_client_pauses_the_member_immediately(harness):
@@ -302,14 +302,14 @@ def test_already_blocked_client_pauses_the_member_immediately(harness):
     client.send("GET /a HTTP/1.1\r\nHost: k\r\n\r\n")
     client.protocol.pauseProducing()
     source = harness.upstream.last.answer(200, None)
-    assert source.said == ["pause"]
+    assert source.output == ["pause"]
 
 
 def test_client_disconnect_closes_the_watch_on_the_member(harness):
     client = harness.send(WATCH)
     source = harness.upstream.last.answer()
     client.lose()
-    assert source.said == ["drop"]
+    assert source.output == ["drop"]
     source.taker.piece(b"late\n")
     source.taker.ended()
     source.taker.broken("late")
@@ -318,10 +318,10 @@ def test_client_disconnect_closes_the_watch_on_the_member(harness):
 def test_half_closed_client_stops_receiving_a_watch(harness):
     client = harness.send(WATCH)
     source = harness.upstream.last.answer()
-    assert client.said
+    assert client.output
     client.protocol.readConnectionLost()
-    assert source.said == ["drop"]
-    assert client.said == b"0\r\n\r\n"
+    assert source.output == ["drop"]
+    assert client.output == b"0\r\n\r\n"
     assert client.end == "closed"
 
 
@@ -329,20 +329,20 @@ def test_member_disconnect_aborts_the_client_connection(harness):
     client = harness.send(WATCH)
     source = harness.upstream.last.answer()
     source.taker.piece(b"1\n")
-    assert client.said
+    assert client.output
     source.taker.broken("reset")
-    assert client.said == b""  # no final chunk, which would signal success
+    assert client.output == b""  # no final chunk, which would signal success
     assert client.end == "aborted"
 
 
 def test_response_with_a_known_length_is_not_chunked(harness):
     client = harness.send("GET /a")
     source = harness.upstream.last.answer(fields=((b"Content-Length", b"4"),), length=4)
-    assert client.said.endswith(b"Content-Length: 4\r\n\r\n")
+    assert client.output.endswith(b"Content-Length: 4\r\n\r\n")
     source.taker.piece(b"ab")
     source.taker.piece(b"cd")
     source.taker.ended()
-    assert client.said == b"abcd"
+    assert client.output == b"abcd"
     assert client.end == "open"
 
 
@@ -350,7 +350,7 @@ def test_response_with_a_known_length_is_not_chunked(harness):
 def test_head_response_has_no_body(harness, fields):
     client = harness.send("HEAD /a")
     harness.upstream.last.answer(200, b"", fields, length=0)
-    head = client.said
+    head = client.output
     assert head.count(b"\r\n\r\n") == 1
     assert head.endswith(b"\r\n\r\n")
     assert b"Transfer-Encoding" not in head
@@ -361,17 +361,17 @@ def test_head_response_has_no_body(harness, fields):
 def test_http_1_0_body_of_unknown_length_closes_the_connection(harness):
     client = harness.connect().send("GET /a HTTP/1.0\r\nConnection: keep-alive\r\n\r\n")
     source = harness.upstream.last.answer()
-    assert client.said.startswith(b"HTTP/1.0 200 OK\r\n")
+    assert client.output.startswith(b"HTTP/1.0 200 OK\r\n")
     source.taker.piece(b"abc")
     source.taker.ended()
-    assert client.said == b"abc"
+    assert client.output == b"abc"
     assert client.end == "closed"
 
 
 def test_http_1_0_response_with_a_length_keeps_the_connection_open(harness):
     client = harness.connect().send("GET /a HTTP/1.0\r\nConnection: keep-alive\r\n\r\n")
     harness.upstream.last.answer(200, b"abc", ((b"Content-Length", b"3"),), length=3)
-    assert client.said.endswith(
+    assert client.output.endswith(
         b"Content-Length: 3\r\nConnection: keep-alive\r\n\r\nabc"
     )
     assert client.end == "open"
@@ -380,7 +380,7 @@ def test_http_1_0_response_with_a_length_keeps_the_connection_open(harness):
 def test_last_response_has_connection_close(harness):
     client = harness.send("GET /a\r\nConnection: close\r\n")
     harness.upstream.last.answer(200, b"abc", ((b"Content-Length", b"3"),), length=3)
-    assert client.said.endswith(b"Content-Length: 3\r\nConnection: close\r\n\r\nabc")
+    assert client.output.endswith(b"Content-Length: 3\r\nConnection: close\r\n\r\nabc")
     assert client.end == "closed"
 
 
@@ -393,17 +393,17 @@ def test_shutdown_closes_watches_and_finishes_other_responses(harness, read):
     read_from = harness.upstream.asked[1].answer()
     watched.taker.piece(b"1\n")
     read_from.taker.piece(b"1\n")
-    assert watching.said
-    assert reading.said
+    assert watching.output
+    assert reading.output
     done = []
     harness.site.drain(5.0).addCallback(done.append)
-    assert watching.said == b"0\r\n\r\n"
+    assert watching.output == b"0\r\n\r\n"
     assert watching.end == "closed"
-    assert watched.said == ["drop"]
+    assert watched.output == ["drop"]
     assert reading.end == "open"
     read_from.taker.piece(b"2\n")
     read_from.taker.ended()
-    assert reading.said == b"2\r\n2\n\r\n0\r\n\r\n"
+    assert reading.output == b"2\r\n2\n\r\n0\r\n\r\n"
     assert reading.end == "closed"
     for client in (watching, reading):
         client.lose()
@@ -416,9 +416,9 @@ def test_shutdown_closes_web_ui_event_streams(harness):
         fields=((b"Content-Type", b"text/event-stream"),)
     )
     source.taker.piece(b"event: figures\ndata: 1\n\n")
-    assert client.said
+    assert client.output
     harness.site.drain(5.0)
-    assert client.said == b"0\r\n\r\n"
+    assert client.output == b"0\r\n\r\n"
     assert client.end == "closed"
     client.lose()
 
@@ -427,12 +427,12 @@ def test_shutdown_waits_for_a_partial_event_to_complete(harness):
     client = harness.send(WATCH)
     source = harness.upstream.last.answer()
     source.taker.piece(b'{"action":')
-    assert client.said
+    assert client.output
     harness.site.drain(5.0)
-    assert client.said == b""
+    assert client.output == b""
     source.taker.piece(b'"set"}\n')
-    assert client.said == b'7\r\n"set"}\n\r\n0\r\n\r\n'
-    assert source.said == ["drop"]
+    assert client.output == b'7\r\n"set"}\n\r\n0\r\n\r\n'
+    assert source.output == ["drop"]
     assert client.end == "closed"
     client.lose()
     harness.clock.advance(5)
@@ -450,7 +450,7 @@ def test_shutdown_waits_for_a_watch_without_response_headers(harness):
     client = harness.send(WATCH)
     harness.site.drain(5.0)
     harness.upstream.last.answer()
-    assert client.said.endswith(b"0\r\n\r\n")
+    assert client.output.endswith(b"0\r\n\r\n")
     assert client.end == "closed"
     client.lose()
     harness.clock.advance(5)
@@ -465,6 +465,6 @@ def test_hostile_request_target_does_not_stall_the_proxy(make_harness, target, u
     def run(turn: IterationRunner) -> None:
         client = make_harness(ONE).connect()
         turn(lambda: client.send(head))
-        assert client.said or client.port.upstream.asked
+        assert client.output or client.port.upstream.asked
 
     assert longest_iteration_ms(run) < ITERATION_MAX_MS

@@ -142,9 +142,9 @@ def test_oversized_member_list_is_an_error():
     source = harness.upstream.last.answer()
     for _ in range(BYTES_MAX // 65536):
         source.taker.piece(b" " * 65536)
-        assert source.said == []
+        assert source.output == []
     source.taker.piece(b" ")
-    assert source.said == ["drop"]
+    assert source.output == ["drop"]
     assert "too large" in harness.problem
     source.taker.ended()
 
@@ -163,7 +163,7 @@ def test_each_peer_has_its_own_timeout():
     harness.world.run(QUERY_TIMEOUT_SECONDS - 0.1)
     assert len(harness.upstream.asked) == 1
     harness.world.run(0.2)
-    assert harness.upstream.asked[0].source.said == ["drop"]
+    assert harness.upstream.asked[0].source.output == ["drop"]
     assert harness.upstream.last.url == URLS[1]
     harness.world.run(QUERY_TIMEOUT_SECONDS)
     assert harness.upstream.last.cancelled

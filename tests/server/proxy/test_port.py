@@ -10,18 +10,18 @@ ORIGIN = "Access-Control-Allow-Origin"
 
 
 def test_local_proxy_path_lists_the_endpoints(harness, make_harness):
-    response = make_harness(ONE, TWO).ask("GET /v2/config/local/proxy")
+    response = make_harness(ONE, TWO).fetch("GET /v2/config/local/proxy")
     assert response.status == 200
     assert response.body == f'{{"endpoints":["{ONE}","{TWO}"]}}\n'.encode()
     assert response["Content-Type"] == "text/plain; charset=utf-8"
     assert response[ORIGIN] == "*"
     harness.endpoints.replace([])
-    assert harness.ask("GET /v2/config/local/proxy").body == b'{"endpoints":[]}\n'
+    assert harness.fetch("GET /v2/config/local/proxy").body == b'{"endpoints":[]}\n'
 
 
 @pytest.mark.parametrize("method", ["PUT", "POST", "DELETE", "HEAD"])
 def test_local_proxy_path_rejects_writes(harness, method):
-    response = harness.ask(f"{method} /v2/config/local/proxy")
+    response = harness.fetch(f"{method} /v2/config/local/proxy")
     assert response.status == 405
     assert response["Allow"] == "GET"
     assert not harness.upstream.asked
@@ -35,14 +35,14 @@ def test_other_paths_are_forwarded(harness, path):
 
 @pytest.mark.parametrize("path", ["/v2/keys/a", "/nowhere", "/v2/config/local/proxy"])
 def test_options_request_is_served_by_the_proxy(harness, path):
-    response = harness.ask(f"OPTIONS {path}")
+    response = harness.fetch(f"OPTIONS {path}")
     assert (response.status, response.body) == (200, b"")
     assert response[ORIGIN] == "*"
     assert not harness.upstream.asked
 
 
 def test_options_asterisk_is_served_by_the_proxy(harness):
-    response = harness.ask("OPTIONS *")
+    response = harness.fetch("OPTIONS *")
     assert response.status == 200
     assert response[ORIGIN] is None
 
@@ -51,7 +51,7 @@ def test_options_asterisk_is_served_by_the_proxy(harness):
 def test_unclean_path_is_redirected_before_other_checks(make_harness, method):
     for mode in ("on", "readonly"):
         harness = make_harness(ONE, proxy=mode)
-        response = harness.ask(f"{method} /v2//keys/a?x=1")
+        response = harness.fetch(f"{method} /v2//keys/a?x=1")
         assert response.status == 301
         assert response["Location"] == "/v2/keys/a?x=1"
         assert response[ORIGIN] is None
@@ -60,7 +60,7 @@ def test_unclean_path_is_redirected_before_other_checks(make_harness, method):
 
 def test_connect_method_is_rejected(harness, read):
     client = harness.connect().send("CONNECT a:1 HTTP/1.1\r\nHost: a:1\r\n\r\n")
-    (response,) = read(client.said)
+    (response,) = read(client.output)
     assert response.status == 404
     assert response[ORIGIN] is None
     assert not harness.upstream.asked
@@ -70,7 +70,7 @@ def test_connect_method_is_rejected(harness, read):
 def test_read_only_proxy_rejects_everything_but_get(make_harness, method):
     harness = make_harness(ONE, proxy="readonly")
     for path in ("/v2/keys/a", "/v2/config/local/proxy"):
-        response = harness.ask(f"{method} {path}")
+        response = harness.fetch(f"{method} {path}")
         assert (response.status, response.body) == (501, b"")
         assert [name for name, _ in response.headers if name != "Content-Length"] == [
             "Date"
@@ -89,7 +89,7 @@ def test_read_only_proxy_forwards_get(make_harness):
 def test_proxy_serves_its_own_metrics_for_any_method_and_mode(make_harness, method):
     for mode in ("on", "readonly"):
         harness = make_harness(ONE, proxy=mode)
-        response = harness.ask(f"{method} /metrics")
+        response = harness.fetch(f"{method} /metrics")
         assert response.status == 200
         assert response.body == (b"" if method == "HEAD" else b"# the page\n")
         assert response["Content-Type"] == "text/plain; version=0.0.4; charset=utf-8"
@@ -102,7 +102,7 @@ def test_cors_headers_come_from_the_proxy_not_the_member(make_harness, read):
     for origin, reported in (("http://a.example", True), ("http://b.example", False)):
         client = harness.send(f"GET /a\r\nOrigin: {origin}\r\n")
         harness.upstream.last.answer(200, b"", length=0)
-        (response,) = read(client.said)
+        (response,) = read(client.output)
         assert response[ORIGIN] == (origin if reported else None)
 
 
@@ -111,7 +111,7 @@ def test_same_origin_response_gets_no_cors_headers(make_harness, read):
     client = harness.send("GET /ui/api/me\r\nOrigin: http://b.example\r\n")
     fields = ((b"Cross-Origin-Resource-Policy", b"same-origin"),)
     harness.upstream.last.answer(200, b"", fields, length=0)
-    (response,) = read(client.said)
+    (response,) = read(client.output)
     assert response.headers == [
         ("Content-Length", "0"),
         ("Cross-Origin-Resource-Policy", "same-origin"),
@@ -123,7 +123,7 @@ def test_cross_origin_write_requires_an_allowed_origin(make_harness):
     harness = make_harness(ONE, cors=("*", "http://a.example"))
     for method in ("PUT", "POST", "DELETE"):
         head = f"{method} /v2/keys/a\r\nAuthorization: Basic eA==\r\nOrigin: http://"
-        assert harness.ask(f"{head}b.example\r\n").status == 403
+        assert harness.fetch(f"{head}b.example\r\n").status == 403
         assert not harness.upstream.asked
         harness.send(f"{head}a.example\r\n")
         assert harness.upstream.asked.pop().question.method == method.encode()
@@ -135,8 +135,8 @@ def test_web_ui_files_are_served_locally_and_its_api_is_forwarded(
     harness, make_harness
 ):
     browser = "GET /\r\nAccept: text/html\r\n"
-    assert harness.ask(browser)["Location"] == "ui/"
-    page = harness.ask("GET /ui/")
+    assert harness.fetch(browser)["Location"] == "ui/"
+    page = harness.fetch("GET /ui/")
     assert page.body.startswith(b"<!doctype html>")
     assert page["Content-Security-Policy"]
     assert not harness.upstream.asked
@@ -150,7 +150,7 @@ def test_web_ui_files_are_served_locally_and_its_api_is_forwarded(
 
 def test_host_outside_the_whitelist_is_rejected(make_harness):
     harness = make_harness(ONE, host_whitelist=("elsewhere",))
-    assert harness.ask("GET /v2/keys/a").status == 421
+    assert harness.fetch("GET /v2/keys/a").status == 421
     assert not harness.upstream.asked
 
 
@@ -158,9 +158,9 @@ def test_connection_limit_also_applies_to_watches(make_harness, read):
     harness = make_harness(ONE, connections_max=1)
     first = harness.send("GET /v2/keys/a?wait=true")
     harness.upstream.last.answer()
-    assert first.said
+    assert first.output
     second = harness.send("GET /v2/keys/a?wait=true")
-    assert second.said.startswith(b"HTTP/1.1 503 Service Unavailable\r\n")
+    assert second.output.startswith(b"HTTP/1.1 503 Service Unavailable\r\n")
     assert len(harness.upstream.asked) == 1
     second.lose()
     first.lose()
@@ -181,7 +181,7 @@ def test_member_request_limits_also_apply_to_the_proxy(
 ):
     harness = make_harness(ONE, **options)
     client = harness.send(head)
-    assert client.said.startswith(b"HTTP/1.1 %d " % status)
+    assert client.output.startswith(b"HTTP/1.1 %d " % status)
     assert not harness.upstream.asked
 
 
@@ -189,4 +189,4 @@ def test_header_timeout_gives_408(make_harness):
     harness = make_harness(ONE, header_timeout=1000)
     client = harness.connect().send("GET /a HTTP/1.1\r\n")
     harness.clock.pump([1, 1])
-    assert client.said.startswith(b"HTTP/1.1 408 Request Timeout\r\n")
+    assert client.output.startswith(b"HTTP/1.1 408 Request Timeout\r\n")

@@ -39,8 +39,8 @@ GET = b"GET /v2/keys/a HTTP/1.1\r\nHost: x\r\n\r\n"
 
 class Process(MemberProcess):
     def prepare(self, *, sockets_each=1):
-        self.said.append(("prepare", sockets_each))
-        return self.room
+        self.output.append(("prepare", sockets_each))
+        return self.capacity
 
 
 class ProxyMachine:
@@ -149,7 +149,7 @@ def test_proxy_fetches_the_member_list_and_then_serves(harness):
     assert harness.served == []
     harness.send_member_list()
     assert harness.served == [None]
-    assert harness.process.said == [("prepare", 2), "recovered", "serving"]
+    assert harness.process.output == [("prepare", 2), "recovered", "serving"]
     assert harness.reactor.ports["127.0.0.1", 2379].reading
     harness.line("warn", "option x is odd")
     harness.line("info", "configuration from kvd.yml")
@@ -263,7 +263,7 @@ def test_metrics_report_forwarded_requests(harness):
 
 def test_startup_fails_if_the_port_is_in_use(harness):
     harness.start(taken={2379})
-    assert harness.process.said == [("prepare", 2), 1]
+    assert harness.process.output == [("prepare", 2), 1]
     assert "listen-client-urls" in harness.line("critical", "Address already in use")
     harness.stop()
 
@@ -272,7 +272,7 @@ def test_startup_fails_if_the_data_directory_is_locked(harness):
     first = harness.start()
     reactor, service = first.reactor, first.service
     harness.start()
-    assert harness.process.said == [("prepare", 2), 1]
+    assert harness.process.output == [("prepare", 2), 1]
     harness.line(
         "critical",
         "cannot start: data-dir: /data/lock: the directory is in use by another kvd",
@@ -288,7 +288,7 @@ def test_startup_fails_if_the_peer_url_file_is_unreadable(harness):
     file.append(b"nonsense")
     file.close()
     harness.start()
-    assert harness.process.said == [("prepare", 2), 1]
+    assert harness.process.output == [("prepare", 2), 1]
     harness.line("critical", "cannot start: data-dir: /data/proxy/cluster: ")
     harness.stop()
 
@@ -300,7 +300,7 @@ def test_startup_fails_on_an_unexpected_exception(harness, logged_failures):
 
     harness.process_kind = Failing
     harness.start()
-    assert harness.process.said == [1]
+    assert harness.process.output == [1]
     assert logged_failures.pop().check(ZeroDivisionError)
     harness.stop()
 
@@ -310,7 +310,7 @@ def test_stop_cancels_the_first_member_query(harness):
     assert harness.served == []
     harness.stop()
     assert harness.served == []
-    assert harness.process.said == [("prepare", 2)]
+    assert harness.process.output == [("prepare", 2)]
 
 
 def test_stop_unlocks_the_data_directory(harness):
@@ -358,18 +358,18 @@ class FakeDiscovery:
 
     def __init__(self):
         self.asked = 0
-        self.told = Deferred()
+        self.notified = Deferred()
 
     async def __call__(self):
         self.asked += 1
-        return await self.told
+        return await self.notified
 
 
 def test_proxy_finds_the_members_by_discovery(harness):
     find = FakeDiscovery()
     harness.start(NOWHERE, find=find)
     assert harness.pending_connections() == []
-    find.told.callback(("http://10.0.0.1:2380",))
+    find.notified.callback(("http://10.0.0.1:2380",))
     harness.run()
     assert harness.pending_connections() == [("10.0.0.1", 2380)]
     harness.send_member_list()
@@ -393,10 +393,10 @@ def test_proxy_with_known_peer_urls_skips_discovery(harness):
 def test_proxy_startup_fails_if_discovery_fails(harness):
     find = FakeDiscovery()
     harness.start(NOWHERE, find=find)
-    find.told.errback(ConfigError(["discovery-srv: nobody"]))
+    find.notified.errback(ConfigError(["discovery-srv: nobody"]))
     harness.run()
     harness.line("critical", "cannot start: discovery-srv: nobody")
-    assert harness.process.said == [("prepare", 2), 1]
+    assert harness.process.output == [("prepare", 2), 1]
     harness.stop()
 
 
@@ -404,4 +404,4 @@ def test_stop_cancels_discovery(harness):
     harness.start(NOWHERE, find=FakeDiscovery())
     harness.stop()
     assert not any(level == "critical" for level, _ in harness.lines)
-    assert harness.process.said == [("prepare", 2)]
+    assert harness.process.output == [("prepare", 2)]

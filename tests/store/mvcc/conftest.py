@@ -45,28 +45,28 @@ class Subject:
         assert isinstance(value, ApplyResult | Rejection)
         return value
 
-    def ask(self, **request):
+    def submit(self, **request):
         return self.apply(pb.Request(**request).SerializeToString())
 
     def put(self, key, value=b"", **more):
-        return self.ask(put=pb.PutRequest(key=key, value=value, **more))
+        return self.submit(put=pb.PutRequest(key=key, value=value, **more))
 
     def delete(self, key, range_end=b"", **more):
         deletion = pb.DeleteRangeRequest(key=key, range_end=range_end, **more)
-        return self.ask(delete_range=deletion)
+        return self.submit(delete_range=deletion)
 
     def txn(self, compare=(), success=(), failure=()):
         txn = pb.TxnRequest(compare=compare, success=success, failure=failure)
-        return self.ask(txn=txn)
+        return self.submit(txn=txn)
 
     def compact(self, revision):
-        return self.ask(compaction=pb.CompactionRequest(revision=revision))
+        return self.submit(compaction=pb.CompactionRequest(revision=revision))
 
     def grant(self, lease, ttl=60):
-        return self.ask(lease_grant=pb.LeaseGrantRequest(ID=lease, TTL=ttl))
+        return self.submit(lease_grant=pb.LeaseGrantRequest(ID=lease, TTL=ttl))
 
     def revoke(self, lease):
-        return self.ask(lease_revoke=pb.LeaseRevokeRequest(ID=lease))
+        return self.submit(lease_revoke=pb.LeaseRevokeRequest(ID=lease))
 
     def range(self, key, range_end=b"", **more):
         """Evaluate a range on the general path, checking that the fast path agrees."""

@@ -38,28 +38,28 @@ class Guarded(Subject):
 
     def add_user(self, name, *roles, password_hash=HASH):
         user = pb.AuthUserAddRequest(name=name, hashedPassword=password_hash)
-        assert self.ask(user_add=user).revision
+        assert self.submit(user_add=user).revision
         for role in roles:
             self.grant_role(name, role)
 
     def grant_role(self, user, role):
         request = pb.AuthUserGrantRoleRequest(user=user, role=role)
-        return self.ask(user_grant_role=request)
+        return self.submit(user_grant_role=request)
 
     def add_role(self, name, *granted):
-        assert self.ask(role_add=pb.AuthRoleAddRequest(name=name)).revision
+        assert self.submit(role_add=pb.AuthRoleAddRequest(name=name)).revision
         for key, end, kind in granted:
             assert self.grant_permission(name, key, end, kind).revision
 
     def grant_permission(self, role, key, end=b"", kind=READWRITE):
         permission = pb.Permission(key=key, range_end=end, permType=kind)
         request = pb.AuthRoleGrantPermissionRequest(name=role, perm=permission)
-        return self.ask(role_grant_permission=request)
+        return self.submit(role_grant_permission=request)
 
     def enable(self):
         """Enable authentication, and send later requests as root."""
         self.add_user("root", "root")
-        assert self.ask(auth_enable=pb.AuthEnableRequest()).revision
+        assert self.submit(auth_enable=pb.AuthEnableRequest()).revision
         self.become("root")
 
 
@@ -149,25 +149,25 @@ def test_lease_permission_check_cost_is_independent_of_the_key_count(monkeypatch
 
 def test_enabling_auth_requires_a_root_user_with_the_root_role(subject):
     enable = {"auth_enable": pb.AuthEnableRequest()}
-    assert subject.ask(**enable) is rpc_errors.ROOT_USER_NOT_EXIST
+    assert subject.submit(**enable) is rpc_errors.ROOT_USER_NOT_EXIST
     subject.add_user("root")
-    assert subject.ask(**enable) is rpc_errors.ROOT_ROLE_NOT_EXIST
+    assert subject.submit(**enable) is rpc_errors.ROOT_ROLE_NOT_EXIST
     subject.grant_role("root", "root")
     revision = subject.v3.accounts.revision
-    assert subject.ask(**enable).revision
+    assert subject.submit(**enable).revision
     subject.become("root")
-    assert subject.ask(**enable).revision, "it is on already"
+    assert subject.submit(**enable).revision, "it is on already"
     assert subject.v3.accounts.revision == revision
 
 
 def test_disabling_auth_invalidates_existing_credentials(guarded):
     before = guarded.by
     disable = {"auth_disable": pb.AuthDisableRequest()}
-    assert guarded.ask(**disable).revision
+    assert guarded.submit(**disable).revision
     revision = guarded.v3.accounts.revision
-    assert guarded.ask(**disable).revision, "it is off already"
+    assert guarded.submit(**disable).revision, "it is off already"
     assert guarded.v3.accounts.revision == revision == before.revision + 1
-    assert guarded.ask(auth_enable=pb.AuthEnableRequest()).revision
+    assert guarded.submit(auth_enable=pb.AuthEnableRequest()).revision
     assert guarded.put(b"a") is rpc_errors.AUTH_OLD_REVISION
     guarded.become("root")
     assert guarded.put(b"a").revision
@@ -177,26 +177,29 @@ def test_users_are_added_changed_and_deleted(guarded):
     users = guarded.v3.accounts.users
     add, delete = pb.AuthUserAddRequest, pb.AuthUserDeleteRequest
     change = pb.AuthUserChangePasswordRequest
-    assert guarded.ask(user_add=add()) is rpc_errors.USER_EMPTY
-    assert guarded.ask(user_add=add(name="ann")) is rpc_errors.USER_ALREADY_EXIST
-    assert guarded.ask(user_delete=delete(name="x")) is rpc_errors.USER_NOT_FOUND
-    assert guarded.ask(user_delete=delete(name="root")) is rpc_errors.INVALID_AUTH_MGMT
+    assert guarded.submit(user_add=add()) is rpc_errors.USER_EMPTY
+    assert guarded.submit(user_add=add(name="ann")) is rpc_errors.USER_ALREADY_EXIST
+    assert guarded.submit(user_delete=delete(name="x")) is rpc_errors.USER_NOT_FOUND
     assert (
-        guarded.ask(user_change_password=change(name="x")) is rpc_errors.USER_NOT_FOUND
+        guarded.submit(user_delete=delete(name="root")) is rpc_errors.INVALID_AUTH_MGMT
+    )
+    assert (
+        guarded.submit(user_change_password=change(name="x"))
+        is rpc_errors.USER_NOT_FOUND
     )
     request = change(name="ann", hashedPassword="new")
-    assert guarded.ask(user_change_password=request).revision
+    assert guarded.submit(user_change_password=request).revision
     assert users["ann"].password_hash == "new"
     assert users["ann"].roles == ("web",)
     assert "new" not in repr(users["ann"])
-    assert guarded.ask(user_delete=delete(name="ann")).revision
+    assert guarded.submit(user_delete=delete(name="ann")).revision
     assert "ann" not in users
 
 
 def test_a_user_without_a_password_never_gets_one(guarded):
     guarded.add_user("nop", password_hash="")
     request = pb.AuthUserChangePasswordRequest(name="nop", hashedPassword="new")
-    assert guarded.ask(user_change_password=request).revision
+    assert guarded.submit(user_change_password=request).revision
     assert not guarded.v3.accounts.users["nop"].password_hash
 
 
@@ -215,16 +218,18 @@ def test_roles_are_granted_and_revoked(guarded):
         ("x", "web", rpc_errors.USER_NOT_FOUND),
         ("bob", "web", rpc_errors.ROLE_NOT_GRANTED),
     ):
-        assert guarded.ask(user_revoke_role=revoke(name=name, role=role)) is refusal
-    assert guarded.ask(user_revoke_role=revoke(name="ann", role="root")).revision
+        assert guarded.submit(user_revoke_role=revoke(name=name, role=role)) is refusal
+    assert guarded.submit(user_revoke_role=revoke(name="ann", role="root")).revision
     assert accounts_.users["ann"].roles == ("web",)
 
 
 def test_deleting_a_role_removes_it_from_its_users(guarded, monkeypatch):
     monkeypatch.setattr(accounts, "_STEP_ITEMS", 1)
     delete = pb.AuthRoleDeleteRequest
-    assert guarded.ask(role_delete=delete(role="x")) is rpc_errors.ROLE_NOT_FOUND
-    assert guarded.ask(role_delete=delete(role="root")) is rpc_errors.INVALID_AUTH_MGMT
+    assert guarded.submit(role_delete=delete(role="x")) is rpc_errors.ROLE_NOT_FOUND
+    assert (
+        guarded.submit(role_delete=delete(role="root")) is rpc_errors.INVALID_AUTH_MGMT
+    )
     steps = guarded.v3.accounts.delete_role(delete(role="web"))
     next(steps)
     assert guarded.v3.accounts.users["ann"].roles == ("web",), "all at once"
@@ -246,7 +251,9 @@ def test_a_role_of_many_users_is_deleted_in_steps(guarded):
 def test_permissions_are_granted_and_revoked(guarded):
     grant, roles = guarded.grant_permission, guarded.v3.accounts.roles
     without = pb.AuthRoleGrantPermissionRequest(name="web")
-    assert guarded.ask(role_grant_permission=without) is rpc_errors.PERMISSION_NOT_GIVEN
+    assert (
+        guarded.submit(role_grant_permission=without) is rpc_errors.PERMISSION_NOT_GIVEN
+    )
     assert grant("x", b"a") is rpc_errors.ROLE_NOT_FOUND
     for useless in ((b"",), (b"b", b"a"), (b"b", b"b"), (b"b", b"", 3)):
         assert grant("web", *useless) is rpc_errors.INVALID_AUTH_MGMT
@@ -259,17 +266,17 @@ def test_permissions_are_granted_and_revoked(guarded):
         ("web", b"", rpc_errors.PERMISSION_NOT_GRANTED),
     ):
         request = revoke(role=role, key=b"a", range_end=end)
-        assert guarded.ask(role_revoke_permission=request) is refusal
+        assert guarded.submit(role_revoke_permission=request) is refusal
     request = revoke(role="web", key=b"a", range_end=b"\0")
-    assert guarded.ask(role_revoke_permission=request).revision
+    assert guarded.submit(role_revoke_permission=request).revision
     assert (b"a", b"\0") not in roles["web"]
 
 
 def test_duplicate_or_empty_role_name_is_rejected(subject):
     subject.add_role("web")
     add = pb.AuthRoleAddRequest
-    assert subject.ask(role_add=add(name="web")) is rpc_errors.ROLE_ALREADY_EXIST
-    assert subject.ask(role_add=add()) is rpc_errors.ROLE_EMPTY
+    assert subject.submit(role_add=add(name="web")) is rpc_errors.ROLE_ALREADY_EXIST
+    assert subject.submit(role_add=add()) is rpc_errors.ROLE_EMPTY
 
 
 def test_users_and_roles_have_a_limit_in_bytes(guarded, monkeypatch):
@@ -277,13 +284,13 @@ def test_users_and_roles_have_a_limit_in_bytes(guarded, monkeypatch):
     monkeypatch.setattr(accounts, "BYTES_MAX", guarded.v3.accounts.size + 1)
     guarded.add_role("last")
     full = rpc_errors.ACCOUNTS_FULL
-    assert guarded.ask(role_add=pb.AuthRoleAddRequest(name="x")) is full
-    assert guarded.ask(user_add=pb.AuthUserAddRequest(name="x")) is full
+    assert guarded.submit(role_add=pb.AuthRoleAddRequest(name="x")) is full
+    assert guarded.submit(user_add=pb.AuthUserAddRequest(name="x")) is full
     assert guarded.grant_permission("last", b"a") is full
     assert guarded.grant_role("bob", "web") is full
     for role in ("last", "other"):
         request = pb.AuthRoleDeleteRequest(role=role)
-        assert guarded.ask(role_delete=request).revision
+        assert guarded.submit(role_delete=request).revision
     assert guarded.grant_role("bob", "web").revision
 
 
@@ -297,7 +304,7 @@ def test_unauthenticated_requests_are_rejected(guarded):
 
 
 def test_all_requests_are_allowed_while_auth_is_disabled(guarded):
-    guarded.ask(auth_disable=pb.AuthDisableRequest())
+    guarded.submit(auth_disable=pb.AuthDisableRequest())
     assert guarded.v3.check_permission(None, pb.DefragmentRequest()) is None
     guarded.become(None)
     assert guarded.put(b"/x").revision
@@ -436,7 +443,7 @@ def test_permissions_are_checked_at_apply_time(guarded):
     ann = guarded.by
     guarded.become("root")
     revoke = pb.AuthUserRevokeRoleRequest(name="ann", role="web")
-    guarded.ask(user_revoke_role=revoke)
+    guarded.submit(user_revoke_role=revoke)
     guarded.by = ann
     assert guarded.put(b"/w/1") is rpc_errors.PERMISSION_DENIED
 
@@ -446,11 +453,11 @@ def test_password_change_or_user_recreation_invalidates_credentials(guarded):
     ann = guarded.by
     guarded.become("root")
     change = pb.AuthUserChangePasswordRequest(name="ann", hashedPassword="new")
-    guarded.ask(user_change_password=change)
+    guarded.submit(user_change_password=change)
     root, guarded.by = guarded.by, ann
     assert guarded.put(b"/w/1") is rpc_errors.AUTH_OLD_REVISION
     guarded.by = root
-    guarded.ask(user_delete=pb.AuthUserDeleteRequest(name="ann"))
+    guarded.submit(user_delete=pb.AuthUserDeleteRequest(name="ann"))
     guarded.by = ann
     assert guarded.put(b"/w/1") is rpc_errors.PERMISSION_DENIED
     assert guarded.compact(1) is rpc_errors.USER_NOT_FOUND
@@ -486,14 +493,14 @@ def test_issued_tokens_are_passed_to_the_token_callback(guarded):
     kept = []
     issue = {"issue_token": pb.IssueTokenRequest(user="ann", secret="abc")}
     guarded.become("ann")
-    token = guarded.ask(**issue).value
+    token = guarded.submit(**issue).value
     assert token == f"abc.{len(guarded.bodies)}"
     guarded.v3.token_issued = lambda *told: kept.append(told)
-    token = guarded.ask(**issue).value
+    token = guarded.submit(**issue).value
     assert kept == [(token, guarded.by, 0)]
     guarded.become("root")
-    guarded.ask(auth_disable=pb.AuthDisableRequest())
-    assert guarded.ask(**issue) is rpc_errors.AUTH_NOT_ENABLED
+    guarded.submit(auth_disable=pb.AuthDisableRequest())
+    assert guarded.submit(**issue) is rpc_errors.AUTH_NOT_ENABLED
 
 
 # -- snapshots, other releases ---------------------------------------------------------
@@ -554,7 +561,7 @@ def test_raising_the_feature_level_leaves_the_snapshot_unchanged(subject):
 def test_recreated_user_invalidates_the_old_principal(guarded):
     ann = Principal("ann", guarded.v3.accounts.revision)
     assert guarded.v3.accounts.is_current(ann)
-    guarded.ask(user_delete=pb.AuthUserDeleteRequest(name="ann"))
+    guarded.submit(user_delete=pb.AuthUserDeleteRequest(name="ann"))
     assert not guarded.v3.accounts.is_replaced(ann)
     guarded.add_user("ann")
     assert guarded.v3.accounts.is_replaced(ann)

@@ -25,7 +25,7 @@ def kv(key, created=5, modified=7, version=2, **more):
 
 
 def import_keys(subject, *kvs):
-    return subject.ask(import_keys=pb.ImportKeysRequest(kvs=kvs))
+    return subject.submit(import_keys=pb.ImportKeysRequest(kvs=kvs))
 
 
 def everything(subject, **more):
@@ -129,7 +129,7 @@ def test_an_invalid_import_changes_nothing(subject, kvs, error):
     ("alarm", "error"), [(NO_SPACE, rpc_errors.NO_SPACE), (CORRUPT, rpc_errors.CORRUPT)]
 )
 def test_an_alarm_rejects_imports(subject, alarm, error):
-    subject.ask(alarm=pb.AlarmRequest(action=1, memberID=1, alarm=alarm))
+    subject.submit(alarm=pb.AlarmRequest(action=1, memberID=1, alarm=alarm))
     assert import_keys(subject, kv(b"a")) == error
 
 

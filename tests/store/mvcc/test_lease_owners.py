@@ -61,7 +61,7 @@ def test_the_owner_uses_a_lease_with_another_users_key(request_):
 
 def test_the_owners_put_and_revocation_are_applied():
     subject = hijacked()
-    assert isinstance(subject.ask(put=ANNS_PUT), ApplyResult)
+    assert isinstance(subject.submit(put=ANNS_PUT), ApplyResult)
     assert isinstance(subject.revoke(LEASE), ApplyResult)
     assert subject.range(b"\0", b"\0")[0] == []
 
@@ -102,7 +102,7 @@ def test_colleagues_and_root_can_revoke_leases_and_root_leases_are_open(owner, u
 def test_ownership_ends_with_the_user(is_added_again):
     subject = hijacked()
     subject.become("root")
-    subject.ask(user_delete=pb.AuthUserDeleteRequest(name="ann"))
+    subject.submit(user_delete=pb.AuthUserDeleteRequest(name="ann"))
     if is_added_again:
         subject.add_user("ann", "ann")
         subject.become("ann")
@@ -114,7 +114,7 @@ def test_ownership_ends_with_the_user(is_added_again):
 def test_a_lease_granted_without_authentication_has_no_owner():
     subject = cluster()
     subject.become("root")
-    subject.ask(auth_disable=pb.AuthDisableRequest())
+    subject.submit(auth_disable=pb.AuthDisableRequest())
     subject.grant(8)
     assert subject.v3.leases[8].owner is None
 

@@ -19,7 +19,7 @@ NOSPACE, CORRUPT = 1, 2
 
 def change_alarm(subject, kind, action="ACTIVATE", member=5):
     alarm = pb.AlarmRequest(action=action, memberID=member, alarm=kind)
-    return subject.ask(alarm=alarm).value
+    return subject.submit(alarm=alarm).value
 
 
 @pytest.mark.parametrize("body", [b"\xff", b"", pb.Request().SerializeToString()])
@@ -68,7 +68,7 @@ def test_corrupt_alarm_blocks_writes_except_lease_checkpoints(subject):
         assert refused is rpc_errors.CORRUPT
     checkpoints = [pb.LeaseCheckpoint(ID=each, remaining_TTL=5) for each in (6, 7)]
     request = pb.LeaseCheckpointRequest(checkpoints=checkpoints)
-    assert subject.ask(lease_checkpoint=request).revision == 1
+    assert subject.submit(lease_checkpoint=request).revision == 1
     assert subject.v3.leases[7].remaining == 5
 
 
@@ -277,8 +277,8 @@ def test_read_only_transaction_runs_locally_unless_it_is_large(subject, monkeypa
 
 def test_store_can_be_restored_from_an_encoded_history(subject):
     """The history includes leases, users, and changes after the compaction."""
-    subject.ask(user_add=pb.AuthUserAddRequest(name="ann"))
-    subject.ask(role_add=pb.AuthRoleAddRequest(name="web"))
+    subject.submit(user_add=pb.AuthUserAddRequest(name="ann"))
+    subject.submit(role_add=pb.AuthRoleAddRequest(name="web"))
     record = encode_record(
         b"a", create_revision=2, mod_revision=2, version=1, value=b"1", lease=7
     )
@@ -333,7 +333,7 @@ def test_the_number_of_alarms_has_a_limit(subject, monkeypatch):
     monkeypatch.setattr(machine, "ALARMS_MAX", 1)
     change_alarm(subject, NOSPACE)
     alarm = pb.AlarmRequest(action="ACTIVATE", memberID=6, alarm=NOSPACE)
-    assert subject.ask(alarm=alarm) is rpc_errors.TOO_MANY_REQUESTS
+    assert subject.submit(alarm=alarm) is rpc_errors.TOO_MANY_REQUESTS
 
 
 def test_snapshot_preserves_sub_revisions(subject, monkeypatch):
