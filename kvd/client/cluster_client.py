@@ -65,6 +65,7 @@ class ClusterClient:
         self.retries = Retries(self.clock, self._limits.release_seconds)
         self._failover = Failover(
             wire=self._wire,
+            clock=self.clock,
             endpoints=Endpoints(self._initial_endpoints, self._limits),
             limits=self._limits,
             observe=self._observe,

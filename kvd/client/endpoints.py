@@ -4,16 +4,20 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from urllib.parse import urlsplit
+from typing import Final
+from urllib.parse import quote, urlsplit
 
 from kvd.client.limits import Limits
+
+_API_PATHS: Final = ("/v2", "/v2/keys", "/v3")
 
 
 def normalize_endpoint(url: str) -> str:
     """
-    Normalize an endpoint URL to ``scheme://host:port``.
+    Normalize an endpoint URL to ``scheme://host:port[/path]``.
 
-    The scheme defaults to ``http``, as in etcdctl.
+    The scheme defaults to ``http``, as in etcdctl. The path is the prefix under which a
+    site or a reverse proxy serves the member.
 
     :raises ValueError: the URL is not a valid HTTP or HTTPS endpoint.
     """
@@ -21,16 +25,19 @@ def normalize_endpoint(url: str) -> str:
     if "://" not in text:
         text = f"http://{text}"
     parts = urlsplit(text)
-    beyond = parts.path.strip("/") or parts.query or parts.fragment or parts.username
+    beyond = parts.query or parts.fragment or parts.username
     if parts.scheme not in {"http", "https"} or not parts.hostname or beyond:
-        raise ValueError(f"{url!r} is not of the form http[s]://host:port")
+        raise ValueError(f"{url!r} is not of the form http[s]://host:port[/path]")
+    path = quote(parts.path.rstrip("/"), safe="/%:@!$&'()*+,;=")
+    if path.endswith(_API_PATHS):
+        raise ValueError(f"remove the API's own path (/v2 or /v3) from {url!r}")
     try:
         port = parts.port or (443 if parts.scheme == "https" else 80)
         host = parts.hostname.encode("idna").decode("ascii")
     except ValueError:
         raise ValueError(f"endpoint {url!r} has an invalid host or port") from None
     authority_host = f"[{host}]" if ":" in host else host
-    return f"{parts.scheme}://{authority_host}:{port}"
+    return f"{parts.scheme}://{authority_host}:{port}{path}"
 
 
 def normalize_endpoints(urls: Iterable[str]) -> tuple[str, ...]:

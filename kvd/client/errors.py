@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import ClassVar
+from typing import ClassVar, Final
 
 import attrs
 
 from kvd.errors import KvdError
+
+_RESOURCE_EXHAUSTED: Final = 8
 
 
 class ClientError(KvdError):
@@ -120,6 +122,20 @@ class RequestRejected(ClientError):
         self.status = status
         self.message = message
         self.code = code
+
+
+class Overloaded(NoResponse, RequestRejected):
+    """
+    The members kept rejecting the request with status 429, although the client backed
+    off. The request had no effect, and may succeed later.
+
+    .. versionadded:: 1.1
+    """
+
+    def __init__(self, attempts: Sequence[Attempt]) -> None:
+        ClientError.__init__(self, "; ".join(map(str, attempts)))
+        self.attempts = tuple(attempts)
+        self.status, self.message, self.code = 429, str(self), _RESOURCE_EXHAUSTED
 
 
 class KeysError(ClientError):

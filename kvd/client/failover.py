@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TypeVar
+from random import SystemRandom
+from typing import Final, TypeVar
 
 import attrs
 from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
+from twisted.internet.task import deferLater
 
 from kvd.client.endpoints import Endpoints
 from kvd.client.errors import (
@@ -15,6 +18,7 @@ from kvd.client.errors import (
     Closed,
     LimitExceeded,
     NoResponse,
+    Overloaded,
     Unacknowledged,
 )
 from kvd.client.http_transport import HttpTransport, RawResponse, Request
@@ -29,6 +33,11 @@ from kvd.net.http_client import (
 
 T = TypeVar("T")
 
+_FIRST_BACKOFF_SECONDS: Final = 0.05
+_BACKOFF_SECONDS_MAX: Final = 2.0
+_OVERLOAD_MESSAGES: Final = (b"too many requests", b"stay within client-memory-bytes")
+_random: Final = SystemRandom()  # Forked processes must not back off in step.
+
 
 @attrs.define(kw_only=True, eq=False)
 class Failover:
@@ -39,6 +48,7 @@ class Failover:
 
         outcome                   read            write
         not sent                  next endpoint   next endpoint
+        overloaded (429)          back off and retry, then next endpoint
         no or partial response    next endpoint   OutcomeUnknown
         status 500 or higher      next endpoint   OutcomeUnknown
         response too large        BadResponse     BadResponse
@@ -50,6 +60,7 @@ class Failover:
     """
 
     _wire: HttpTransport
+    _clock: IReactorTime
     endpoints: Endpoints
     _limits: Limits
     _observe: Callable[[str, Request], None] | None
@@ -115,14 +126,10 @@ class Failover:
         self, request: Request, only: Sequence[str]
     ) -> RawResponse:
         attempts: list[Attempt] = []
-        may_be_applied = False
+        may_be_applied = is_overloaded = False
         for endpoint in only or self.endpoints.in_order:
-            if self.closed:
-                raise Closed("the client is closed")
-            if self._observe is not None:
-                self._observe(endpoint, request)
             try:
-                response = await self._wire.send(endpoint, request)
+                response = await self._send_with_backoff(endpoint, request)
             except RequestNotSentError as error:
                 self.endpoints.mark_failed(endpoint)
                 attempts.append(Attempt(endpoint, str(error)))
@@ -133,6 +140,11 @@ class Failover:
                 self.endpoints.mark_failed(endpoint)
                 attempts.append(Attempt(endpoint, str(error)))
             else:
+                if _is_overload(response):
+                    is_overloaded = True
+                    self.endpoints.mark_failed(endpoint)
+                    attempts.append(_failed_attempt(response))
+                    continue
                 is_final = response.status < 500 or response.status in request.final
                 if is_final:
                     self.endpoints.mark_responsive(endpoint)
@@ -143,11 +155,56 @@ class Failover:
                         return response
                 else:
                     self.endpoints.mark_failed(endpoint)
-                body = response.body[:200].decode(errors="replace").strip()
-                attempts.append(Attempt(endpoint, f"status {response.status}: {body}"))
+                attempts.append(_failed_attempt(response))
                 if is_final:
                     break
             may_be_applied = request.changes
             if not request.idempotent:
                 raise Unacknowledged(attempts)
-        raise (Unacknowledged if may_be_applied else NoResponse)(attempts)
+        if may_be_applied:
+            raise Unacknowledged(attempts)
+        raise (Overloaded if is_overloaded else NoResponse)(attempts)
+
+    async def _send_with_backoff(self, endpoint: str, request: Request) -> RawResponse:
+        """
+        Send a request to one endpoint, and repeat it while the member is overloaded.
+
+        No attempt starts after the request's timeout, so that a lease renewal still
+        reaches another member in time.
+        """
+        timeout = min(request.response_seconds, self._limits.request_seconds)
+        deadline = self._clock.seconds() + timeout
+        backoff = _FIRST_BACKOFF_SECONDS
+        while True:
+            if self.closed:
+                raise Closed("the client is closed")
+            if self._observe is not None:
+                self._observe(endpoint, request)
+            response = await self._wire.send(endpoint, request)
+            if not _is_overload(response):
+                return response
+            retry_after = response.headers.get("retry-after", "")
+            delay = max(backoff, float(retry_after) if retry_after.isdecimal() else 0)
+            delay *= _random.uniform(1, 1.5)
+            if self._clock.seconds() + delay >= deadline:
+                return response
+            await deferLater(self._clock, delay)
+            backoff = min(2 * backoff, _BACKOFF_SECONDS_MAX)
+
+
+def _is_overload(response: RawResponse) -> bool:
+    """
+    Return whether a member rejected a request for now, before it had any effect.
+
+    Status 429 also reports lasting conditions, such as a full store or a response that
+    is too large. A member never uses it for a write that it has applied.
+    """
+    return response.status == 429 and (
+        "retry-after" in response.headers
+        or any(message in response.body for message in _OVERLOAD_MESSAGES)
+    )
+
+
+def _failed_attempt(response: RawResponse) -> Attempt:
+    body = response.body[:200].decode(errors="replace").strip()
+    return Attempt(response.endpoint, f"status {response.status}: {body}")

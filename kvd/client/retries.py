@@ -83,7 +83,8 @@ class Retries:
             except ClientError as problem:
                 if isinstance(problem, Unacknowledged):
                     unacknowledged = problem
-                if isinstance(problem, KeysError | RequestRejected):
+                is_rejected = isinstance(problem, KeysError | RequestRejected)
+                if is_rejected and not is_no_response_error(problem):
                     self.record_response()
                 if not retry_if(problem) or self.clock.seconds() >= deadline_seconds:
                     if unacknowledged is None or not is_no_response_error(problem):

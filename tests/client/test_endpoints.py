@@ -1,9 +1,10 @@
 """Tests configured endpoints, and the discovery of endpoints from the member list."""
 
 import pytest
+from twisted.internet.defer import Deferred
 from twisted.internet.testing import MemoryReactorClock
 
-from kvd.client import Client, Limits
+from kvd.client import Client, Limits, v3
 from kvd.client.endpoints import Endpoints, normalize_endpoint
 from tests.client.cluster import A, B, C, event, result
 
@@ -15,6 +16,8 @@ from tests.client.cluster import A, B, C, event, result
         ("http://Kvd.example/", "http://kvd.example:80"),
         ("https://kvd.example", "https://kvd.example:443"),
         (" http://[::1]:2379 ", "http://[::1]:2379"),
+        ("http://a/kvd/", "http://a:80/kvd"),
+        ("a:1/my%20store/é", "http://a:1/my%20store/%C3%A9"),
     ],
 )
 def test_endpoint_is_normalized_to_scheme_host_and_port(url, endpoint):
@@ -29,6 +32,7 @@ def test_endpoint_is_normalized_to_scheme_host_and_port(url, endpoint):
         "ftp://a",
         "unix://socket",
         "http://a/v2",
+        "http://a/kvd/v3/",
         "http://a?x",
         "http://a:x",
         "http://a:99999",
@@ -39,6 +43,14 @@ def test_endpoint_is_normalized_to_scheme_host_and_port(url, endpoint):
 def test_invalid_endpoint_url_is_rejected(url):
     with pytest.raises(ValueError, match="http"):
         normalize_endpoint(url)
+
+
+def test_endpoint_path_is_the_prefix_of_every_request(cluster):
+    urls = []
+    cluster.request = lambda method, url, **options: urls.append(url) or Deferred()
+    cluster.client(f"{A}/kvd/").version()
+    v3.Client(cluster.clock, [f"{A}/kvd"], http=cluster).get("k")
+    assert urls == [f"{A}/kvd/version", f"{A}/kvd/v3/kv/range"]
 
 
 def test_endpoint_count_must_be_between_one_and_the_limit():
