@@ -200,17 +200,21 @@ class ConfigError(KvdError):
     :ivar problems: one message for each invalid option, with its name, its value and
         what was expected. The constructor also accepts a single string.
     :ivar unread: True if the value of a flag could not be parsed at all.
-    :ivar may_pass: True if the problem may be temporary, such as a disk that is not
+    :ivar is_transient: True if the problem may be temporary, such as a disk that is not
         mounted yet.
     """
 
     def __init__(
-        self, problems: Sequence[str], *, unread: bool = False, may_pass: bool = False
+        self,
+        problems: Sequence[str],
+        *,
+        unread: bool = False,
+        is_transient: bool = False,
     ) -> None:
         self.problems = (problems,) if isinstance(problems, str) else tuple(problems)
         super().__init__("\n".join(self.problems))
         self.unread = unread
-        self.may_pass = may_pass
+        self.is_transient = is_transient
 
 
 def invariant(condition: object, why: str) -> None:

@@ -119,7 +119,7 @@ class Options(usage.Options):
             _exit_with_errors([str(error)], _EXIT_BAD_USAGE)
         except ConfigError as error:
             status = _EXIT_BAD_USAGE if error.unread else _EXIT_BAD_CONFIGURATION
-            _exit_with_errors(error.problems, status, may_pass=error.may_pass)
+            _exit_with_errors(error.problems, status, may_pass=error.is_transient)
 
     def getSynopsis(self) -> str:
         return "Usage: kvd [options], or twistd [twistd options] kvd [options]\n"

@@ -144,7 +144,7 @@ def _is_from_leader(
     could never rejoin the cluster.
     """
     if message.term < state.term:
-        state.after.append(
+        state.after_sync.append(
             AppendResponse(message.sender, state.me, state.term, 0, True, 0, 0)
         )
         return False
@@ -168,7 +168,7 @@ def _accept_election_term(
     """
     if message.term < state.term:
         if isinstance(message, RequestVote):
-            state.after.append(
+            state.after_sync.append(
                 VoteResponse(message.sender, state.me, state.term, False, message.pre)
             )
         return False

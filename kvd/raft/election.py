@@ -100,7 +100,7 @@ def _start_election(state: State, *, transfer: bool) -> None:
 
 def _request_votes(state: State, term: int, *, pre: bool, transfer: bool) -> None:
     log = state.log
-    outbox = state.messages if pre else state.after
+    outbox = state.messages if pre else state.after_sync
     known = _commit_index_and_term(state)
     for voter in sorted(state.configuration.voters):
         if voter != state.me:
@@ -172,7 +172,7 @@ def handle_request_vote(state: State, message: RequestVote) -> None:
     if granted and not message.pre:
         roles.cast_vote(state, message.sender)
     term = message.term if granted else state.term
-    state.after.append(
+    state.after_sync.append(
         VoteResponse(
             message.sender,
             state.me,

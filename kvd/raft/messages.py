@@ -333,10 +333,10 @@ class Persist(ValueClass):
     """
     A request to write a snapshot, entries and hard state to disk, in that order.
 
-    :ivar after: votes and append responses to send only once the write is durable.
+    :ivar after_sync: votes and append responses to send only once the write is durable.
     """
 
-    __slots__ = ("hard_state", "entries", "snapshot", "after")
+    __slots__ = ("hard_state", "entries", "snapshot", "after_sync")
 
     def __init__(
         self,
@@ -348,7 +348,7 @@ class Persist(ValueClass):
         self.hard_state: Final = hard_state
         self.entries: Final = entries
         self.snapshot: Final = snapshot
-        self.after: Final = after
+        self.after_sync: Final = after
 
 
 class Ready(ValueClass):

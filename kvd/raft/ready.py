@@ -22,7 +22,7 @@ def has_ready(state: State) -> bool:
         state.send_wanted
         or state.messages
         or _last_to_apply(state) > state.delivered_index
-        or (state.persisting is None and (state.after or _must_persist(state)))
+        or (state.persisting is None and (state.after_sync or _must_persist(state)))
         or state.confirmed
         or state.dropped
         or state.notices
@@ -83,8 +83,8 @@ def _next_persist(state: State) -> Persist | None:
         return None
     if not _must_persist(state):
         # Everything that the delayed messages depend on is already durable.
-        state.messages += state.after
-        state.after = []
+        state.messages += state.after_sync
+        state.after_sync = []
         return None
     log = state.log
     entries = log.slice(log.submitted + 1, log.last) if log.submitted < log.last else ()
@@ -92,10 +92,10 @@ def _next_persist(state: State) -> Persist | None:
     term, vote, commit = state.term, state.vote, state.commit
     if (handed.term, handed.vote, handed.commit) != (term, vote, commit):
         hard_state = state.submitted_state = HardState(term, vote, commit)
-    persist = Persist(hard_state, entries, state.incoming, tuple(state.after))
+    persist = Persist(hard_state, entries, state.incoming, tuple(state.after_sync))
     log.submitted = log.last
     state.incoming = None
-    state.after = []
+    state.after_sync = []
     state.persisting = persist
     return persist
 

@@ -321,7 +321,9 @@ def _skip_existing_entries(state: State, message: AppendEntries) -> tuple[Entry,
 
 def acknowledge_append(state: State, leader: int, index: int) -> None:
     """Acknowledge entries up to ``index``. The response waits for the disk write."""
-    state.after.append(AppendResponse(leader, state.me, state.term, index, False, 0, 0))
+    state.after_sync.append(
+        AppendResponse(leader, state.me, state.term, index, False, 0, 0)
+    )
 
 
 def _reject_append(state: State, message: AppendEntries) -> None:
@@ -329,7 +331,7 @@ def _reject_append(state: State, message: AppendEntries) -> None:
     log = state.log
     hint = log.last_at_or_before(min(message.prev_index, log.last), message.prev_term)
     hint_term = max(log.term(hint), 0)
-    state.after.append(
+    state.after_sync.append(
         AppendResponse(
             message.sender,
             state.me,

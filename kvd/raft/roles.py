@@ -27,7 +27,7 @@ def _transition(state: State, role: Role, term: int, leader: int) -> None:
     if term != state.term:
         state.term = term
         state.vote = NOBODY
-        state.after.clear()  # Drop unsent responses from the old term.
+        state.after_sync.clear()  # Drop unsent responses from the old term.
     if leader != state.leader:
         state.leader = leader
         state.notice("leader_changed", leader=f"{leader:x}", term=term)

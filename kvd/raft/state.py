@@ -68,7 +68,7 @@ class State:
     :ivar restore: a durable received snapshot that has yet to be passed to the driver.
     :ivar restoring: the snapshot that the driver is currently restoring.
     :ivar messages: messages for the next Ready.
-    :ivar after: messages that must wait until the current state is durable.
+    :ivar after_sync: messages that must wait until the current state is durable.
     :ivar confirmed: confirmed reads for the next Ready.
     :ivar dropped: contexts of dropped reads for the next Ready.
     :ivar round: the leader's latest heartbeat round.
@@ -140,7 +140,7 @@ class State:
         self.restoring: SnapshotMeta | None = None
 
         self.messages: list[Message] = []
-        self.after: list[Message] = []
+        self.after_sync: list[Message] = []
         self.confirmed: list[Read] = []
         self.dropped: list[int] = []
         self.notices: list[Notice] = []

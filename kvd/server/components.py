@@ -169,7 +169,7 @@ class Components:
     process: Process
     watchdog: StallWatchdog
     late_imports: LateImports
-    world: Environment
+    environment: Environment
     fatal: Callable[[BaseException], None]
     removed: Callable[[str], None]
     audit_log: AuditLog | None = None
@@ -183,8 +183,10 @@ class Components:
     @cached_property
     def admission(self) -> AdmissionControl:
         """The scheduler and memory ledger that all client requests go through."""
-        world = self.world
-        return AdmissionControl(world.reactor, world.after_reading, self.config)
+        environment = self.environment
+        return AdmissionControl(
+            environment.reactor, environment.after_reading, self.config
+        )
 
     # -- State machines -------------------------------------------------------------
 
@@ -236,7 +238,7 @@ class Components:
             hard_state=self.log.hard_state,
             snapshot=self.log.snapshot,
             entries=self.log.entries,
-            randbelow=self.world.randbelow,
+            randbelow=self.environment.randbelow,
         )
 
     def _describe_cluster(self) -> ClusterInfo:
@@ -252,17 +254,17 @@ class Components:
     @cached_property
     def transport(self) -> AmpTransport:
         """The transport that manages the connections to peers."""
-        world, settings, cluster = self.world, self.settings, self.cluster
+        environment, settings, cluster = self.environment, self.settings, self.cluster
         return AmpTransport(
-            connect=world.connect,
-            clock=world.reactor,
-            after_reading=world.after_reading,
-            random=world.random,
+            connect=environment.connect,
+            clock=environment.reactor,
+            after_reading=environment.after_reading,
+            random=environment.random,
             identity=PeerIdentity(
                 settings.member_id,
                 settings.cluster_id,
                 settings.directory_id,
-                1 + world.randbelow(_PROCESS_ID_RANGE),
+                1 + environment.randbelow(_PROCESS_ID_RANGE),
             ),
             persistence=self.storage,
             is_removed=lambda member_id: member_id in cluster.removed,
@@ -281,7 +283,7 @@ class Components:
     @cached_property
     def node(self) -> Node:
         """The node, which connects Raft to storage, peers and the state machines."""
-        world, log = self.world, self.log
+        environment, log = self.environment, self.log
         context = NodeContext(
             settings=self.settings,
             raft=self.raft,
@@ -289,17 +291,17 @@ class Components:
             cluster=self.cluster,
             persistence=self.storage,
             transport=self.transport,
-            clock=world.reactor,
-            after_reading=world.after_reading,
+            clock=environment.reactor,
+            after_reading=environment.after_reading,
             admission=self.admission,
-            wall_time_ns=world.wall_time_ns,
+            wall_time_ns=environment.wall_time_ns,
         )
         node = Node(
             context,
             snapshot=log.snapshot,
             remotes=log.remotes,
             departing=pending_removals(log, self.raft),
-            sequence_start=world.randbelow(_SEQUENCE_RANGE),
+            sequence_start=environment.randbelow(_SEQUENCE_RANGE),
             on_fatal=self.fatal,
             on_removed=self.removed,
         )
@@ -312,7 +314,7 @@ class Components:
     def threads(self) -> LowPriorityThreads:
         """The thread pool that checks passwords."""
         threads_max = self.config.auth_checks_running_max
-        return self.world.threads(self.world.reactor, threads_max)
+        return self.environment.threads(self.environment.reactor, threads_max)
 
     @cached_property
     def checks(self) -> PasswordChecks:
@@ -331,13 +333,13 @@ class Components:
         Only the leader writes expiries to the audit log, and not while it replays
         entries from before its start.
         """
-        started_ns = self.world.wall_time_ns()
+        started_ns = self.environment.wall_time_ns()
         return lambda time_ns: time_ns >= started_ns and self.node.is_leader
 
     @cached_property
     def v3_api(self) -> V3Api:
         """The services of the v3 API."""
-        world, audit = self.world, None
+        environment, audit = self.environment, None
         if self.audit_log is not None:
             audit = AuditOfV3(self.audit_log, self.v3)
             audit.audit_lease_expiry(self._should_audit_expiry)
@@ -345,22 +347,22 @@ class Components:
             config=self.config,
             member=self.node,
             store=self.v3,
-            clock=world.reactor,
-            after_reading=world.after_reading,
+            clock=environment.reactor,
+            after_reading=environment.after_reading,
             admission=self.admission,
-            wall_time_ns=world.wall_time_ns,
-            randbelow=world.randbelow,
+            wall_time_ns=environment.wall_time_ns,
+            randbelow=environment.randbelow,
         )
         return V3Api(
             context=context,
             cluster=self.cluster,
             users=self.auth,
             # The lambda is needed: the client port is created from these services.
-            prove=lambda value, client: self.site.roots.authenticate_root(  # noqa: PLW0108
+            authenticate_root=lambda value, client: self.site.roots.authenticate_root(  # noqa: PLW0108
                 value, client
             ),
             checks=self.checks,
-            secret=world.secret,
+            secret=environment.secret,
             audit=audit,
         )
 
@@ -383,8 +385,8 @@ class Components:
             ),
             late_imports=self.late_imports,
             admission=self.admission,
-            clock=self.world.reactor,
-            wall_time_ns=self.world.wall_time_ns,
+            clock=self.environment.reactor,
+            wall_time_ns=self.environment.wall_time_ns,
         )
 
     @cached_property
@@ -394,13 +396,13 @@ class Components:
         if self.audit_log is not None:
             audit = AuditOfV2(self.audit_log)
             audit.on_expired(self.v2, self._should_audit_expiry)
-        site = self.world.client_port(
+        site = self.environment.client_port(
             member=self.served,
             checks=self.checks,
             make_root=self._make_root,
-            secret=self.world.secret,
+            secret=self.environment.secret,
             rpcs=self.v3_api.rpcs,
-            names_of=self.world.names_of,
+            names_of=self.environment.names_of,
             audit=audit,
         )
         if self.page is not None:
@@ -410,7 +412,7 @@ class Components:
     def _make_root(self, port: ClientPort) -> IResource:
         from kvd.server.http_api import HttpApi  # noqa: PLC0415 -- lazy import
 
-        return HttpApi(port, self.page, self.world.randbelow).app.resource()
+        return HttpApi(port, self.page, self.environment.randbelow).app.resource()
 
     @cached_property
     def page(self) -> WebUi | None:
@@ -435,8 +437,8 @@ class Components:
         return MetricsPort(
             config=metrics_settings(self.config),
             handler=self.site.render,
-            clock=self.world.reactor,
-            wall_time_ns=self.world.wall_time_ns,
+            clock=self.environment.reactor,
+            wall_time_ns=self.environment.wall_time_ns,
         )
 
     @cached_property
@@ -445,7 +447,7 @@ class Components:
         from kvd.frontend.metrics.collector import MemberCollector, RuntimeMetricSources  # noqa: PLC0415
         from kvd.frontend.metrics.exposition import MetricsPage, ProcessMetricsCollector  # noqa: PLC0415
 
-        exposition = MetricsPage(self.world.reactor)
+        exposition = MetricsPage(self.environment.reactor)
         exposition.add(
             MemberCollector(
                 node=self.node,
@@ -459,9 +461,9 @@ class Components:
                 runtime=RuntimeMetricSources(
                     loop=self.watchdog,
                     pauses=self.process.gc_pauses,
-                    iterations=self.process.turns,
-                    certificates=self.world.certificates,
-                    handshakes=self.world.handshakes,
+                    iterations=self.process.iteration_times,
+                    certificates=self.environment.certificates,
+                    handshakes=self.environment.handshakes,
                     audit_log=self.audit_log,
                 ),
             )

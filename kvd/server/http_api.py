@@ -194,7 +194,7 @@ class HttpApi:
         """Serve the static files of the web UI."""
         if self._ui is None:
             raise NotFound
-        return self._ui.files.answer(parsed(request))
+        return self._ui.files.respond(parsed(request))
 
     @app.route("/ui/api/", branch=True)
     def ui_api(self, _request: Request) -> IResource:

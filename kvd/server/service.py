@@ -230,7 +230,7 @@ class KvdService(PortService):
             process=self._process,
             watchdog=self._watchdog,
             late_imports=self._late_imports,
-            world=self._environment(),
+            environment=self._environment(),
             fatal=self._on_fatal_error,
             removed=self._on_removed,
             audit_log=self._audit_log,

@@ -46,7 +46,7 @@ class V3Api:
     The simulator also uses this class, for the KV and Watch services only.
 
     :ivar users: the users of the v2 API.
-    :ivar prove: checks whether a client's credentials are those of a v2 root user.
+    :ivar authenticate_root: checks whether a client's credentials are those of a v2 root user.
     :ivar audit: records mutating calls in the audit log, or None if that is disabled.
     :ivar secret: a random per-process key for hashing cached passwords.
     """
@@ -54,7 +54,7 @@ class V3Api:
     context: ServiceContext
     cluster: ClusterMachine
     users: AuthOfV2
-    prove: AuthenticateRoot
+    authenticate_root: AuthenticateRoot
     checks: PasswordChecks
     secret: bytes
     audit: Audit | None = None
@@ -155,7 +155,7 @@ class V3Api:
             **service_rpcs("grpc.health.v1.Health", Health()),
         }
         if self.context.config.enable_v2:
-            guard = V2AuthGuard(self.context, self.users, self.prove)
+            guard = V2AuthGuard(self.context, self.users, self.authenticate_root)
             services = guard.protect(services)
         # The wrapping order decides which error a client sees. The outermost check,
         # added last, runs first.

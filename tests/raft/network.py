@@ -178,7 +178,7 @@ class Member:
     def _saved(self):
         persist, self.saving = self.saving, None
         self.disk.save(persist)
-        self.network.send(persist.after)
+        self.network.send(persist.after_sync)
         self.raft.persisted(persist)
 
     def saved(self):

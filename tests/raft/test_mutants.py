@@ -49,7 +49,7 @@ def vote_leaves_before_it_is_durable(patch):
 
     def eager(state, message):
         original(state, message)
-        state.messages.append(state.after.pop())
+        state.messages.append(state.after_sync.pop())
 
     patch.setattr(election, "handle_request_vote", eager)
 

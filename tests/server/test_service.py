@@ -162,7 +162,7 @@ class Process:
     """A process that records the service's calls."""
 
     gc_pauses = (Histogram((1.0,)),)
-    turns = None
+    iteration_times = None
 
     def __init__(self, room=None):
         self.output = []

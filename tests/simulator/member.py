@@ -275,7 +275,7 @@ class CheckedRun(Run):
             context=context,
             cluster=self.cluster,
             users=self.auth,
-            prove=None,
+            authenticate_root=None,
             checks=None,
             secret=b"",
         )

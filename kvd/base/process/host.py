@@ -102,7 +102,7 @@ class Process(Protocol):
         """
 
     @property
-    def turns(self) -> Histogram | None:
+    def iteration_times(self) -> Histogram | None:
         """A histogram of CPU time per reactor iteration, or None if not measured."""
 
 
@@ -122,7 +122,7 @@ class Embedded:
     """
 
     gc_pauses: ClassVar[Sequence[Histogram]] = ()
-    turns: ClassVar[Histogram | None] = None
+    iteration_times: ClassVar[Histogram | None] = None
 
     end: Callable[[int], None] = attrs.field(alias="on_exit")
     _set_log_level: Callable[[str], None] | None = None
@@ -212,7 +212,7 @@ class Standalone:
         self._status = 0
         self._prepared = False
         self._hangups: list[Callable[[], None]] = [self._logs.reopen]
-        self.turns: Histogram | None = None
+        self.iteration_times: Histogram | None = None
 
     def prepare(self, *, sockets_each: int = 1) -> ConnectionLimits | None:
         if self._prepared:  # the member has switched to proxy mode
@@ -249,7 +249,7 @@ class Standalone:
         )
         timers.every(_GC_CHECK_SECONDS, self._pauses.collect_if_overdue)
         main_loop.dispatch_directly(self._reactor)
-        self.turns = main_loop.measure_iterations(self._reactor)
+        self.iteration_times = main_loop.measure_iterations(self._reactor)
         if problems:
             raise ConfigError(problems)
         return connection_limits

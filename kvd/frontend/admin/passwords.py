@@ -25,7 +25,7 @@ class PasswordCache:
 
     def __init__(self, secret: bytes, most: int) -> None:
         self._secret: Final = secret[:_KEY_BYTES]
-        self._most: Final = most
+        self._size_max: Final = most
         self._known: OrderedDict[bytes, None] = OrderedDict()
 
     def has(self, password: bytes, password_hash: bytes) -> bool:
@@ -41,7 +41,7 @@ class PasswordCache:
         Add a password and its hash, evicting the least recently used entry if full.
         """
         self._known[self._key(password, password_hash)] = None
-        if len(self._known) > self._most:
+        if len(self._known) > self._size_max:
             self._known.popitem(last=False)
 
     def _key(self, password: bytes, password_hash: bytes) -> bytes:

@@ -16,7 +16,7 @@ class RequestCounts:
 
     :ivar received: the number of requests by method, excluding watches.
     :ivar failed: the number of failed requests by method and status.
-    :ivar taken_seconds: the latency of successful requests by method, excluding
+    :ivar durations: the latency of successful requests by method, excluding
         watches.
     """
 
@@ -24,14 +24,14 @@ class RequestCounts:
         "failed",
         "healthy",
         "received",
-        "taken_seconds",
+        "durations",
         "unhealthy",
     )
 
     def __init__(self) -> None:
         self.received = dict.fromkeys(METHODS, 0)
         self.failed: dict[tuple[str, int], int] = {}
-        self.taken_seconds = {method: Histogram(DURATION_BUCKETS) for method in METHODS}
+        self.durations = {method: Histogram(DURATION_BUCKETS) for method in METHODS}
         self.healthy = 0
         self.unhealthy = 0
 

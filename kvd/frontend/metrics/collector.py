@@ -143,7 +143,7 @@ class MemberCollector(Collector):
                 yield Sample("etcd_http_received_total", count, (method,))
         for (method, status), count in sorted(counts.failed.items()):
             yield Sample("etcd_http_failed_total", count, (method, str(status)))
-        for method, taken in counts.taken_seconds.items():
+        for method, taken in counts.durations.items():
             if any(taken.counts):
                 yield Sample("etcd_http_successful_duration_seconds", taken, (method,))
         yield Sample("kvd_health_checks_total", counts.healthy, ("true",))

@@ -74,7 +74,7 @@ def build_cluster_events(
         lags = [
             note
             for note in noted
-            if note.incident is Incident.BACK and note.member_id == member_id
+            if note.incident is Incident.RECONNECTED and note.member_id == member_id
         ]
         found += _reachability_events(names[member_id], timeline, lags)
     for note in noted:
@@ -86,11 +86,11 @@ def build_cluster_events(
 
 
 _INCIDENT_MESSAGES: Final = {
-    Incident.NO_ROOM: (
+    Incident.LOW_SPACE: (
         "room",
         "{0} is rejecting writes: only {1} of disk space is free.",
     ),
-    Incident.ROOM: ("room", "{0} has enough disk space again."),
+    Incident.SPACE_RECOVERED: ("room", "{0} has enough disk space again."),
     Incident.NO_VOTES: ("votes", "{0} is campaigning but receives no votes."),
     Incident.CAUGHT_UP: ("back", "{0} has caught up."),
 }

@@ -14,7 +14,7 @@ from kvd.frontend.ui.readable_keys import prefix_interval
 from kvd.store.v2.tree import Directory, expand_node
 
 CACHE_SECONDS: Final = 60.0
-SLICE_NAMES: Final = 8_192
+STEP_NAMES: Final = 8_192
 _DIRECTORY_NAMES: Final = 8
 """Cost of entering a directory, as the equivalent number of names to count."""
 
@@ -74,7 +74,7 @@ class KeyCounter:
             else:
                 keys += found
                 looked_at += found
-            if looked_at >= SLICE_NAMES:
+            if looked_at >= STEP_NAMES:
                 looked_at = 0
                 yield
         self._keys = keys

@@ -45,7 +45,7 @@ class KeysEndpoints:
 
     member: ServedMember
     scheduler: Scheduler
-    past: ChangeHistory
+    history: ChangeHistory
     lease_seconds: Callable[[int], Deferred[int]]
     client_of: Callable[[int], str]
 
@@ -112,7 +112,7 @@ class KeysEndpoints:
             description = yield from self.v2.key(path, sight)
         except QueryError as error:
             if sight.can_read(path):
-                error.details["changes"] = self.past.recent_changes("v2", path)
+                error.details["changes"] = self.history.recent_changes("v2", path)
             raise
         if not (description["dir"] or sight.can_read(path)):
             raise forbidden(query.viewer, path)
@@ -132,7 +132,7 @@ class KeysEndpoints:
             "index": index,
             "asked_majority": query.flag("quorum"),
             **description,
-            **self.past.describe_key_history(
+            **self.history.describe_key_history(
                 query.root, path, modified if isinstance(modified, int) else 0
             ),
         }
@@ -144,9 +144,9 @@ class KeysEndpoints:
         This merges the MVCC history since the last compaction with the UI's own
         history.
         """
-        remembered = self.past.recent_changes("v3", path)
+        remembered = self.history.recent_changes("v3", path)
         found = {cast(int, change["index"]): change for change in remembered}
-        times = self.past.store_history("v3").times
+        times = self.history.store_history("v3").times
         for change in changes_from_v3_history(path, tree.history(path)):
             if change[0] not in found:
                 result = change_json("v3", change, text_max=LONG_BYTES)
@@ -161,11 +161,11 @@ class KeysEndpoints:
         """
         Return the time since which a v3 key's history is complete; None if it all is.
         """
-        remembered = self.past.since("v3", path)
+        remembered = self.history.since("v3", path)
         compacted = self.member.v3.compacted_revision
         if remembered is None or not compacted:
             return None
-        time = self.past.store_history("v3").times.time_of(compacted)
+        time = self.history.store_history("v3").times.time_of(compacted)
         return remembered if time is None else min(remembered, time)
 
     async def _lease_ttl(self, lease_id: int) -> dict[str, object]:

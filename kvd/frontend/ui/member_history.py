@@ -17,8 +17,8 @@ class PeerState(Enum):
     """The state in which one member observed another member, or itself."""
 
     LEADS = "leads"
-    HEARD = "heard"  # the peer is connected
-    MISSED = "missed"  # the peer is disconnected
+    CONNECTED = "heard"  # the peer is connected
+    DISCONNECTED = "missed"  # the peer is disconnected
 
 
 class Incident(Enum):
@@ -27,10 +27,10 @@ class Incident(Enum):
     """
 
     SNAPSHOT = "snapshot"  # the snapshot's size in bytes
-    NO_ROOM = "no-room"  # free bytes
-    ROOM = "room"  # free bytes
+    LOW_SPACE = "no-room"  # free bytes
+    SPACE_RECOVERED = "room"  # free bytes
     NO_VOTES = "no-votes"  # the Raft term
-    BACK = "back"  # the follower's lag in entries when it reconnected
+    RECONNECTED = "back"  # the follower's lag in entries when it reconnected
     CAUGHT_UP = "caught-up"
     REMOVED = "removed"
 
@@ -76,8 +76,8 @@ class MemberHistory:
 
     def __init__(self, began: int) -> None:
         self.began: Final = began
-        self._past: deque[StateSpan] = deque(maxlen=SPANS_MAX)
-        self._present: dict[tuple[PeerState, int, int], int] = {}
+        self._closed_spans: deque[StateSpan] = deque(maxlen=SPANS_MAX)
+        self._open_spans: dict[tuple[PeerState, int, int], int] = {}
         self._notes: deque[IncidentRecord] = deque(maxlen=NOTES_MAX)
 
     def observe(
@@ -97,15 +97,17 @@ class MemberHistory:
         :param heard: the IDs of the connected members.
         """
         present = {
-            (PeerState.HEARD if peer in heard else PeerState.MISSED, peer, 0)
+            (PeerState.CONNECTED if peer in heard else PeerState.DISCONNECTED, peer, 0)
             for peer in others
         }
         if leader:
             present.add((PeerState.LEADS, leader, term))
-        for key in self._present.keys() - present:
-            self._past.append(StateSpan(*key, begin=self._present.pop(key), end=now))
-        for key in present - self._present.keys():
-            self._present[key] = now
+        for key in self._open_spans.keys() - present:
+            self._closed_spans.append(
+                StateSpan(*key, begin=self._open_spans.pop(key), end=now)
+            )
+        for key in present - self._open_spans.keys():
+            self._open_spans[key] = now
 
     def note(self, note: IncidentRecord) -> None:
         """Record an incident, dropping the oldest if the history is full."""
@@ -114,8 +116,10 @@ class MemberHistory:
     @property
     def spans(self) -> Sequence[StateSpan]:
         """All recorded intervals, with the open ones last."""
-        present = [StateSpan(*key, begin=begin) for key, begin in self._present.items()]
-        return [*self._past, *present]
+        present = [
+            StateSpan(*key, begin=begin) for key, begin in self._open_spans.items()
+        ]
+        return [*self._closed_spans, *present]
 
     @property
     def notes(self) -> Sequence[IncidentRecord]:

@@ -134,7 +134,7 @@ class MetricSampler:
     def _record_disk_space_change(self, *, out_of_space: bool) -> None:
         if out_of_space != self._out_of_space:
             self._out_of_space = out_of_space
-            incident = Incident.NO_ROOM if out_of_space else Incident.ROOM
+            incident = Incident.LOW_SPACE if out_of_space else Incident.SPACE_RECOVERED
             self._record_incident(incident, self._node.disk_space.free_bytes or 0)
 
     def _record_failed_election(self, status: MemberStatus) -> None:
@@ -157,7 +157,9 @@ class MetricSampler:
         lags = _follower_lags(status)
         for member_id in status.connected - (before or status.connected):
             if lags.get(member_id, 0) > CAUGHT_UP_LAG_MAX:
-                self._record_incident(Incident.BACK, lags[member_id], about=member_id)
+                self._record_incident(
+                    Incident.RECONNECTED, lags[member_id], about=member_id
+                )
                 self._returning.add(member_id)
         for member_id in self._returning & status.connected:
             if lags.get(member_id, 0) <= CAUGHT_UP_LAG_MAX:

@@ -60,7 +60,7 @@ class ClusterOverview:
 
     _status: MemberStatus
     _records: Sequence[MemberRecord]
-    _told: Mapping[int, SurveyResponse]
+    _responses: Mapping[int, SurveyResponse]
     _before: Mapping[int, SurveyResponse]
     _known: Mapping[int, MemberReport]
     now: int
@@ -71,7 +71,9 @@ class ClusterOverview:
         self._own_id = self._status.raft.member_id
         self.names = {item.member_id: name_of(item) for item in self.records}
         told = {
-            id_: item for id_, item in self._told.items() if self._is_connected(id_)
+            id_: item
+            for id_, item in self._responses.items()
+            if self._is_connected(id_)
         }
         self.reports = {id_: item.report for id_, item in told.items() if item.report}
         self.declined = frozenset(id_ for id_, item in told.items() if item.declined)
@@ -90,7 +92,7 @@ class ClusterOverview:
 
     def is_reachable(self, member_id: int) -> bool:
         """Return whether a member responded, or is connected and not yet polled."""
-        if member_id in self._told:
+        if member_id in self._responses:
             return member_id in self.reports or member_id in self.declined
         return self._is_connected(member_id)
 

@@ -61,7 +61,7 @@ class StaticFile:
         packer = zlib.compressobj(9, wbits=_GZIP)
         return packer.compress(self._body) + packer.flush()
 
-    def answer(self, request: Request) -> Response:
+    def respond(self, request: Request) -> Response:
         """Respond to GET or HEAD, with 304 if the browser's cached copy is current."""
         packed = b"gzip" in request.block.get(b"accept-encoding")
         headers = b'%bCache-Control: no-cache\r\nETag: "%b%b"\r\n' % (
@@ -89,12 +89,12 @@ class StaticFiles:
             if path.is_file()
         }
 
-    def answer(self, request: Request) -> Response:
+    def respond(self, request: Request) -> Response:
         """Respond with the requested file, or with 404 or 405."""
         if request.method not in _METHODS:
             return _NOT_ALLOWED
         file = self._files.get(request.path.removeprefix(PREFIX) or "index.html")
-        return _NOT_FOUND if file is None else file.answer(request)
+        return _NOT_FOUND if file is None else file.respond(request)
 
 
 def should_redirect_to_ui(method: str, path: str, fields: HeaderBlock) -> bool:

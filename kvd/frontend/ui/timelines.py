@@ -120,7 +120,7 @@ def build_timelines(
             if span.member_id not in views or span.view is PeerState.LEADS:
                 continue
             end = report.now if span.end is None else span.end
-            if span.view is PeerState.HEARD:
+            if span.view is PeerState.CONNECTED:
                 is_older = members[span.member_id]
                 state = TimelineState.UNKNOWN if is_older else TimelineState.FOLLOWS
             elif end < report.began + START_MS:

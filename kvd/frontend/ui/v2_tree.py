@@ -170,11 +170,11 @@ class _PageSelector:
         self.count = 0
         self._after = query.after
         self._match = query.match.lower()
-        self._most = query.limit + 1
+        self._limit = query.limit + 1
         self._names: list[str] = []
         self._last: str | None = None  # names after this one cannot be on the page
-        self._sight = readable_tree.visible_names_in(query.directory)
-        self.weight = 4 if self._match or self._sight is not None else 1
+        self._visible = readable_tree.visible_names_in(query.directory)
+        self.weight = 4 if self._match or self._visible is not None else 1
 
     def add(self, names: Collection[str]) -> None:
         """Consider another batch of names for the page."""
@@ -185,8 +185,8 @@ class _PageSelector:
             lowered = joined[1:].lower().split("/")
             pairs = zip(names, lowered, strict=True)
             names = [name for name, lower in pairs if match in lower]
-        if self._sight is not None:
-            names = [name for name in names if is_visible(name, self._sight)]
+        if self._visible is not None:
+            names = [name for name in names if is_visible(name, self._visible)]
         if "/_" in joined:
             names = [name for name in names if name[:1] != "_"]
         self.count += len(names)
@@ -197,11 +197,11 @@ class _PageSelector:
             self._names += [name for name in names if after < name < last]
         else:
             self._names += [name for name in names if name < last]
-        if len(self._names) > 4 * self._most:
+        if len(self._names) > 4 * self._limit:
             self._last = self.first()[-1]
 
     def first(self) -> list[str]:
         """Return the best candidates so far in sorted order, and discard the rest."""
         self._names.sort()
-        del self._names[self._most :]
+        del self._names[self._limit :]
         return self._names

@@ -208,7 +208,7 @@ class _PageSelector:
         self._start = len(prefix)
         self._after = prefix + encode_path(query.after) if query.after else b""
         self._match = encode_path(query.match.lower())
-        self._most = query.limit + 1
+        self._limit = query.limit + 1
         self.weight = 4 if self._match else 1
 
     def add(self, keys: list[bytes], records: list[bytes]) -> None:
@@ -220,10 +220,10 @@ class _PageSelector:
             self.count += len(found)
         else:
             self.count += len(keys)
-        if len(self.page) < self._most and keys[-1] > self._after:
+        if len(self.page) < self._limit and keys[-1] > self._after:
             after = self._after
             self.page += [entry for entry in found if entry[0] > after]
-            del self.page[self._most :]
+            del self.page[self._limit :]
 
 
 def read_key_batch(

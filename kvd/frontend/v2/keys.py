@@ -76,7 +76,7 @@ class Keys:
         self._member = member.node
         self._counts = counts
         self._received = counts.received
-        self._taken_seconds = counts.taken_seconds
+        self._durations = counts.durations
         self._seconds = member.clock.seconds
         self._store = member.v2
         self._auth = member.auth
@@ -223,7 +223,7 @@ class Keys:
             event,
             bodiless=method == "HEAD",
         )
-        self._taken_seconds[method].observe(self._seconds() - started_at)
+        self._durations[method].observe(self._seconds() - started_at)
         return response
 
     def _quorum_get(
@@ -292,7 +292,7 @@ class Keys:
         event = applied.value
         method = parsed.method
         if isinstance(event, Event):
-            self._taken_seconds[method].observe(self._seconds() - parsed.started_at)
+            self._durations[method].observe(self._seconds() - parsed.started_at)
             action = event.action
             created = action == "create" or (action == "set" and event.prev is None)
             status = 201 if created else 200

@@ -88,7 +88,7 @@ class WatchEvents:
         self._clock: Final = clock
         self._requests: RequestStream | None = None
         self._events: deque[pb.Event | None] = deque()
-        self._refusal: Rejection | None = None
+        self._rejection: Rejection | None = None
         self._waiting: Deferred[None] | None = None
 
     def begin(self, requests: RequestStream, request: pb.WatchCreateRequest) -> None:
@@ -103,8 +103,8 @@ class WatchEvents:
         :raises RequestRejected: the watch has ended.
         """
         while not self._events:
-            if self._refusal is not None:
-                raise _with_unknown_status(self._refusal)
+            if self._rejection is not None:
+                raise _with_unknown_status(self._rejection)
             if self._requests is not None:
                 self._requests.resume()
             if not self._events:
@@ -132,17 +132,17 @@ class WatchEvents:
         if message.compact_revision:
             self._events.append(None)
         elif message.canceled:
-            self._refusal = Rejection(Status.UNKNOWN, message.cancel_reason)
+            self._rejection = Rejection(Status.UNKNOWN, message.cancel_reason)
         self._wake()
 
     def end(self, rejection: Rejection | None = None) -> None:
         """See ``ResponseOutlet.end``."""
         self._requests = None
-        self._refusal = rejection or STOPPED
+        self._rejection = rejection or STOPPED
         self._wake()
 
     def _wake(self) -> None:
-        if self._events or self._refusal is not None:
+        if self._events or self._rejection is not None:
             waiting, self._waiting = self._waiting, None
             if waiting is not None:
                 self._clock.callLater(0, _fire, waiting)

@@ -33,7 +33,7 @@ from kvd.net.http.exchange import (
     Response,
     as_chainable,
 )
-from kvd.net.http.headers import HeaderBlock, HeaderBlockCache, RequestRejected
+from kvd.net.http.headers import BadRequestError, HeaderBlock, HeaderBlockCache
 from kvd.net.http.request_line import RequestLine, parse_request_line
 
 if TYPE_CHECKING:
@@ -190,7 +190,7 @@ class Call:
             self._parsed_request = request
             self._origin = request.block.origin
             response = as_chainable(handler(request))
-        except RequestRejected as rejection:
+        except BadRequestError as rejection:
             response = _rejection_response(rejection)
         except Exception:  # noqa: BLE001 -- log it and respond with 500
             method = self._request.method.decode("latin-1")
@@ -338,7 +338,7 @@ def body_bytes_max(server: HttpPort, request: CallRequest) -> int:
     """Return the body size limit of a request's route, or 0 if it takes no body."""
     try:
         return server.route(*_parse_head(server, request))[2]
-    except RequestRejected:
+    except BadRequestError:
         return 0
 
 
@@ -378,7 +378,7 @@ def _parse_header_block(blocks: HeaderBlockCache, request: CallRequest) -> Heade
     return blocks.parse(data, request.is_http10)
 
 
-def _rejection_response(rejection: RequestRejected) -> Response:
+def _rejection_response(rejection: BadRequestError) -> Response:
     """Build the error response that an HTTP/1 connection sends for a rejection."""
     status = int(rejection.status.partition(" ")[0])
     body = rejection.body.encode("ascii")

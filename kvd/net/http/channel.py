@@ -37,7 +37,7 @@ from kvd.net.http.exchange import (
     Response,
     StreamedResponse,
 )
-from kvd.net.http.headers import RequestRejected
+from kvd.net.http.headers import BadRequestError
 from kvd.net.http.request_line import Http2PrefaceError
 from kvd.net.http.request_parser import RequestParser
 from kvd.net.http.response_framing import CONTINUE, LAST_CHUNK, chunk, encode_rejection
@@ -199,7 +199,7 @@ class Connection:
         if self._closing:
             self._transport.abortConnection()
         else:
-            self._reject(RequestRejected("408 Request Timeout"))
+            self._reject(BadRequestError("408 Request Timeout"))
 
     def drain(self) -> None:
         """Close gracefully: complete the request in flight, but end a watch early."""
@@ -260,7 +260,7 @@ class Connection:
             # A write may already be in the Raft log, so its outcome is open.
             self.abort()
         elif is_shed:
-            self._reject(RequestRejected("429 Too Many Requests", SHED))
+            self._reject(BadRequestError("429 Too Many Requests", SHED))
         else:
             self.time_out()
 
@@ -320,7 +320,7 @@ class Connection:
                     break
         except Http2PrefaceError as preface:
             self._upgrade_to_http2(preface)
-        except RequestRejected as rejection:
+        except BadRequestError as rejection:
             self._reject(rejection)
         finally:
             self._is_processing = False
@@ -382,7 +382,7 @@ class Connection:
         """Respond to a request truncated by the end of input, if any, or else close."""
         try:
             parsed = self._parser.end()
-        except RequestRejected as rejection:
+        except BadRequestError as rejection:
             self._reject(rejection)
             return
         if parsed is None:
@@ -551,7 +551,7 @@ class Connection:
 
     # -- Closing -----------------------------------------------------------------------
 
-    def _reject(self, rejection: RequestRejected) -> None:
+    def _reject(self, rejection: BadRequestError) -> None:
         """Send the rejection's error response, if it has a status, and close."""
         if rejection.status:
             self._buffer.put(encode_rejection(rejection.status, rejection.body))

@@ -39,7 +39,7 @@ _CACHED_BLOCK_BYTES_MAX = 2048
 _CREDENTIALS_BYTES_MAX = 16384
 
 
-class RequestRejected(Exception):
+class BadRequestError(Exception):
     """
     Raised for a malformed or unsupported request. The server responds and closes.
 
@@ -52,7 +52,7 @@ class RequestRejected(Exception):
         self.body = body or status
 
 
-class NotHttpError(RequestRejected):
+class NotHttpError(BadRequestError):
     """Raised if the first line is not HTTP/1. The server closes without responding."""
 
     def __init__(self) -> None:
@@ -215,7 +215,7 @@ def _split_fields(block: bytes, count_max: int) -> list[tuple[bytes, bytes]]:
     if not block:
         return []
     if block.count(b"\n") >= count_max:
-        raise RequestRejected(HEADERS_TOO_LARGE)
+        raise BadRequestError(HEADERS_TOO_LARGE)
     unfolded: list[list[bytes]] = []
     for line in block.split(b"\n"):
         whole = line.removesuffix(b"\r")
@@ -224,14 +224,14 @@ def _split_fields(block: bytes, count_max: int) -> list[tuple[bytes, bytes]]:
         elif unfolded:
             unfolded[-1].append(whole)
         else:
-            raise RequestRejected(BAD_REQUEST)
+            raise BadRequestError(BAD_REQUEST)
     fields = []
     for lines in unfolded:
         # Replace obsolete line folding with a space (RFC 9112 5.2).
         line = b" ".join(filter(None, (part.strip(b" \t") for part in lines)))
         name, colon, value = line.partition(b":")
         if not colon:
-            raise RequestRejected(BAD_REQUEST)
+            raise BadRequestError(BAD_REQUEST)
         fields.append((name.lower(), value.strip(b" \t")))
     return fields
 
@@ -242,21 +242,21 @@ def _parse_fields(fields: list[tuple[bytes, bytes]], *, is_http10: bool) -> Head
         values.setdefault(name, []).append(value)
     hosts = values.get(b"host", [])
     if len(hosts) > 1:
-        raise RequestRejected(BAD_REQUEST)
+        raise BadRequestError(BAD_REQUEST)
     codings = [] if is_http10 else values.get(b"transfer-encoding", [])
     if codings and (len(codings) > 1 or codings[0].lower() != b"chunked"):
-        raise RequestRejected("501 Not Implemented", "Unsupported transfer encoding")
+        raise BadRequestError("501 Not Implemented", "Unsupported transfer encoding")
     lengths = values.get(b"content-length", [])
     length = 0 if codings else _parse_content_length(lengths)
     if not hosts and not is_http10:
-        raise RequestRejected(f"{BAD_REQUEST}: missing required Host header")
+        raise BadRequestError(f"{BAD_REQUEST}: missing required Host header")
     if hosts and not HOST.fullmatch(hosts[0]):
-        raise RequestRejected(f"{BAD_REQUEST}: malformed Host header")
+        raise BadRequestError(f"{BAD_REQUEST}: malformed Host header")
     for name, value in fields:
         if name and not strings.is_token(name):
-            raise RequestRejected(f"{BAD_REQUEST}: invalid header name")
+            raise BadRequestError(f"{BAD_REQUEST}: invalid header name")
         if len(value.translate(None, _NOT_IN_VALUE)) < len(value):
-            raise RequestRejected(f"{BAD_REQUEST}: invalid header value")
+            raise BadRequestError(f"{BAD_REQUEST}: invalid header value")
     tokens = _parse_tokens(values.get(b"connection", []))
     expects = values.get(b"expect", [])
     continues = b"100-continue" in _parse_tokens(expects)
@@ -280,7 +280,7 @@ def _parse_fields(fields: list[tuple[bytes, bytes]], *, is_http10: bool) -> Head
 
 def _parse_content_length(lengths: list[bytes]) -> int:
     if len(set(lengths)) > 1:
-        raise RequestRejected(BAD_REQUEST)
+        raise BadRequestError(BAD_REQUEST)
     digits = lengths[0] if lengths else b""
     if not digits:
         return 0
@@ -290,13 +290,13 @@ def _parse_content_length(lengths: list[bytes]) -> int:
         or len(significant) > 19
         or int(significant) > _CONTENT_LENGTH_MAX
     ):
-        raise RequestRejected(BAD_REQUEST)
+        raise BadRequestError(BAD_REQUEST)
     return int(significant)
 
 
 def _parse_tokens(values: list[bytes]) -> set[bytes]:
     if sum(value.count(b",") for value in values) >= _TOKENS_MAX:
-        raise RequestRejected(HEADERS_TOO_LARGE)
+        raise BadRequestError(HEADERS_TOO_LARGE)
     return {
         token.strip(b" \t").lower() for value in values for token in value.split(b",")
     }

@@ -11,8 +11,8 @@ from kvd.base.value_class import ValueClass
 from kvd.net.http.headers import (
     BAD_REQUEST,
     HEADERS_TOO_LARGE,
+    BadRequestError,
     NotHttpError,
-    RequestRejected,
 )
 
 _VERSION = re.compile(rb"HTTP/([0-9])\.([0-9])")
@@ -130,14 +130,14 @@ def parse_request_line(line: bytes, *, first: bool) -> RequestLine:
         raise NotHttpError
     words = line.split(b" ", 2)
     if len(words) != 3 or not strings.is_token(words[0]):
-        raise RequestRejected(BAD_REQUEST)
+        raise BadRequestError(BAD_REQUEST)
     version = _VERSION.fullmatch(words[2])
     if version is None:
-        raise RequestRejected(BAD_REQUEST)
+        raise BadRequestError(BAD_REQUEST)
     method = words[0].decode("ascii")
     path, query, host = _parse_target(words[1], method)
     if version[1] != b"1":
-        raise RequestRejected(
+        raise BadRequestError(
             "505 HTTP Version Not Supported: unsupported protocol version"
         )
     return RequestLine(
@@ -153,7 +153,7 @@ def parse_request_line(line: bytes, *, first: bool) -> RequestLine:
 def _parse_target(target: bytes, method: str) -> tuple[bytes, bytes, bytes | None]:
     """Split a request target into its decoded path, raw query and host."""
     if not target or len(target.translate(None, _CONTROL)) < len(target):
-        raise RequestRejected(BAD_REQUEST)
+        raise BadRequestError(BAD_REQUEST)
     if target == b"*":
         return b"*", b"", None
     if method == CONNECT and not target.startswith(b"/"):
@@ -163,7 +163,7 @@ def _parse_target(target: bytes, method: str) -> tuple[bytes, bytes, bytes | Non
     if not rest.startswith(b"/"):
         scheme = _ABSOLUTE.match(rest)
         if scheme is None:
-            raise RequestRejected(BAD_REQUEST)
+            raise BadRequestError(BAD_REQUEST)
         rest = rest[scheme.end() :]
         if not rest.startswith(b"/"):
             return b"", query, None
@@ -174,7 +174,7 @@ def _parse_target(target: bytes, method: str) -> tuple[bytes, bytes, bytes | Non
     try:
         return strings.unescape(rest), query, host
     except strings.BadEscapeError as error:
-        raise RequestRejected(BAD_REQUEST) from error
+        raise BadRequestError(BAD_REQUEST) from error
 
 
 def _parse_authority(authority: bytes) -> bytes:
@@ -187,11 +187,11 @@ def _parse_authority(authority: bytes) -> bytes:
         port = colon + port
         bracket = b"]"
     if not bracket or not _PORT.fullmatch(port):
-        raise RequestRejected(BAD_REQUEST)
+        raise BadRequestError(BAD_REQUEST)
     try:
         strings.unescape(name)
     except strings.BadEscapeError as error:
-        raise RequestRejected(BAD_REQUEST) from error
+        raise BadRequestError(BAD_REQUEST) from error
     return host
 
 
@@ -212,7 +212,7 @@ def redirect(path: bytes, query: str, prefix: bytes = b"") -> Redirect | None:
     if strings.is_clean(path):
         return None
     if len(path) + len(query) > _REDIRECTED_BYTES_MAX:
-        raise RequestRejected(HEADERS_TOO_LARGE)
+        raise BadRequestError(HEADERS_TOO_LARGE)
     raw = prefix + strings.escape_path(strings.clean_path(path)).encode("ascii")
     if query:
         raw += b"?" + query.encode("utf-8", "surrogateescape")

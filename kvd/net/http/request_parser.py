@@ -21,9 +21,9 @@ from kvd.net.http.exchange import Handler, Request
 from kvd.net.http.headers import (
     BAD_REQUEST,
     HEADERS_TOO_LARGE,
+    BadRequestError,
     HeaderBlock,
     NotHttpError,
-    RequestRejected,
 )
 from kvd.net.http.request_line import (
     RequestLine,
@@ -215,7 +215,7 @@ class RequestParser:
             size > settings.header_bytes_max
             or line_bytes > settings.request_line_bytes_max
         ):
-            raise RequestRejected(HEADERS_TOO_LARGE)
+            raise BadRequestError(HEADERS_TOO_LARGE)
         if found is None:
             self._scanned = max(0, size - 2)
             return None
@@ -248,7 +248,7 @@ class RequestParser:
         :param common_line: the request line, if the fast path has already parsed it.
         """
         if len(line) > self._settings.request_line_bytes_max:
-            raise RequestRejected(HEADERS_TOO_LARGE)
+            raise BadRequestError(HEADERS_TOO_LARGE)
         parsed = common_line or parse_request_line(line, first=self._first)
         self._first = False
         return self._route(parsed, self._blocks.parse(block, parsed.is_http10))
@@ -327,5 +327,5 @@ class RequestParser:
         if self.unread:
             if self._first and b"\n" not in self._data:
                 raise NotHttpError
-            raise RequestRejected(BAD_REQUEST)
+            raise BadRequestError(BAD_REQUEST)
         return None

@@ -332,8 +332,8 @@ class Driver:
             finished.callback(None)
 
     def _after_save(self, persist: Persist) -> None:
-        if persist.after:
-            self._send(persist.after)
+        if persist.after_sync:
+            self._send(persist.after_sync)
         self.raft.persisted(persist)
         self._run_iteration()
 

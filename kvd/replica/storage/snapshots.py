@@ -295,7 +295,7 @@ class SnapshotDirectory:
     Manages a member's snapshot files. Methods block, so use the disk thread.
 
     :ivar files: the validated or newly written snapshots, oldest first.
-    :ivar damaged: the paths of corrupt snapshots that have not been renamed yet.
+    :ivar corrupt: the paths of corrupt snapshots that have not been renamed yet.
     """
 
     def __init__(self, disk: Disk, directory: str, *, keep: int) -> None:
@@ -306,7 +306,7 @@ class SnapshotDirectory:
         self._pinned: list[str] = []
         self.directory = directory
         self.files: list[SnapshotFile] = []
-        self.damaged: list[str] = []
+        self.corrupt: list[str] = []
 
     @property
     def newest(self) -> SnapshotFile | None:
@@ -334,17 +334,17 @@ class SnapshotDirectory:
             if file is not None:
                 good.insert(0, file)
             else:
-                self.damaged.append(path)
+                self.corrupt.append(path)
         self.files = good
 
     def rename_corrupt_files(self) -> None:
         """
         Rename corrupt snapshots, so that they are ignored but kept for the operator.
         """
-        for path in self.damaged:
+        for path in self.corrupt:
             self._disk.rename(path, path + CORRUPT_SUFFIX)
             self._disk.sync_directory(self.directory)
-        self.damaged.clear()
+        self.corrupt.clear()
 
     def draft(
         self, meta: SnapshotMeta, identity: Identity, *, own: bool

@@ -118,7 +118,7 @@ class BootstrapTransport:
         for url in self._urls[member_id]:
             try:
                 connection = await dialer.dial(
-                    url, expected=member_id, purpose=ConnectionPurpose.FOUNDING
+                    url, expected=member_id, purpose=ConnectionPurpose.BOOTSTRAP
                 )
             except HelloRejected as rejected:
                 if rejected.rejection_code in _DATA_LOST_ADVICE:

@@ -46,10 +46,10 @@ CHUNKS_IN_FLIGHT_MAX = 128
 DEFAULT_WINDOW_CHUNKS = 8
 """The snapshot chunk window for a receiver that advertises none, such as kvd 1.0."""
 
-QUESTION_BYTES_MAX = 60_000
+RPC_BYTES_MAX = 60_000
 """The maximum size of the request or response body of a ``Question`` RPC."""
 
-QUESTIONS_IN_FLIGHT_MAX = 16
+RPCS_IN_FLIGHT_MAX = 16
 """The maximum number of ``Question`` RPCs in flight per connection and direction."""
 
 DIRECTORY_CHANGED_REASON = (
@@ -77,7 +77,7 @@ class ConnectionPurpose(Enum):
 
     MESSAGES = b"messages"
     SNAPSHOT = b"snapshot"
-    FOUNDING = b"founding"
+    BOOTSTRAP = b"founding"
 
 
 class RejectionCode(Enum):
@@ -86,7 +86,7 @@ class RejectionCode(Enum):
     VERSION = b"version"
     OTHER_CLUSTER = b"other-cluster"
     OTHER_MEMBER = b"other-member"
-    STRANGER = b"stranger"
+    UNKNOWN_MEMBER = b"stranger"
     REMOVED = b"removed"
     BOOTSTRAPPED = b"bootstrapped"
 
@@ -243,7 +243,7 @@ class Question(Rpc):
     A general-purpose RPC that the receiver serves without a Raft log entry.
 
     ``kind`` selects the operation. The request and response bodies are limited to
-    ``QUESTION_BYTES_MAX`` bytes.
+    ``RPC_BYTES_MAX`` bytes.
     """
 
     arguments = [(b"kind", amp.String()), (b"body", amp.String())]

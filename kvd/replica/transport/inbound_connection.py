@@ -261,7 +261,7 @@ class InboundConnection(MessageConnection):
         that ID identifies this member.
         """
         bootstrap_fields: dict[str, object] = {}
-        if problem is None and self.purpose is ConnectionPurpose.FOUNDING:
+        if problem is None and self.purpose is ConnectionPurpose.BOOTSTRAP:
             state = self._listener.bootstrap_state()
             ids = encode_initial_members(state.initial_members.directory_ids)
             # Older releases take any response with ``initial_members`` to mean that

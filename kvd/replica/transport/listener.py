@@ -190,7 +190,7 @@ class PeerListener:
                 )
             if (
                 hello.member_id not in self._peers
-                or hello.purpose is ConnectionPurpose.FOUNDING
+                or hello.purpose is ConnectionPurpose.BOOTSTRAP
             ):
                 return self._reject_as_unknown(hello)
         if self._has_lost_its_data(hello):
@@ -198,7 +198,7 @@ class PeerListener:
                 RejectionCode.BOOTSTRAPPED,
                 _already_bootstrapped_reason(hello.member_id),
             )
-        if hello.purpose is ConnectionPurpose.FOUNDING:
+        if hello.purpose is ConnectionPurpose.BOOTSTRAP:
             return None
         peer = self._peers.get(hello.member_id)
         if self._is_recognized(hello) and (peer is not None or self._is_remote(hello)):
@@ -209,14 +209,14 @@ class PeerListener:
 
     def _reject_as_unknown(self, hello: HelloFields) -> HelloRejection:
         return HelloRejection(
-            RejectionCode.STRANGER,
+            RejectionCode.UNKNOWN_MEMBER,
             f"member {hello.member_id:x} is not yet known to member "
             f"{self.identity.member_id:x}",
         )
 
     def _has_lost_its_data(self, hello: HelloFields) -> bool:
         """Return whether the sender's directory ID differs from the one on record."""
-        if hello.purpose is ConnectionPurpose.FOUNDING:
+        if hello.purpose is ConnectionPurpose.BOOTSTRAP:
             return not self._directory_ids.may_bootstrap(
                 hello.member_id, hello.directory_id
             )
@@ -375,7 +375,7 @@ class PeerListener:
             self._remotes.discard(connection.member_id)
             if connection.member_id not in self._peers:
                 self._processes.pop(connection.member_id, None)
-        if not self._running or connection.purpose is ConnectionPurpose.FOUNDING:
+        if not self._running or connection.purpose is ConnectionPurpose.BOOTSTRAP:
             return
         if was_awaiting_hello:
             if connection.bytes_received and not connection.member_list:
@@ -398,7 +398,7 @@ class PeerListener:
         """
         now = self._clock.seconds()
         is_new = why not in self._rejections_logged and (
-            connection.rejection_code is RejectionCode.STRANGER
+            connection.rejection_code is RejectionCode.UNKNOWN_MEMBER
         )
         if (
             now - self._rejections_logged.get(why, -REJECTION_LOG_SECONDS)

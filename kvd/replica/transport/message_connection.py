@@ -17,8 +17,8 @@ from kvd.raft.codec import Data, decode_message
 from kvd.raft.messages import InstallSnapshot, Message
 from kvd.replica.transport.box_connection import BoxConnection, printable
 from kvd.replica.transport.commands import (
-    QUESTION_BYTES_MAX,
-    QUESTIONS_IN_FLIGHT_MAX,
+    RPC_BYTES_MAX,
+    RPCS_IN_FLIGHT_MAX,
     URGENT,
     AmpValues,
     ConnectionPurpose,
@@ -30,7 +30,7 @@ from kvd.replica.transport.message_stream import MessageReassembler, batch_box
 from kvd.replica.transport.send_queue import SendQueue
 from kvd.replica.transport.settings import (
     OLDEST_VERSION,
-    QUESTIONS_VERSION,
+    RPC_VERSION,
     PeerIdentity,
     PeerSettings,
 )
@@ -154,9 +154,9 @@ class MessageConnection(BoxConnection):
         :raises PeerError: the connection closed, the peer declined the RPC, or too many
             RPCs are in flight.
         """
-        if self.version < QUESTIONS_VERSION:
+        if self.version < RPC_VERSION:
             return fail(PeerError("the peer's kvd release is too old to support RPCs"))
-        if self._outbound_rpcs >= QUESTIONS_IN_FLIGHT_MAX:
+        if self._outbound_rpcs >= RPCS_IN_FLIGHT_MAX:
             return fail(PeerError("too many RPCs to the peer are in flight"))
         self._outbound_rpcs += 1
         result_deferred: Deferred[bytes] = Deferred()
@@ -174,7 +174,7 @@ class MessageConnection(BoxConnection):
     def _respond_to_question(self, kind: bytes, body: bytes) -> Deferred[AmpValues]:
         if self.purpose is not ConnectionPurpose.MESSAGES:
             raise PeerError("the peer sent an RPC on the wrong connection")
-        if self._inbound_rpcs >= QUESTIONS_IN_FLIGHT_MAX:
+        if self._inbound_rpcs >= RPCS_IN_FLIGHT_MAX:
             raise PeerError("the peer sent too many concurrent RPCs")
         self.count_unread_response()
         self._inbound_rpcs += 1
@@ -183,7 +183,7 @@ class MessageConnection(BoxConnection):
             self._inbound_rpcs -= 1
             if isinstance(result, Failure):
                 raise Declined(printable(result.getErrorMessage()))
-            if len(result) > QUESTION_BYTES_MAX:
+            if len(result) > RPC_BYTES_MAX:
                 raise Declined("the RPC response is too large")
             return {"body": result}
 

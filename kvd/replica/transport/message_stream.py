@@ -73,9 +73,9 @@ class MessageReassembler:
         return messages
 
 
-_PIECE_HEAD: Final = b"\0\x08_command\0\x05Batch\0\x05piece"
-_PIECE_LENGTH: Final = struct.Struct(">H")
-_PIECE_START: Final = len(_PIECE_HEAD) + _PIECE_LENGTH.size
+_BOX_PREFIX: Final = b"\0\x08_command\0\x05Batch\0\x05piece"
+_CHUNK_LENGTH: Final = struct.Struct(">H")
+_CHUNK_START: Final = len(_BOX_PREFIX) + _CHUNK_LENGTH.size
 
 
 def parse_batch_boxes(data: bytes) -> tuple[list[bytes], bytes]:
@@ -87,8 +87,8 @@ def parse_batch_boxes(data: bytes) -> tuple[list[bytes], bytes]:
     """
     pieces: list[bytes] = []
     at = 0
-    while at + _PIECE_START <= len(data) and data.startswith(_PIECE_HEAD, at):
-        start = at + _PIECE_START
+    while at + _CHUNK_START <= len(data) and data.startswith(_BOX_PREFIX, at):
+        start = at + _CHUNK_START
         end = start + (data[start - 2] << 8 | data[start - 1])
         if end + 2 > len(data) or data[end] or data[end + 1]:
             break
@@ -103,4 +103,4 @@ def batch_box(piece: Data) -> bytes:
 
     Twisted's serializer costs ten times as much. A test compares the two outputs.
     """
-    return b"".join((_PIECE_HEAD, _PIECE_LENGTH.pack(len(piece)), piece, b"\0\0"))
+    return b"".join((_BOX_PREFIX, _CHUNK_LENGTH.pack(len(piece)), piece, b"\0\0"))

@@ -12,7 +12,7 @@ PROTOCOL_VERSION = 3
 OLDEST_VERSION = 2
 """The oldest version of the peer protocol that this release understands."""
 
-QUESTIONS_VERSION = 3
+RPC_VERSION = 3
 """The first version of the peer protocol with the ``Question`` RPC."""
 
 

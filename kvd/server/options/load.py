@@ -101,14 +101,14 @@ def load(
     if not proxy and "data-dir" not in unreliable and is_new(config.data_dir):
         first_start_problems = [*bootstrap_problems(config, given, unreliable)]
         collector.problems.extend(first_start_problems)
-        collector.may_pass |= bool(first_start_problems)
+        collector.is_transient |= bool(first_start_problems)
     collector.warn_about_ignored_options()
     if collector.problems:
         warnings = (f"warning: {line}" for line in collector.warnings)
         raise ConfigError(
             [*collector.problems, *warnings],
             unread=collector.unread,
-            may_pass=collector.may_pass,
+            is_transient=collector.is_transient,
         )
     return Loaded(config, tuple(collector.warnings), path, collector.given)
 
@@ -123,7 +123,7 @@ class _SettingsCollector:
         self.invalid: set[str] = set()  # options with an invalid value
         self.incomplete = False  # a configuration file could not be read
         self.unread = False  # the value of a flag could not be parsed
-        self.may_pass = False  # the cause may be a disk that is not mounted yet
+        self.is_transient = False  # the cause may be a disk that is not mounted yet
         self._ignored: dict[str, Setting] = {}
 
     def unreliable_options(self) -> frozenset[str]:
@@ -143,7 +143,7 @@ class _SettingsCollector:
             options, problems = parse_config_file(read_file(path), path)
         except OSError as error:
             self.problems.append(f"config-file: {path}: {error.strerror or error}")
-            self.incomplete = self.may_pass = True
+            self.incomplete = self.is_transient = True
         except ConfigError as error:
             self.problems.extend(error.problems)
             self.incomplete = True

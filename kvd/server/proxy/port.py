@@ -106,7 +106,7 @@ class ProxyPort(HttpPort):
             return None
         if should_redirect_to_ui(line.method, line.path, fields):
             return constant_handler(redirect_to_ui(line.prefix))
-        return self._ui_files.answer if line.path.startswith(PREFIX) else None
+        return self._ui_files.respond if line.path.startswith(PREFIX) else None
 
     def _serve_metrics(self, _request: Request) -> Response:
         return Response(200, common_responses.METRICS, self._metrics(), cors=False)

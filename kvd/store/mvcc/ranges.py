@@ -81,7 +81,7 @@ def estimate_range_size(store: Store, request: RangeRequest) -> int:
     least, end = interval(request.key, request.range_end)
     size = store.live.count(least, end)
     if request.revision > 0:
-        size += store.past.count(least, end)
+        size += store.histories.count(least, end)
     if request.sort_target == _VALUE and size > 1:
         # Sorting by value copies the values, so count that memory as extra records.
         return size + min(store.size, size * _VALUE_BYTES_MAX) // ITEM_BYTES
@@ -253,7 +253,7 @@ def record_batches(
                 return
             least = keys[-1] + b"\0"
             continue
-        others, _ = store.past.range_items(least, end, STEP_KEYS)
+        others, _ = store.histories.range_items(least, end, STEP_KEYS)
         # The merged keys are complete only up to the end of the first truncated list.
         last = min(
             [batch[-1] for batch in (keys, others) if len(batch) == STEP_KEYS],

@@ -107,7 +107,7 @@ class Store:
         self.revision = revision
         self.compacted_revision = compacted_revision
         self.live: SortedMap[bytes, bytes] = SortedMap()
-        self.past: SortedMap[bytes, KeyHistory] = SortedMap()
+        self.histories: SortedMap[bytes, KeyHistory] = SortedMap()
         self.log = ChangeLog(revision + 1)
         # The nonzero sub-revisions (positions within a revision) of the records whose
         # revision has left the change log.
@@ -134,7 +134,7 @@ class Store:
         record = self.live.get(key)
         if record is not None and mod_revision_of(record) <= revision:
             return record
-        past = self.past.get(key)
+        past = self.histories.get(key)
         if past is None:
             return None
         base, revisions = past
@@ -162,7 +162,7 @@ class Store:
 
         :returns: (revision, record) pairs. The record is None for a deletion.
         """
-        base, revisions = self.past.get(key) or (None, bytearray())
+        base, revisions = self.histories.get(key) or (None, bytearray())
         # Take one extra revision, because the last may belong to an unfinished write.
         last = memoryview(revisions).cast("q")[-limit - 1 :]
         found = {
@@ -211,18 +211,18 @@ class Store:
     def supersede(self, key: bytes, record: bytes) -> KeyHistory:
         """Add a live record to its key's history, before it is replaced or deleted."""
         modified = mod_revision_of(record)
-        past = self.past.get(key)
+        past = self.histories.get(key)
         if modified < self.log.first + (self._left is not None):
             revisions = bytearray()
             if past is not None:
                 older, revisions = past
                 self.size -= 0 if older is None else len(older) + KEY_BYTES
             past = record, revisions
-            self.past.put(key, past)
+            self.histories.put(key, past)
             return past
         if past is None:
             past = None, bytearray()
-            self.past.put(key, past)
+            self.histories.put(key, past)
         past[1].extend(_REVISION.pack(modified))
         return past
 
@@ -344,15 +344,15 @@ class Store:
         """
         self._superseded_to_free = changes
         for key, change in changes:
-            past = self.past.get(key)
+            past = self.histories.get(key)
             if past is not None:
                 base, revisions = past
                 if base is not None:
                     self.size -= len(base) + KEY_BYTES
                 if revisions:
-                    self.past.put(key, (None, revisions))
+                    self.histories.put(key, (None, revisions))
                 else:
-                    self.past.pop(key)
+                    self.histories.pop(key)
             if self.sub_revisions:
                 self.sub_revisions.pop(key)
             if is_deletion(change):
@@ -370,7 +370,7 @@ class Store:
         """
         Remove a change from its key's history, keeping it as the base record if needed.
         """
-        past = self.past.get(key)
+        past = self.histories.get(key)
         base: bytes | None = None
         revisions = bytearray()
         if past is not None:
@@ -394,9 +394,9 @@ class Store:
         if base is not None and base is not kept:
             self.size -= len(base) + KEY_BYTES
         if kept is not None or revisions:
-            self.past.put(key, (kept, revisions))
+            self.histories.put(key, (kept, revisions))
         elif past is not None:
-            self.past.pop(key)
+            self.histories.pop(key)
         if sub_revision and not is_deletion(change):
             self.sub_revisions.put(key, sub_revision)
         elif self.sub_revisions:
@@ -407,6 +407,6 @@ class Store:
         return (
             self.log.free_some()
             or self.live.free_run()
-            or self.past.free_run()
+            or self.histories.free_run()
             or self.sub_revisions.free_run()
         )

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from kvd.base.gocompat import strings
 from kvd.net.http.chunked_body import TOO_LARGE, ChunkedBody
-from kvd.net.http.headers import HeaderBlockCache, RequestRejected
+from kvd.net.http.headers import BadRequestError, HeaderBlockCache
 from tests.reactor_timing import ITERATION_MAX_MS, iteration_ms
 
 MS = 10**6
@@ -159,14 +159,14 @@ def test_header_cache_is_bounded_and_skips_unusual_blocks():
 def test_rejected_header_block_is_not_cached():
     blocks = HeaderBlockCache(count_max=500)
     for _ in range(2):
-        with pytest.raises(RequestRejected):
+        with pytest.raises(BadRequestError):
             blocks.parse(b"Host: a\r\nHost: a", False)
     assert not blocks.known
 
 
 @pytest.mark.parametrize("digits", ["9223372036854775808", "9" * 20])
 def test_content_length_beyond_63_bits_is_rejected(digits):
-    with pytest.raises(RequestRejected):
+    with pytest.raises(BadRequestError):
         HeaderBlockCache(count_max=9).parse(
             f"Host: a\r\nContent-Length: {digits}".encode(), False
         )

@@ -132,7 +132,7 @@ def test_sigterm_stops_the_reactor_with_exit_status_0():
     assert sum(process.gc_pauses[2].counts) > 0
     reactor.doIteration(0)
     reactor.doIteration(0)
-    assert sum(process.turns.counts) == 1
+    assert sum(process.iteration_times.counts) == 1
     assert process._pauses._collected_at is None
     (timer,) = reactor.calls
     timer.func()
@@ -309,7 +309,7 @@ def test_embedded_log_level_changes_only_through_the_callback():
     assert Embedded(lambda status: None, levels.append).set_log_level("debug")
     assert levels == ["debug"]
     assert Embedded(lambda status: None).gc_pauses == ()
-    assert Embedded(lambda status: None).turns is None
+    assert Embedded(lambda status: None).iteration_times is None
 
 
 @pytest.mark.usefixtures("restore_process")

@@ -36,9 +36,7 @@ def test_metrics_are_text_for_any_method(port, method):
 def counted(port):
     """Return the nonzero counts of received, failed and successful requests."""
     counts = port.site.counts
-    succeeded = {
-        method: sum(each.counts) for method, each in counts.taken_seconds.items()
-    }
+    succeeded = {method: sum(each.counts) for method, each in counts.durations.items()}
     return (
         {method: n for method, n in counts.received.items() if n},
         counts.failed,
@@ -98,7 +96,7 @@ def test_request_latency_is_measured_from_headers_to_response(port):
     port.clock.advance(0.75)
     port.settle()
     assert client.output
-    assert port.site.counts.taken_seconds["PUT"].total == 0.75
+    assert port.site.counts.durations["PUT"].total == 0.75
 
 
 def test_timed_out_request_is_counted_as_failed(port):

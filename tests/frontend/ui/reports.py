@@ -38,4 +38,4 @@ def report(*spans, began=3600, **other):
     return MemberReport(**(known | other))
 
 
-LEADS, HEARD, MISSED = PeerState.LEADS, PeerState.HEARD, PeerState.MISSED
+LEADS, HEARD, MISSED = PeerState.LEADS, PeerState.CONNECTED, PeerState.DISCONNECTED

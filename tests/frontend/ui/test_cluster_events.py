@@ -53,7 +53,7 @@ def test_outage_and_recovery_of_a_member_produce_events():
         (HEARD, 3, 0, 900, 60), (MISSED, 3, 0, 60, 48), (HEARD, 3, 0, 48, None)
     )
     notes = [
-        IncidentRecord(ago(47), Incident.BACK, 3, 412),
+        IncidentRecord(ago(47), Incident.RECONNECTED, 3, 412),
         IncidentRecord(ago(40), Incident.CAUGHT_UP, 3),
         IncidentRecord(ago(40), Incident.CAUGHT_UP, 9),  # a removed member
     ]
@@ -81,8 +81,8 @@ def test_concurrent_snapshots_are_merged_into_one_event():
 
 def test_disk_space_and_failed_election_incidents_produce_events():
     notes = [
-        IncidentRecord(ago(30), Incident.NO_ROOM, 1, 61_000_000),
-        IncidentRecord(ago(20), Incident.ROOM, 1, 900_000_000),
+        IncidentRecord(ago(30), Incident.LOW_SPACE, 1, 61_000_000),
+        IncidentRecord(ago(20), Incident.SPACE_RECOVERED, 1, 900_000_000),
         IncidentRecord(ago(10), Incident.NO_VOTES, 2, 8),
     ]
     assert texts(report(), notes=notes) == [

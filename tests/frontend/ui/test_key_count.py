@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 from twisted.internet.task import Clock
 
-from kvd.frontend.ui.key_count import CACHE_SECONDS, SLICE_NAMES, KeyCounter
+from kvd.frontend.ui.key_count import CACHE_SECONDS, STEP_NAMES, KeyCounter
 from kvd.store.mvcc.machine import V3
 from kvd.store.v2.commands import Command, Op, encode_command
 from kvd.store.v2.machine import V2
@@ -27,14 +27,14 @@ def test_small_store_is_recounted_on_every_call():
 def test_large_store_is_counted_in_slices_once_a_minute():
     clock, v2 = Clock(), V2()
     keys = KeyCounter(SimpleNamespace(v2=v2, v3=V3(), clock=clock))
-    write(v2, *(f"/many/{number}" for number in range(SLICE_NAMES)), "/a", "/b/c/d/e")
+    write(v2, *(f"/many/{number}" for number in range(STEP_NAMES)), "/a", "/b/c/d/e")
     write(v2, "/empty", value="", dir=True)
     write(v2, "/short", expiration_ns=2 * 10**18)
     assert keys.count() is None
     clock.advance(0)
     write(v2, "/later")
-    assert keys.count() == SLICE_NAMES + 3
+    assert keys.count() == STEP_NAMES + 3
     clock.advance(CACHE_SECONDS)
     keys.count()
     clock.pump([0] * 20)
-    assert keys.count() == SLICE_NAMES + 4
+    assert keys.count() == STEP_NAMES + 4

@@ -24,9 +24,9 @@ def test_span_ends_when_the_observed_peer_state_changes():
     observe(history, 300, term=7, heard={3})
     assert set(history.spans) == {
         StateSpan(PeerState.LEADS, 2, 7, 100, 300),
-        StateSpan(PeerState.HEARD, 2, 0, 100, 300),
-        StateSpan(PeerState.MISSED, 2, 0, 300),
-        StateSpan(PeerState.HEARD, 3, 0, 100),
+        StateSpan(PeerState.CONNECTED, 2, 0, 100, 300),
+        StateSpan(PeerState.DISCONNECTED, 2, 0, 300),
+        StateSpan(PeerState.CONNECTED, 3, 0, 100),
     }
 
 

@@ -49,7 +49,7 @@ class AuditedPort:
             ),
             cluster=port.cluster,
             users=port.auth,
-            prove=port.site.roots.authenticate_root,
+            authenticate_root=port.site.roots.authenticate_root,
             checks=port.site.authorization._authentication._checks,
             secret=b"secret",
             audit=self.audit,

@@ -139,7 +139,7 @@ class Member(Port):
             ),
             cluster=self.member.cluster,
             users=self.auth,
-            prove=lambda _value, _client: None,
+            authenticate_root=lambda _value, _client: None,
             checks=PasswordChecks(threads=self.threads, running_max=4, waiting_max=9),
             secret=b"secret",
         )

@@ -4,7 +4,7 @@ import pytest
 from twisted.internet.defer import Deferred, fail, succeed
 
 from kvd.errors import PeerError
-from kvd.replica.transport.commands import QUESTION_BYTES_MAX, QUESTIONS_IN_FLIGHT_MAX
+from kvd.replica.transport.commands import RPC_BYTES_MAX, RPCS_IN_FLIGHT_MAX
 from kvd.replica.transport.message_connection import UNREAD_MAX
 from tests.replica.transport.network import World
 from tests.replica.transport.test_garbage import box
@@ -33,7 +33,7 @@ def test_rpcs_work_in_both_directions():
 def test_rpc_bodies_are_allowed_up_to_the_size_limit():
     world, one, two = connected()
     two.events.rpc_received = lambda _, body: succeed(body)
-    longest = bytes(QUESTION_BYTES_MAX)
+    longest = bytes(RPC_BYTES_MAX)
     assert outcome(world, one.transport.call_member(2, b"echo", longest)) == longest
     two.events.rpc_received = lambda _, body: succeed(body + b"!")
     error = outcome(world, one.transport.call_member(2, b"echo", longest))
@@ -103,18 +103,16 @@ def test_rpcs_in_flight_are_limited_on_both_sides():
         return waiting[-1]
 
     two.events.rpc_received = later
-    asked = [
-        one.transport.call_member(2, b"", b"") for _ in range(QUESTIONS_IN_FLIGHT_MAX)
-    ]
+    asked = [one.transport.call_member(2, b"", b"") for _ in range(RPCS_IN_FLIGHT_MAX)]
     # A canceled RPC still counts toward the limit.
     asked[0].addErrback(lambda _: None).cancel()
     assert "too many" in str(outcome(world, one.transport.call_member(2, b"", b"")))
-    assert len(waiting) == QUESTIONS_IN_FLIGHT_MAX
+    assert len(waiting) == RPCS_IN_FLIGHT_MAX
     waiting[0].callback(b"")
     world.run(0.01)
     last = one.transport.call_member(2, b"", b"")
     world.run(0.01)
-    assert len(waiting) == QUESTIONS_IN_FLIGHT_MAX + 1
+    assert len(waiting) == RPCS_IN_FLIGHT_MAX + 1
     # Exceeding the limit anyway is a protocol violation.
     connection = world.streams(one, two)[0][0].protocol
     connection._outbound_rpcs = 0
@@ -127,7 +125,7 @@ def test_rpcs_in_flight_are_limited_on_both_sides():
 
 def test_peer_that_reads_no_rpc_responses_is_disconnected():
     world, one, two = connected()
-    two.events.rpc_received = lambda *_: succeed(bytes(QUESTION_BYTES_MAX))
+    two.events.rpc_received = lambda *_: succeed(bytes(RPC_BYTES_MAX))
     (client, server) = world.streams(one, two)[0]
     client.reading = False
     for _ in range(UNREAD_MAX + 10):

@@ -147,7 +147,7 @@ def test_removal_is_reported_only_once_it_is_established():
     founding = RawPeerClient(world, one).hello(
         member=2, expected=1, purpose=b"founding"
     )
-    assert founding.hello_response()["refusal"] == RejectionCode.STRANGER.value
+    assert founding.hello_response()["refusal"] == RejectionCode.UNKNOWN_MEMBER.value
     one.is_removal_established = True
     one.transport.set_peers({})
     world.run(3)
@@ -204,7 +204,7 @@ def test_raft_message_on_an_outbound_bootstrap_connection_closes_it():
     two.initial_members[1] = directory_id_of(1)
     found = []
     one.transport._dialer.dial(
-        two.url, expected=2, purpose=ConnectionPurpose.FOUNDING
+        two.url, expected=2, purpose=ConnectionPurpose.BOOTSTRAP
     ).addCallback(found.append)
     world.run(0.01)
     _, _, server = world.network.connections[-1]

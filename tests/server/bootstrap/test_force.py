@@ -210,7 +210,7 @@ def test_bootstrap_query_is_rejected_if_no_directory_id_is_on_record(harness):
     service = harness.start(CONFIG)
     harness.run()
     judge = service._components.transport._listener.check_hello
-    hello = HelloFields(IDENTITY.cluster_id, 2, ME, ConnectionPurpose.FOUNDING, 0xF2)
+    hello = HelloFields(IDENTITY.cluster_id, 2, ME, ConnectionPurpose.BOOTSTRAP, 0xF2)
     assert judge(hello).rejection_code is RejectionCode.BOOTSTRAPPED
     assert judge(attrs.evolve(hello, purpose=ConnectionPurpose.MESSAGES)) is None
     harness.stop()
