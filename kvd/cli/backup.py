@@ -174,12 +174,12 @@ def _validate_flags(directories: Mapping[str, str], keep: int) -> list[str]:
         path = directories[name]
         problems += [
             (
-                f"{name}: {place} is a symbolic link; use a directory that does not "
+                f"{name}: {link} is a symbolic link; use a directory that does not "
                 "exist "
                 "yet"
             )
-            for place in (path, path + UNFINISHED)
-            if os.path.islink(place)
+            for link in (path, path + UNFINISHED)
+            if os.path.islink(link)
         ]
         path = os.path.realpath(path)
         problems += [

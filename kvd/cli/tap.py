@@ -119,7 +119,7 @@ class Options(usage.Options):
             _exit_with_errors([str(error)], _EXIT_BAD_USAGE)
         except ConfigError as error:
             status = _EXIT_BAD_USAGE if error.unread else _EXIT_BAD_CONFIGURATION
-            _exit_with_errors(error.problems, status, may_pass=error.is_transient)
+            _exit_with_errors(error.problems, status, is_transient=error.is_transient)
 
     def getSynopsis(self) -> str:
         return "Usage: kvd [options], or twistd [twistd options] kvd [options]\n"
@@ -301,13 +301,13 @@ def _is_proxy(data_dir: str) -> bool:
 
 
 def _exit_with_errors(
-    problems: Sequence[str], status: int, *, may_pass: bool = False
+    problems: Sequence[str], status: int, *, is_transient: bool = False
 ) -> NoReturn:
     for line in problems[:_PROBLEMS_SHOWN_MAX]:
         sys.stderr.write(f"kvd: {line}\n")
     if len(problems) > _PROBLEMS_SHOWN_MAX:
         more = len(problems) - _PROBLEMS_SHOWN_MAX
         sys.stderr.write(f"kvd: and {more} more\n")
-    if "NOTIFY_SOCKET" in os.environ and not may_pass:
+    if "NOTIFY_SOCKET" in os.environ and not is_transient:
         status = EXIT_NO_RESTART
     raise SystemExit(status)

@@ -376,8 +376,8 @@ def _make_fixed_size_codec(
         if flag_positions:
             bits = numbers[count]
             _check(not bits >> len(flag_positions), "unknown flags in a Raft message")
-            for place in flag_positions:
-                values.insert(place, bits & 1 == 1)
+            for position in flag_positions:
+                values.insert(position, bits & 1 == 1)
                 bits >>= 1
         return make(values), offset + layout.size
 

@@ -132,10 +132,10 @@ class Log:
         """
         Return the lowest index i such that entries (i, last] fit in ``bytes_max``.
         """
-        least = self._bytes_to(last) - bytes_max
-        if self._base >= least:
+        threshold = self._bytes_to(last) - bytes_max
+        if self._base >= threshold:
             return self.offset
-        return self.offset + bisect_left(self._ends, least) + 1
+        return self.offset + bisect_left(self._ends, threshold) + 1
 
     def last_at_or_before(self, index: int, term: int) -> int:
         """

@@ -182,7 +182,7 @@ class HttpApi:
         """Redirect browsers to the web UI."""
         parsed_request = parsed(request)
         if self._ui is None or not should_redirect_to_ui(
-            parsed_request.method, parsed_request.path, parsed_request.block
+            parsed_request.method, parsed_request.path, parsed_request.headers
         ):
             raise NotFound
         mount_point = quote(mapper(request).script_name.removesuffix("/"))

@@ -188,7 +188,7 @@ class KvdService(PortService):
         components.v3_api.start()
         if components.page is not None:
             components.page.start()
-        components.node.on_log_compacted(self._process.freed)
+        components.node.on_log_compacted(self._process.on_memory_freed)
         await components.node.start()
         self._process.waiting("a quorum of members")
         ready = components.node.when_ready().addCallback(

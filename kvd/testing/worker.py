@@ -45,13 +45,13 @@ class SimulatedWorker:
         return done
 
     def call_with_callback(
-        self, told: Callable[[Any], None], job: Callable[[], object]
+        self, callback: Callable[[Any], None], job: Callable[[], object]
     ) -> None:
         if self._stopped is not None:
             failure = Failure(StorageError("the storage is closed"))  # type: ignore[no-untyped-call]  # Failure is untyped
-            told(failure)
+            callback(failure)
             return
-        self._jobs.append((job, told))
+        self._jobs.append((job, callback))
         if not self._running:
             self._schedule_next_job()
 
@@ -71,7 +71,7 @@ class SimulatedWorker:
         self._process.after(seconds * (0.5 + self._random.random()), self._run)
 
     def _run(self) -> None:
-        job, told = self._jobs.popleft()
+        job, callback = self._jobs.popleft()
         self._disk.job = None
         syncs = self._disk.syncs
         try:
@@ -83,14 +83,14 @@ class SimulatedWorker:
         syncs = self._disk.syncs - syncs
         seconds = self._disk.sync_seconds * max(0.0, syncs - 0.5)
         self._process.after(
-            seconds * (0.5 + self._random.random()), self._report, told, result
+            seconds * (0.5 + self._random.random()), self._report, callback, result
         )
 
-    def _report(self, told: Callable[[Any], None], result: object) -> None:
+    def _report(self, callback: Callable[[Any], None], result: object) -> None:
         if self._jobs:
             self._schedule_next_job()
         else:
             self._running = False
             if self._stopped is not None:
                 self._process.after(0, self._stopped.callback, None)
-        told(result)
+        callback(result)

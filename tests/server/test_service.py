@@ -179,10 +179,10 @@ class Process:
     def on_hangup(self, callback):
         self.hangup = callback
 
-    def recovered(self):
+    def on_recovered(self):
         self.output.append("recovered")
 
-    def freed(self):
+    def on_memory_freed(self):
         self.output.append("freed")
 
     def waiting(self, what):
@@ -1285,7 +1285,7 @@ def test_torn_wal_write_is_logged_as_a_warning(harness):
 
 def test_exception_when_starting_to_serve_stops_the_member(harness, monkeypatch):
     harness.start()
-    harness.process.recovered = None
+    harness.process.on_recovered = None
     harness.run()
     assert harness.process.output == ["prepare", 1]
     harness.line(level="critical", text="TypeError")

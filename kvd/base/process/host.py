@@ -69,10 +69,10 @@ class Process(Protocol):
     def on_hangup(self, callback: Callable[[], None]) -> None:
         """Register a callback for SIGHUP, which operators send to reload files."""
 
-    def recovered(self) -> None:
+    def on_recovered(self) -> None:
         """Report that recovery is complete, so most data in memory is long-lived."""
 
-    def freed(self) -> None:
+    def on_memory_freed(self) -> None:
         """Report that a large amount of memory has just been freed."""
 
     def waiting(self, what: str) -> None:
@@ -152,14 +152,14 @@ class Embedded:
         :meta private:
         """
 
-    def recovered(self) -> None:
+    def on_recovered(self) -> None:
         """
         Do nothing, because the application owns the garbage collector.
 
         :meta private:
         """
 
-    def freed(self) -> None:
+    def on_memory_freed(self) -> None:
         """
         Do nothing, because the application owns the heap.
 
@@ -257,7 +257,7 @@ class Standalone:
     def on_hangup(self, callback: Callable[[], None]) -> None:
         self._hangups.append(callback)
 
-    def recovered(self) -> None:
+    def on_recovered(self) -> None:
         """
         Exclude the data in memory from garbage collection.
 
@@ -265,7 +265,7 @@ class Standalone:
         """
         gc.freeze()
 
-    def freed(self) -> None:
+    def on_memory_freed(self) -> None:
         """
         Return free memory to the system.
 

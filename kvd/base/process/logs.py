@@ -164,8 +164,8 @@ def standard_error() -> ILogObserver:
     # ``sys.__stderr__`` is None if the process was started without standard error.
     lines = LineObserver(sys.__stderr__ or _open_to_append(os.devnull))
     levels = LogLevelFilterPredicate(LogLevel.debug)
-    for chatter in ("twisted.scripts", "log_legacy"):
-        levels.setLogLevelForNamespace(chatter, LogLevel.warn)
+    for namespace in ("twisted.scripts", "log_legacy"):
+        levels.setLogLevelForNamespace(namespace, LogLevel.warn)
     return FilteringLogObserver(lines, [levels])
 
 

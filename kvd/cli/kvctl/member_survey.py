@@ -180,9 +180,9 @@ class MemberSurvey:
                 errors.append(str(error))
         if len(errors) == 4:  # all four requests have failed
             seen = {}
-        trouble = errors[0] if errors else ""
+        problem = errors[0] if errors else ""
         at = self._clock()
-        return Observation(member=member, at_seconds=at, trouble=trouble, **seen)
+        return Observation(member=member, at_seconds=at, problem=problem, **seen)
 
     def _fetch_health(self, url: str) -> dict[str, Any]:
         healthy, reason = self._query_health(url, "/health")

@@ -86,7 +86,7 @@ def _note_cell(observed: Observation) -> str:
         return "unhealthy" if observed.leader else "unhealthy: no leader"
     if observed.metric("kvd_out_of_space"):
         return "out of disk space: rejecting writes"
-    return observed.trouble
+    return observed.problem
 
 
 def _rate_cell(

@@ -23,9 +23,9 @@ class PasswordCache:
     :param most: the maximum number of entries.
     """
 
-    def __init__(self, secret: bytes, most: int) -> None:
+    def __init__(self, secret: bytes, size_max: int) -> None:
         self._secret: Final = secret[:_KEY_BYTES]
-        self._size_max: Final = most
+        self._size_max: Final = size_max
         self._known: OrderedDict[bytes, None] = OrderedDict()
 
     def has(self, password: bytes, password_hash: bytes) -> bool:

@@ -110,7 +110,7 @@ def handle_readyz(
     """
     status = member.node.status()
     differs = any(ALARMS.get(kind) == "CORRUPT" for _, kind in member.v3.alarms)
-    learns = member.node.member_id in status.raft.configuration.learners
+    is_learner = member.node.member_id in status.raft.configuration.learners
     checks = {
         "leader": (not status.leader, _NO_LEADER),
         "published": (
@@ -119,7 +119,7 @@ def handle_readyz(
         ),
         "disk_space": (status.out_of_space, "less than disk-reserve-bytes is free"),
         "data_corruption": (differs, "data corruption was detected (CORRUPT alarm)"),
-        "non_learner": (learns, "this member is a learner"),
+        "non_learner": (is_learner, "this member is a learner"),
         "serializable_read": (False, ""),
     }
     problems = {

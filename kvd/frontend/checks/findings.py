@@ -22,13 +22,13 @@ class Finding:
     One result of a check.
 
     :ivar about: the topic in one word, such as ``disk``.
-    :ivar seen: a description of what the check found.
+    :ivar message: a description of what the check found.
     :ivar advice: what the operator should do. Empty if no action is needed.
     """
 
     level: Level
     about: str
-    seen: str
+    message: str
     advice: str = ""
 
 

@@ -25,7 +25,7 @@ class Observation:
     One member's state and metrics at one time. Unreported fields are None.
 
     :ivar endpoint: the URL that was queried, or an empty string if none was reachable.
-    :ivar trouble: why the member was unreachable or its status incomplete.
+    :ivar problem: why the member was unreachable or its status incomplete.
     :ivar at_seconds: the local time of the observation.
     :ivar healthy: the member's health, ignoring NOSPACE, which does not affect quorum.
     :ivar store_is_full: true while the NOSPACE alarm blocks v3 puts.
@@ -36,7 +36,7 @@ class Observation:
     member: Member
     at_seconds: float
     endpoint: str = ""
-    trouble: str = ""
+    problem: str = ""
     healthy: bool | None = None
     store_is_full: bool = False
     state: str | None = None
@@ -97,16 +97,16 @@ def parse_metrics(text: str) -> Metrics:
 
 
 def unreachable_observation(
-    member: Member, troubles: Iterable[str], *, at_seconds: float
+    member: Member, problems: Iterable[str], *, at_seconds: float
 ) -> Observation:
     """The observation of a member that cannot be reached."""
     if not member.started:
-        trouble = "the member has not been started yet"
+        problem = "the member has not been started yet"
     elif not member.client_urls:
-        trouble = "the member has not published any client URLs"
+        problem = "the member has not published any client URLs"
     else:
-        trouble = "; ".join(troubles) or "no response"
-    return Observation(member=member, at_seconds=at_seconds, trouble=trouble)
+        problem = "; ".join(problems) or "no response"
+    return Observation(member=member, at_seconds=at_seconds, problem=problem)
 
 
 def replication_lag(

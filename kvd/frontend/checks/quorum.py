@@ -26,17 +26,17 @@ def check_quorum(observations: Sequence[Observation]) -> Iterator[Finding]:
         observation for observation in observations if not _is_learner(observation)
     ]
     # A reachable member without a learner flag is an etcd that predates learners.
-    sure = all(
+    roles_known = all(
         observation.is_reachable or _is_learner(observation) is False
         for observation in voters
     )
-    yield from _check_majority(voters, sure=sure)
+    yield from _check_majority(voters, roles_known=roles_known)
     yield from _check_members(observations)
     yield from _check_quota_alarm(observations)
     yield from _check_leader(
         [observation for observation in observations if observation.is_reachable]
     )
-    if sure:
+    if roles_known:
         yield from check_size(len(voters))
     yield from _check_cluster_id_and_versions(observations)
     yield from _check_data_consistency(observations, len(voters))
@@ -73,11 +73,13 @@ def _is_learner(observation: Observation) -> bool | None:
     return observation.member.learner if own is None else bool(own)
 
 
-def _check_majority(voters: Sequence[Observation], *, sure: bool) -> Iterator[Finding]:
+def _check_majority(
+    voters: Sequence[Observation], *, roles_known: bool
+) -> Iterator[Finding]:
     """
     Check that a quorum of voters is healthy.
 
-    :param sure: false if some unreachable members might be learners.
+    :param roles_known: false if some unreachable members might be learners.
     """
     quorum = len(voters) // 2 + 1
     healthy = [
@@ -85,8 +87,8 @@ def _check_majority(voters: Sequence[Observation], *, sure: bool) -> Iterator[Fi
         for observation in voters
         if observation.is_reachable and observation.healthy is not False
     ]
-    members = "voting members" if sure else "members"
-    if_all = "" if sure else ", assuming none is a learner"
+    members = "voting members" if roles_known else "members"
+    if_all = "" if roles_known else ", assuming none is a learner"
     message = f"{len(healthy)} of {len(voters)} {members} are healthy"
     if len(healthy) < quorum:
         yield problem(
@@ -127,7 +129,7 @@ def _check_members(observations: Sequence[Observation]) -> Iterator[Finding]:
         elif not observation.is_reachable:
             yield warning(
                 "members",
-                f"{name} is unreachable: {observation.trouble}",
+                f"{name} is unreachable: {observation.problem}",
                 NOT_REACHED,
             )
         elif observation.healthy is False:
@@ -137,10 +139,10 @@ def _check_members(observations: Sequence[Observation]) -> Iterator[Finding]:
                 + ("" if observation.leader else " and has no leader"),
                 "check its server log, and that it can reach its peers",
             )
-        elif observation.trouble:
+        elif observation.problem:
             yield warning(
                 "members",
-                f"{name} returned an incomplete status: {observation.trouble}",
+                f"{name} returned an incomplete status: {observation.problem}",
                 _NO_DETAIL,
             )
         if observation.is_reachable:
@@ -200,15 +202,15 @@ def _check_lag_and_disk_space(
         )
 
 
-def _check_leader(answering: Sequence[Observation]) -> Iterator[Finding]:
+def _check_leader(reachable: Sequence[Observation]) -> Iterator[Finding]:
     leaders = {
         observation.leader
-        for observation in answering
+        for observation in reachable
         if observation.leader is not None
     }
     names = {
         observation.member.member_id: observation.member.shown
-        for observation in answering
+        for observation in reachable
     }
     if not leaders:
         return
@@ -223,7 +225,7 @@ def _check_leader(answering: Sequence[Observation]) -> Iterator[Finding]:
         views = ", ".join(
             f"{observation.member.shown}: "
             f"{names.get(observation.leader, observation.leader) or 'none'}"
-            for observation in answering
+            for observation in reachable
             if observation.leader is not None
         )
         yield warning(
@@ -237,7 +239,7 @@ def _check_leader(answering: Sequence[Observation]) -> Iterator[Finding]:
         terms = sorted(
             {
                 observation.term
-                for observation in answering
+                for observation in reachable
                 if observation.term is not None
             }
         )

@@ -57,8 +57,8 @@ def build_cluster_events(
     """
     ordered = sorted(notes, key=lambda note: note.time)
     noted = [note for note in ordered if note.member_id in names]
-    everybody = {**former, **names}
-    found = [*_election_events(everybody, leaderships), *_snapshot_events(names, noted)]
+    all_names = {**former, **names}
+    found = [*_election_events(all_names, leaderships), *_snapshot_events(names, noted)]
     # Every remaining member records a removal. Use the earliest record.
     removals = {
         note.member_id: note.time
@@ -66,7 +66,7 @@ def build_cluster_events(
         if note.incident is Incident.REMOVED
     }
     for member_id, time in removals.items():
-        gone = everybody.get(member_id, f"{member_id:x}")
+        gone = all_names.get(member_id, f"{member_id:x}")
         found.append(
             ClusterEvent(time, f"{gone} was removed from the cluster.", "lost")
         )

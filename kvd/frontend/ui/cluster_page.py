@@ -93,7 +93,7 @@ class ClusterPage:
                 {
                     "level": item.level.value,
                     "title": capitalize_sentence(
-                        item.seen, list(overview.names.values())
+                        item.message, list(overview.names.values())
                     ),
                     "text": capitalize_sentence(item.advice),
                 }
@@ -154,8 +154,8 @@ class ClusterPage:
         """
         age = self._member.clock.seconds() - self._survey.polled_at
         if age >= SURVEY_SECONDS and not self._survey.lock.locked:
-            asked = Deferred.fromCoroutine(self._survey.poll_members(SampleWindow()))
-            asked.addErrback(
+            polled = Deferred.fromCoroutine(self._survey.poll_members(SampleWindow()))
+            polled.addErrback(
                 partial(
                     self._log.failure,
                     "error while polling the members' status for the web UI",
@@ -174,7 +174,7 @@ class ClusterPage:
         return ClusterOverview(
             status=self._member.node.status(),
             records=self._member.cluster.members(),
-            told=responses,
+            responses=responses,
             before=self._before[1],
             known=self._survey.known,
             now=self._member.now_ms,
@@ -199,14 +199,14 @@ class ClusterPage:
         if verdict.health is not Health.HEALTHY or not problems:
             return verdict
         first = problems[0]
-        title = capitalize_sentence(first.seen, list(seen.names.values()))
+        title = capitalize_sentence(first.message, list(seen.names.values()))
         advice = capitalize_sentence(first.advice)
         return HealthSummary(Health.DEGRADED, f"{title}.", f"{advice}.", verdict.spare)
 
     def _latest_findings(self) -> Sequence[Finding]:
         """Return the check results for the last poll of the members, problems first."""
-        asked, found = self._checked
-        if asked != self._survey.polled_at:
+        polled, found = self._checked
+        if polled != self._survey.polled_at:
             # Imported lazily, so that the checks load only if someone opens the UI.
             from kvd.frontend.ui.findings import findings  # noqa: PLC0415
 
@@ -230,8 +230,8 @@ def _timelines_json(
                     "what": span.state.value,
                     "term": span.term,
                 }
-                for span in clip_timeline(lane, begin, end)
+                for span in clip_timeline(timeline, begin, end)
             ],
         }
-        for member_id, lane in overview.timelines.items()
+        for member_id, timeline in overview.timelines.items()
     ]

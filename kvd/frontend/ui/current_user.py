@@ -14,7 +14,7 @@ def describe_current_user(member: ServedMember, query: Query) -> EndpointResult:
     viewer = query.viewer
     permissions = viewer.permissions
     config, client = member.config, query.request.client
-    is_forwarded = bool(query.request.block.get(b"x-forwarded-for"))
+    is_forwarded = bool(query.request.headers.get(b"x-forwarded-for"))
     return {
         "member": config.name,
         "member_id": f"{member.node.member_id:x}",

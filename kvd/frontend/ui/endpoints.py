@@ -148,9 +148,9 @@ def encode_sse_event(event: str, value: object, *, index: int | None = None) -> 
     :param index: the event ID: the store index after which a reconnecting client
         resumes.
     """
-    place = b"" if index is None else b"id: %d\n" % index
+    id_line = b"" if index is None else b"id: %d\n" % index
     return b"%bevent: %b\ndata: %b\n\n" % (
-        place,
+        id_line,
         event.encode("ascii"),
         encode_json(value),
     )

@@ -102,7 +102,7 @@ class EventsEndpoint:
         before = query.number("before", 0)
         if last := query.number("to", 0):
             before = min(before or last + 1, last + 1)
-        past = self.memory.store_history(root)
+        history = self.memory.store_history(root)
         lines = LineCollector(
             root, limit=limit, kinds=query.text("kinds"), single=bool(first or last)
         )
@@ -114,12 +114,12 @@ class EventsEndpoint:
             yield
         more = lines.complete()
         now = self.wall_time_ns() // 10**9
-        rate = past.rates.by_second(now)
+        rate = history.rates.by_second(now)
         if path not in {"", "/"} or scope.readable_tree is not None:
             rate = yield from self._count_per_second(scope, now)
         text_max = min(LONG_BYTES, _TEXT_MAX // (2 * max(1, len(lines.found))))
         return {
-            "index": past.index,
+            "index": history.index,
             "changes": [
                 line_json(root, line, text_max=text_max) for line in lines.found
             ],

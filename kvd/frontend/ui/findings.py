@@ -80,7 +80,7 @@ def _observation_from_report(
     if record.member_id in cluster.declined:
         why = "its kvd version is too old for this web UI"
         return Observation(
-            member=member, at_seconds=0.0, endpoint=member.shown, trouble=why
+            member=member, at_seconds=0.0, endpoint=member.shown, problem=why
         )
     report = cluster.reports.get(record.member_id)
     if report is None:

@@ -105,7 +105,7 @@ def fold_changes(root: Root, lines: Sequence[Line], *, lines_max: int) -> list[L
 
     :param lines_max: must be at least 1.
     """
-    placed: list[tuple[str, Line]] = [
+    by_directory: list[tuple[str, Line]] = [
         (
             line.path
             if isinstance(line, FoldedChanges)
@@ -115,16 +115,17 @@ def fold_changes(root: Root, lines: Sequence[Line], *, lines_max: int) -> list[L
         for line in lines
     ]
     for level in range(LEVELS_MAX):
-        if len(placed) <= lines_max:
+        if len(by_directory) <= lines_max:
             break
         if level == LEVELS_MAX - 1:
             top = "/" if root == "v2" else ""
-            placed = [(top, line) for _, line in placed]
-        placed = _fold_one_level(placed, lines_max)
-        placed = [
-            (parent_directory(root, directory), line) for directory, line in placed
+            by_directory = [(top, line) for _, line in by_directory]
+        by_directory = _fold_one_level(by_directory, lines_max)
+        by_directory = [
+            (parent_directory(root, directory), line)
+            for directory, line in by_directory
         ]
-    return sorted([line for _, line in placed], key=index_of, reverse=True)
+    return sorted([line for _, line in by_directory], key=index_of, reverse=True)
 
 
 def _fold_one_level(

@@ -18,8 +18,8 @@ def pluralize(value: int, noun: str) -> str:
 
 def join_names(names: Sequence[str]) -> str:
     """Join names for use in a sentence, as in ``a, b and c``."""
-    *most, last = names
-    return f"{', '.join(most)} and {last}" if most else last
+    *limit, last = names
+    return f"{', '.join(limit)} and {last}" if limit else last
 
 
 def format_size(value: float) -> str:

@@ -107,18 +107,18 @@ class KeysEndpoints:
 
     def _v2_key(self, query: Query) -> Steps:
         path, index = self._readable_path(query, "path"), self.member.v2.index
-        sight = query.viewer.readable_tree
+        readable = query.viewer.readable_tree
         try:
-            description = yield from self.v2.key(path, sight)
+            description = yield from self.v2.key(path, readable)
         except QueryError as error:
-            if sight.can_read(path):
+            if readable.can_read(path):
                 error.details["changes"] = self.history.recent_changes("v2", path)
             raise
-        if not (description["dir"] or sight.can_read(path)):
+        if not (description["dir"] or readable.can_read(path)):
             raise forbidden(query.viewer, path)
         result = self._with_history(query, path, index, description)
         # the directory may once have been an unreadable key
-        if not sight.can_read(path):
+        if not readable.can_read(path):
             result["changes"] = []
         return result
 

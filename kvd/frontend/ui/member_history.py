@@ -87,17 +87,21 @@ class MemberHistory:
         leader: int,
         term: int,
         others: frozenset[int],
-        heard: frozenset[int],
+        connected: frozenset[int],
     ) -> None:
         """
         Open and close intervals to match the current leader and peer connections.
 
         :param leader: the leader's ID, or 0 if there is none.
         :param others: the IDs of the other members.
-        :param heard: the IDs of the connected members.
+        :param connected: the IDs of the connected members.
         """
         present = {
-            (PeerState.CONNECTED if peer in heard else PeerState.DISCONNECTED, peer, 0)
+            (
+                PeerState.CONNECTED if peer in connected else PeerState.DISCONNECTED,
+                peer,
+                0,
+            )
             for peer in others
         }
         if leader:

@@ -169,9 +169,9 @@ class _Ring:
         """
         Move to a new slot, clearing skipped slots (or later ones if time went back).
         """
-        least, most = sorted((slot, self._newest + 1))
+        low, high = sorted((slot, self._newest + 1))
         for column in self._columns:
-            for skipped in range(max(least, most - self._length + 1), most + 1):
+            for skipped in range(max(low, high - self._length + 1), high + 1):
                 column[skipped % self._length] = nan
         self._newest, self._seconds = slot, 0
 

@@ -113,7 +113,7 @@ class MetricSampler:
             leader=status.leader,
             term=status.raft.term,
             others=frozenset(others - {self._node.member_id}),
-            heard=status.connected,
+            connected=status.connected,
         )
 
     def _record_incident(

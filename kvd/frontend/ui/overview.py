@@ -38,8 +38,8 @@ def name_of(record: MemberRecord) -> str:
     """Return a member's name, or its peer address if it has not started yet."""
     if record.name:
         return record.name
-    places = [urlsplit(url).netloc for url in record.peer_urls]
-    return places[0] if places else f"{record.member_id:x}"
+    addresses = [urlsplit(url).netloc for url in record.peer_urls]
+    return addresses[0] if addresses else f"{record.member_id:x}"
 
 
 @attrs.define(eq=False, kw_only=True, slots=False)
@@ -48,7 +48,7 @@ class ClusterOverview:
     The state of all members at one moment, as seen from this member.
 
     :param status: this member's current status.
-    :param told: the latest poll response of each member that has been polled.
+    :param responses: the latest poll response of each member that has been polled.
     :param before: an earlier poll, used as the baseline for average round-trip times.
     :param known: the last report of each member, however old.
     :param former: the records of recently removed members.
@@ -70,13 +70,17 @@ class ClusterOverview:
         self.records = sorted(self._records, key=name_of)
         self._own_id = self._status.raft.member_id
         self.names = {item.member_id: name_of(item) for item in self.records}
-        told = {
+        responses = {
             id_: item
             for id_, item in self._responses.items()
             if self._is_connected(id_)
         }
-        self.reports = {id_: item.report for id_, item in told.items() if item.report}
-        self.declined = frozenset(id_ for id_, item in told.items() if item.declined)
+        self.reports = {
+            id_: item.report for id_, item in responses.items() if item.report
+        }
+        self.declined = frozenset(
+            id_ for id_, item in responses.items() if item.declined
+        )
         self.leaderships = merge_leaderships(self.reports.values())
         self.timelines = build_timelines(
             {member_id: member_id in self.declined for member_id in self.names},

@@ -44,26 +44,26 @@ class ReadableKeys:
         """The revision of the whole store."""
         return self._store.revision
 
-    def count(self, within: Interval) -> int:
+    def count(self, key_range: Interval) -> int:
         """Count the readable keys in a range."""
-        return sum(self._store.count(part) for part in self._ranges.parts_of(within))
+        return sum(self._store.count(part) for part in self._ranges.parts_of(key_range))
 
-    def scan(self, within: Interval, most: int) -> tuple[list[bytes], list[bytes]]:
-        """Return the first ``most`` readable keys in a range, and their records."""
+    def scan(self, key_range: Interval, limit: int) -> tuple[list[bytes], list[bytes]]:
+        """Return the first ``limit`` readable keys in a range, and their records."""
         keys: list[bytes] = []
         records: list[bytes] = []
-        for part in self._ranges.parts_of(within):
-            more, more_records = self._store.scan(part, most - len(keys))
+        for part in self._ranges.parts_of(key_range):
+            more, more_records = self._store.scan(part, limit - len(keys))
             keys += more
             records += more_records
-            if len(keys) >= most:
+            if len(keys) >= limit:
                 break
         return keys, records
 
-    def history(self, key: bytes, most: int) -> list[tuple[int, bytes | None]]:
+    def history(self, key: bytes, limit: int) -> list[tuple[int, bytes | None]]:
         """Return a key's past revisions, or an empty list if it is not readable."""
         may_read = self._ranges.contain((key, key + b"\0"))
-        return self._store.history(key, most) if may_read else []
+        return self._store.history(key, limit) if may_read else []
 
     # -- Permission checks, with the same interface as ReadableTree for v2 -------------
 

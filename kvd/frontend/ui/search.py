@@ -111,7 +111,7 @@ _Level: TypeAlias = tuple[str, Iterator[tuple[str, Directory | None]]]
 """A scanned directory's path, and its subdirectories that remain to be scanned."""
 
 
-def search_v2(store: V2, wanted: str, path: str, sight: ReadableTree) -> SearchSteps:
+def search_v2(store: V2, wanted: str, path: str, readable: ReadableTree) -> SearchSteps:
     """
     Search a frozen view of the v2 tree below a path, breadth first.
 
@@ -130,7 +130,7 @@ def search_v2(store: V2, wanted: str, path: str, sight: ReadableTree) -> SearchS
 
     def scan_directory(path: str, directory: Directory) -> SearchSteps:
         in_place = path.lower().endswith(above)
-        visible = sight.visible_names_in(path or "/")
+        visible = readable.visible_names_in(path or "/")
         work = _DIRECTORY_WORK + len(path) // 64
         for part in directory.parts():
             hits: list[Hit] = []
@@ -192,13 +192,13 @@ def search_v3(store: ReadableKeys, wanted: bytes, prefix: bytes) -> SearchSteps:
 
     :param wanted: lower-case search text.
     """
-    least, end = prefix_interval(prefix)
+    start, end = prefix_interval(prefix)
     reported: set[bytes] = set()
     while True:
-        keys, _, work = read_key_batch(store, (least, end), _BATCH_KEYS)
+        keys, _, work = read_key_batch(store, (start, end), _BATCH_KEYS)
         if not keys:
             return
-        least = keys[-1] + b"\0"
+        start = keys[-1] + b"\0"
         hits: list[Hit] = []
         if wanted in b"\0".join(keys).lower():
             work *= 8

@@ -214,7 +214,7 @@ class UiApi:
         :raises QueryError: the password is wrong.
         """
         auth, v3 = self._member.auth, self._member.v3
-        value = request.block.authorization
+        value = request.headers.authorization
         of_v2, of_v3 = Principal(), ""
         if auth.enabled:
             v2_pending = self._authorization.authenticate(request)

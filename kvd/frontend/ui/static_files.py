@@ -63,14 +63,14 @@ class StaticFile:
 
     def respond(self, request: Request) -> Response:
         """Respond to GET or HEAD, with 304 if the browser's cached copy is current."""
-        packed = b"gzip" in request.block.get(b"accept-encoding")
+        packed = b"gzip" in request.headers.get(b"accept-encoding")
         headers = b'%bCache-Control: no-cache\r\nETag: "%b%b"\r\n' % (
             POLICY,
             self._tag,
             b"-gzip" if packed else b"",
         )
         headers += b"Vary: Accept-Encoding\r\n"
-        if self._tag in request.block.get(b"if-none-match"):
+        if self._tag in request.headers.get(b"if-none-match"):
             return Response(304, headers, b"", framed=False, cors=False)
         headers += b"Content-Type: %b\r\n" % self._type
         if not packed:

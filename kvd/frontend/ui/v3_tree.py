@@ -127,18 +127,18 @@ class V3Tree:
 
     def _not_found_error(self, key: bytes) -> QueryError:
         # Use binary search, because a key can have half a million levels. The length of
-        # the nearest existing ancestor is between ``least`` and ``most``.
-        least, most = 0, len(key) - 1
+        # the nearest existing ancestor is between ``low`` and ``high``.
+        low, high = 0, len(key) - 1
         while True:
-            middle = (least + most + 1) // 2
-            end = key.rfind(_SLASH, least, middle) + 1
-            end = end or key.find(_SLASH, middle, most) + 1
+            middle = (low + high + 1) // 2
+            end = key.rfind(_SLASH, low, middle) + 1
+            end = end or key.find(_SLASH, middle, high) + 1
             if not end:
-                return not_found_error(decode_key(key), decode_key(key[:least]))
+                return not_found_error(decode_key(key), decode_key(key[:low]))
             if self.store.count(prefix_interval(key[:end])):
-                least = end
+                low = end
             else:
-                most = end - 1
+                high = end - 1
 
     def _entries(self, prefix: bytes) -> Iterator[tuple[list[bytes], list[bytes], int]]:
         """
@@ -147,17 +147,17 @@ class V3Tree:
         :returns: the keys, their records, and the work done in units of typical keys. A
             subdirectory appears as its prefix, with an empty record.
         """
-        least, end = prefix_interval(prefix)
+        low, end = prefix_interval(prefix)
         start = len(prefix)
         slashes = prefix.count(_SLASH)
-        most = _BATCH_KEYS_MIN
+        limit = _BATCH_KEYS_MIN
         while True:
-            keys, records, work = read_key_batch(self.store, (least, end), most)
+            keys, records, work = read_key_batch(self.store, (low, end), limit)
             if not keys:
                 return
             if b"".join(keys).count(_SLASH) == slashes * len(keys):
-                most = _BATCH_KEYS
-                least = keys[-1] + b"\0"
+                limit = _BATCH_KEYS
+                low = keys[-1] + b"\0"
                 yield keys, records, work
                 continue
             found: list[bytes] = []
@@ -170,14 +170,14 @@ class V3Tree:
                     found.append(key)
                     found_records.append(records[at])
                     at += 1
-                    least = key + b"\0"
+                    low = key + b"\0"
                 else:
                     found.append(key[: slash + 1])
                     found_records.append(b"")
-                    least = key[:slash] + BYTE_AFTER_SLASH
-                    at = bisect_left(keys, least, at)
+                    low = key[:slash] + BYTE_AFTER_SLASH
+                    at = bisect_left(keys, low, at)
             # Keys inside subdirectories are skipped, so fetch fewer if they dominate.
-            most = _BATCH_KEYS if 2 * len(found) > len(keys) else _BATCH_KEYS_MIN
+            limit = _BATCH_KEYS if 2 * len(found) > len(keys) else _BATCH_KEYS_MIN
             yield found, found_records, work
 
     def _listing_entry(
@@ -227,15 +227,15 @@ class _PageSelector:
 
 
 def read_key_batch(
-    store: ReadableKeys, within: Interval, most: int
+    store: ReadableKeys, key_range: Interval, limit: int
 ) -> tuple[list[bytes], list[bytes], int]:
     """
-    Read up to ``most`` keys and records from a range, or fewer if the keys are long.
+    Read up to ``limit`` keys and records from a range, or fewer if the keys are long.
 
     :returns: the keys, the records, and the cost of scanning them in typical keys.
     """
-    keys, records = store.scan(within, most)
-    count = count_names_that_fit(map(len, keys), most)
+    keys, records = store.scan(key_range, limit)
+    count = count_names_that_fit(map(len, keys), limit)
     del keys[count:], records[count:]
     return keys, records, count + sum(map(len, keys)) // _USUAL_BYTES
 

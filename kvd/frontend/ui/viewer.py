@@ -119,7 +119,7 @@ class Viewer:
         """How the user was authenticated."""
         if not self.user:
             return "nobody"
-        return "password" if self._request.block.authorization else "certificate"
+        return "password" if self._request.headers.authorization else "certificate"
 
     @property
     def is_root(self) -> bool:

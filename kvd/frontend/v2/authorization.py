@@ -82,7 +82,7 @@ class Authorization:
 
         :raises Unavailable: via the Deferred, if too many password checks are queued.
         """
-        value = request.block.authorization
+        value = request.headers.authorization
         if not self._auth.enabled:
             return self._roots.authenticate_root(value, request.client)
         if value:

@@ -59,7 +59,7 @@ class DiscoveryTokens:
             "PUT",
             f"{_REGISTRY_PATH}/{token}/_config/size",
             f"prevExist=false&value={size}",
-            request.block,
+            request.headers,
             request.is_http10,
         )
         write.client = request.client

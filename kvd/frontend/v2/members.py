@@ -214,7 +214,7 @@ def read_peer_urls(request: Request, depth_max: int) -> tuple[str, ...]:
 
     :raises BadFormError: for the first problem that is found.
     """
-    shown = request.block.get(b"content-type").decode("utf-8", "surrogateescape")
+    shown = request.headers.get(b"content-type").decode("utf-8", "surrogateescape")
     kind = shown
     if ";" in shown:
         kind = shown.partition(";")[0].strip().lower()

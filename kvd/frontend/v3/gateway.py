@@ -241,7 +241,9 @@ def _identify_client(request: Request) -> Client:
     As in etcd, the certificate alone does not authenticate a gateway request.
     """
     client = request.client
-    names = client.names if client.names and request.block.claims_certificate() else ()
+    names = (
+        client.names if client.names and request.headers.claims_certificate() else ()
+    )
     return Client(client.address, names, client.flow)
 
 
@@ -252,7 +254,7 @@ def _read_metadata(request: Request) -> dict[str, bytes]:
     :raises RequestRejected: a binary value is not valid base64.
     """
     metadata = {}
-    for field, value in request.block.fields:
+    for field, value in request.headers.fields:
         if field == _AUTHORIZATION:
             metadata["authorization"] = value
         elif field.startswith(_METADATA):
@@ -273,7 +275,7 @@ def _decode_binary_header(name: str, value: bytes) -> bytes:
 
 def _timeout_seconds(request: Request) -> float | None:
     """:raises RequestRejected: the ``grpc-timeout`` header is malformed."""
-    given = request.block.get(b"grpc-timeout")
+    given = request.headers.get(b"grpc-timeout")
     seconds = parse_grpc_timeout(given)
     if given and seconds is None:
         text = f"invalid grpc-timeout: {given.decode('utf-8', 'replace')}"

@@ -112,8 +112,8 @@ class LeaseRequestBatcher:
         batch = [waiting.popleft() for _ in range(min(len(waiting), IDS_MAX))]
         body = encode_numbers([lease_id for lease_id, _ in batch])
         self.sent_at = self._clock.seconds()
-        asked = self._member.call_leader(self._kind, body)
-        asked.addCallback(_decode_results, len(batch)).addBoth(self._on_response, batch)
+        sent = self._member.call_leader(self._kind, body)
+        sent.addCallback(_decode_results, len(batch)).addBoth(self._on_response, batch)
 
     def _on_response(
         self, numbers: list[int] | Failure, batch: list[tuple[int, Deferred[int]]]

@@ -26,9 +26,9 @@ def _sort_key(lease_id: int, seconds: float) -> int:
     return int(seconds * 1000) << _ID_BITS | lease_id & _ID_MASK
 
 
-def lease_id_of(place: int) -> int:
+def lease_id_of(sort_key: int) -> int:
     """Return the lease ID in a sort key. A plain lease ID is returned unchanged."""
-    lease_id = place & _ID_MASK
+    lease_id = sort_key & _ID_MASK
     return lease_id - (1 << _ID_BITS) if lease_id & _NEGATIVE else lease_id
 
 
@@ -54,24 +54,24 @@ class LeaseDeadlines:
         Return a lease's deadline, rounded down to a millisecond, or None if it has
         none.
         """
-        place = self._shards[lease_id % _SHARDS].get(lease_id)
-        return None if place is None else (place >> _ID_BITS) / 1000
+        sort_key = self._shards[lease_id % _SHARDS].get(lease_id)
+        return None if sort_key is None else (sort_key >> _ID_BITS) / 1000
 
     def set(self, lease_id: int, seconds: float) -> None:
         """Set or move a deadline."""
-        places = self._shards[lease_id % _SHARDS]
-        before = places.get(lease_id)
+        sort_keys = self._shards[lease_id % _SHARDS]
+        before = sort_keys.get(lease_id)
         if before is not None:
             self._order.pop(before)
-        place = _sort_key(lease_id, seconds)
-        places[lease_id] = place
-        self._order.put(place, None)
+        sort_key = _sort_key(lease_id, seconds)
+        sort_keys[lease_id] = sort_key
+        self._order.put(sort_key, None)
 
     def forget(self, lease_id: int) -> None:
         """Remove a lease's deadline, if it has one."""
-        place = self._shards[lease_id % _SHARDS].pop(lease_id, None)
-        if place is not None:
-            self._order.pop(place)
+        sort_key = self._shards[lease_id % _SHARDS].pop(lease_id, None)
+        if sort_key is not None:
+            self._order.pop(sort_key)
 
     def due(self, now: float, limit: int) -> list[int]:
         """Return up to ``limit`` leases whose deadlines have passed, earliest first."""
@@ -80,9 +80,9 @@ class LeaseDeadlines:
         if first is None or first >= end:
             return []
         return [
-            lease_id_of(place)
-            for place in islice(order.iter_from(0), limit)
-            if place < end
+            lease_id_of(sort_key)
+            for sort_key in islice(order.iter_from(0), limit)
+            if sort_key < end
         ]
 
     @staticmethod
@@ -96,9 +96,12 @@ class LeaseDeadlines:
 
         :returns: the leases and the next cursor, which is 0 after the last page.
         """
-        places = list(islice(self._order.iter_from(cursor), limit))
-        leases = [(lease_id_of(place), (place >> _ID_BITS) / 1000) for place in places]
-        return leases, places[-1] + 1 if len(places) == limit else 0
+        sort_keys = list(islice(self._order.iter_from(cursor), limit))
+        leases = [
+            (lease_id_of(sort_key), (sort_key >> _ID_BITS) / 1000)
+            for sort_key in sort_keys
+        ]
+        return leases, sort_keys[-1] + 1 if len(sort_keys) == limit else 0
 
     def sort_keys(self) -> list[int]:
         """

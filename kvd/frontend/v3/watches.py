@@ -333,8 +333,8 @@ class WatchCall:
 
     def _create(self, request: WatchCreateRequest) -> None:
         store = self.service.store
-        within = interval(request.key or b"\0", request.range_end)
-        reason = self._rejection_reason(request, within)
+        key_range = interval(request.key or b"\0", request.range_end)
+        reason = self._rejection_reason(request, key_range)
         if reason:
             response = WatchResponse(
                 watch_id=NO_WATCHER, created=True, canceled=True, cancel_reason=reason
@@ -349,10 +349,10 @@ class WatchCall:
             self._next_id += 1
         self.send(WatchResponse(watch_id=watch_id, created=True))
         position = request.start_revision or store.revision + 1
-        watcher = _OpenWatcher(self, watch_id, request, within)
+        watcher = _OpenWatcher(self, watch_id, request, key_range)
         self._watchers[watch_id] = watcher
         self.flow.watchers += 1
-        self._memory.resize(self._memory.size + _watcher_bytes(within))
+        self._memory.resize(self._memory.size + _watcher_bytes(key_range))
         if self._unconfirmed:
             self._unconfirmed.append(watcher)
         if position < store.first_watched_revision:
@@ -360,14 +360,16 @@ class WatchCall:
         else:
             watcher.begin(position)
 
-    def _rejection_reason(self, request: WatchCreateRequest, within: Interval) -> str:
+    def _rejection_reason(
+        self, request: WatchCreateRequest, key_range: Interval
+    ) -> str:
         """
         Return why a watcher cannot be created, or reserve capacity and return ``""``.
         """
         rejection = self.service.authorization.denial_for(self.caller, request)
         if rejection is not None:
             return _format_go_error(rejection)
-        start, end = within
+        start, end = key_range
         if end is not None and end <= start:
             return rpc_errors.WATCH_EMPTY_RANGE
         if request.start_revision < 0:
@@ -387,7 +389,9 @@ class WatchCall:
         self.service.release_watcher(watcher, self._address)
         self.flow.watchers -= 1
         # Shedding has already released the memory of all watchers.
-        self._memory.resize(max(self._memory.size - _watcher_bytes(watcher.within), 0))
+        self._memory.resize(
+            max(self._memory.size - _watcher_bytes(watcher.key_range), 0)
+        )
 
     def _shed(self, _is_shed: bool) -> None:
         self.stop()
@@ -473,11 +477,11 @@ class _OpenWatcher:
         call: WatchCall,
         watch_id: int,
         request: WatchCreateRequest,
-        within: Interval,
+        key_range: Interval,
     ) -> None:
         self.watch_id: Final = watch_id
         self._id_field = b"\x10" + varint(watch_id) if watch_id else b""
-        self.within: Final = within
+        self.key_range: Final = key_range
         self._call = call
         self._service = call.service
         self._previous = request.prev_kv
@@ -494,7 +498,7 @@ class _OpenWatcher:
         """Start receiving changes from the revision ``position``."""
         service = self._service
         self._watcher = service.store.watch(
-            self.within, position=position, callback=self._on_changes
+            self.key_range, position=position, callback=self._on_changes
         )
         if self._wants_progress:
             service.enable_progress_notify(self)
@@ -541,7 +545,7 @@ class _OpenWatcher:
         self._permissions_stamp = service.store.accounts.stamp
         # Rebuild the request. Only the interval is retained, since only that counts
         # against the client's limit.
-        key, end = self.within
+        key, end = self.key_range
         request = WatchCreateRequest(key=key, range_end=end or FROM_KEY)
         rejection = service.authorization.recheck_denial(call.caller, request)
         if rejection is None:
@@ -695,6 +699,6 @@ def _format_go_error(rejection: Rejection) -> str:
     return f"rpc error: code = {code} desc = {rejection.text}"
 
 
-def _watcher_bytes(within: Interval) -> int:
-    start, end = within
+def _watcher_bytes(key_range: Interval) -> int:
+    start, end = key_range
     return WATCHER_BYTES + len(start) + len(end or b"")

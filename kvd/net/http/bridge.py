@@ -63,7 +63,7 @@ class Bridge:
         request.clientproto = b"HTTP/1.0"
         request.args, request.prepath = {}, []
         request.content = BytesIO(parsed.body)
-        for name, value in parsed.block.fields:
+        for name, value in parsed.headers.fields:
             if _HEADER_NAME.fullmatch(name):
                 request.requestHeaders.addRawHeader(name, value)
         return request

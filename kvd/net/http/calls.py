@@ -188,7 +188,7 @@ class Call:
         try:
             handler, request = self._parse_and_route(server)
             self._parsed_request = request
-            self._origin = request.block.origin
+            self._origin = request.headers.origin
             response = as_chainable(handler(request))
         except BadRequestError as rejection:
             response = _rejection_response(rejection)

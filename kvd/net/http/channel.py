@@ -414,7 +414,7 @@ class Connection:
         self._awaits_body = False
         self._flow.requests += 1
         request.client = self._client
-        block = request.block
+        block = request.headers
         if unread:
             self._close_after_response = self._linger = True
         elif block.has_ambiguous_framing or not (
@@ -499,7 +499,7 @@ class Connection:
             self._buffer.put(data)
         else:
             self._buffer.put(
-                self._framing.encode_keep_alive(response, request.block.origin)
+                self._framing.encode_keep_alive(response, request.headers.origin)
             )
         self._on_response_complete()
 

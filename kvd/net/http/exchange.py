@@ -43,7 +43,7 @@ class Request:
 
     :ivar path: the normalized path, decoded with ``surrogateescape``.
     :ivar query: the raw query string, decoded with ``surrogateescape``, or "".
-    :ivar block: the header fields.
+    :ivar headers: the header fields.
     :ivar body: the body, if the route reads one.
     :ivar form_problem: why the body cannot be parsed as a form, or "" if it can.
     :ivar form: the fields of a large form, which is parsed incrementally in advance.
@@ -61,7 +61,7 @@ class Request:
         method: str,
         path: str,
         query: str,
-        block: HeaderBlock,
+        headers: HeaderBlock,
         is_http10: bool = False,
         body: bytes = b"",
         form_problem: str = "",
@@ -69,7 +69,7 @@ class Request:
         self.method = method
         self.path = path
         self.query = query
-        self.block = block
+        self.headers = headers
         self.is_http10 = is_http10
         self.body = body
         self.form_problem = form_problem

@@ -422,4 +422,4 @@ _bad_star = constant_handler(common_responses.BAD_STAR)
 
 
 def _reject_misdirected(request: Request) -> Response:
-    return common_responses.misdirected_request(request.block.host or b"")
+    return common_responses.misdirected_request(request.headers.host or b"")

@@ -24,7 +24,7 @@ def form_fields(request: Request) -> dict[bytes, bytes]:
     :raises RequestError: error code 210, if either is malformed.
     """
     fields = {} if request.form is None else request.form
-    block = request.block
+    block = request.headers
     problem = block.form_problem or request.form_problem
     if block.form and not request.form_problem and request.body:
         found = add_fields(fields, request.body)

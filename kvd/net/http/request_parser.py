@@ -64,9 +64,9 @@ class _PartialBody:
         self.handler = handler
         self.wanted = limit > 0
         self.limit = limit or _UNWANTED_BODY_MAX
-        self.left = request.block.length
+        self.left = request.headers.length
         self.data = bytearray()
-        self.chunked = ChunkedBody() if request.block.chunked else None
+        self.chunked = ChunkedBody() if request.headers.chunked else None
 
 
 class RequestParser:
@@ -138,7 +138,7 @@ class RequestParser:
             return self._settings.header_bytes_max if is_long else 0
         if body.chunked is not None:
             return body.limit
-        return body.request.block.length if body.wanted else 0
+        return body.request.headers.length if body.wanted else 0
 
     def next(self) -> ParsedRequest | None:
         """
@@ -321,9 +321,9 @@ class RequestParser:
         if body is not None:
             # Go sends "Connection: close" here, except when it was reading a body of
             # known length.
-            says_end = body.chunked is not None or not body.wanted
+            is_delimited = body.chunked is not None or not body.wanted
             cut_off = self._complete_request(body, b"", "unexpected EOF")
-            return cut_off._replace(last=says_end)
+            return cut_off._replace(last=is_delimited)
         if self.unread:
             if self._first and b"\n" not in self._data:
                 raise NotHttpError

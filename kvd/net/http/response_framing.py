@@ -108,7 +108,7 @@ class ResponseEncoder:
         )
         data = self.frame(
             response,
-            origin=request.block.origin,
+            origin=request.headers.origin,
             is_http10=request.is_http10,
             bodiless=request.method == "HEAD",
             connection=connection,
@@ -174,7 +174,7 @@ class ResponseEncoder:
     ) -> bytes:
         """Encode the status line and all headers of a streamed response."""
         is_http10 = request.is_http10
-        origin = request.block.origin if response.cors else None
+        origin = request.headers.origin if response.cors else None
         if response.phrase:
             head = self._encode_relayed_headers(
                 response, origin=origin, is_http10=is_http10

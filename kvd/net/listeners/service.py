@@ -106,7 +106,7 @@ class PortService(MultiService):
         """
         Announce readiness to the supervisor, the log and any embedding application.
         """
-        self._process.recovered()
+        self._process.on_recovered()
         self._log.info("ready to serve client requests")
         self._process.serving()
         self.serving.callback(None)

@@ -188,10 +188,10 @@ class DiskSpaceGuard:
         below that, it may use most of the reserve, which the growing WAL would
         otherwise fill.
         """
-        least = self._floor_bytes
+        required = self._floor_bytes
         if self.is_low:
-            least = required_free_bytes(least, RequiredSpace.QUARTER.value)
-        return self._remaining_bytes - size >= least
+            required = required_free_bytes(required, RequiredSpace.QUARTER.value)
+        return self._remaining_bytes - size >= required
 
     def reserve(self, machine: str, body: bytes) -> None:
         """
@@ -220,10 +220,10 @@ class DiskSpaceGuard:
         return True
 
     def _check_space(self, machine: str, body: bytes) -> None:
-        least = required_space(machine, body)
-        if least is RequiredSpace.FLOOR:
+        required = required_space(machine, body)
+        if required is RequiredSpace.FLOOR:
             raise Unavailable(UnavailableReason.NO_SPACE, may_take_effect=False)
-        if least is not RequiredSpace.NOTHING and self._remaining_bytes < (
-            required_free_bytes(self._floor_bytes, least.value)
+        if required is not RequiredSpace.NOTHING and self._remaining_bytes < (
+            required_free_bytes(self._floor_bytes, required.value)
         ):
             raise Unavailable(UnavailableReason.DISK_FULL, may_take_effect=False)

@@ -223,10 +223,10 @@ class Storage:
         Runs on the disk thread.
         """
         free = self._disk.free_bytes(self._data.snap_dir)
-        least = required_free_bytes(self._settings.floor_bytes, 4)
-        if free - size < least:
+        needed = required_free_bytes(self._settings.floor_bytes, 4)
+        if free - size < needed:
             raise InsufficientDiskSpace(
-                f"cannot write {size} bytes: only {free} bytes are free, and {least} "
+                f"cannot write {size} bytes: only {free} bytes are free, and {needed} "
                 "must stay free"
             )
 

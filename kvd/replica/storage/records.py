@@ -186,11 +186,11 @@ def decode_segment_header(data: bytes) -> tuple[SegmentHeader, int]:
     crc = crc32(data[:crc_at])
     if crc != _CRC.unpack_from(data, crc_at)[0]:
         raise CorruptBytes("checksum mismatch in the WAL segment header")
-    *place, term, vote, commit, previous = _SEGMENT.unpack_from(data)[2:]
+    *identity, term, vote, commit, previous = _SEGMENT.unpack_from(data)[2:]
     hard_state = HardState(term, vote, commit)
     random = data[_SEGMENT.size : crc_at]
     # SegmentHeader declares its fields in the same order as they are stored.
-    return SegmentHeader(*(*place, hard_state, previous, random)), crc
+    return SegmentHeader(*(*identity, hard_state, previous, random)), crc
 
 
 def check_magic(

@@ -31,7 +31,7 @@ from kvd.raft.messages import (
 
 _NUMBER = struct.Struct(">Q")
 
-PIECE_BYTES_MAX: Final = 60_000
+PAYLOAD_BYTES_MAX: Final = 60_000
 """The maximum payload of one AMP box. AMP limits a value to 65,535 bytes."""
 
 MEMBER_LIST_BYTES_MAX = 1 << 20

@@ -17,7 +17,7 @@ from kvd.errors import PeerError
 from kvd.raft.messages import InstallSnapshot, Message
 from kvd.replica.transport.commands import (
     CHUNKS_IN_FLIGHT_MAX,
-    PIECE_BYTES_MAX,
+    PAYLOAD_BYTES_MAX,
     AmpValues,
     Batch,
     ConnectionPurpose,
@@ -142,8 +142,8 @@ class InboundConnection(MessageConnection):
         # Nearly all AMP boxes are Batch boxes. At a box boundary, parse them directly,
         # at a fifth of the cost of Twisted's parser, which handles everything else.
         if self.member_id and self.state == "init" and not self.recvd:
-            pieces, data = parse_batch_boxes(data)
-            for piece in pieces:
+            chunks, data = parse_batch_boxes(data)
+            for piece in chunks:
                 self.batch_received(piece)
                 if self.closed:
                     return
@@ -300,7 +300,7 @@ class InboundConnection(MessageConnection):
         return {
             "version": min(newest, PROTOCOL_VERSION),
             "size": len(self.member_list),
-            "piece": self.member_list[start : start + PIECE_BYTES_MAX],
+            "piece": self.member_list[start : start + PAYLOAD_BYTES_MAX],
         }
 
     # -- Raft messages and RPCs --------------------------------------------------------

@@ -88,13 +88,13 @@ class _MembersConnection(BoxConnection):
             self._complete_query(problem)
 
     def _add_chunk(self, values: AmpValues) -> None:
-        version, size, piece = values["version"], values["size"], values["piece"]
+        version, size, chunk = values["version"], values["size"], values["piece"]
         if not OLDEST_VERSION <= version <= PROTOCOL_VERSION:
             raise PeerError(f"the peer uses unsupported protocol version {version}")
         if size > MEMBER_LIST_BYTES_MAX:
             raise PeerError(f"the peer's member list is too large: {size} bytes")
-        self._document += piece
-        if not piece or len(self._document) > size:
+        self._document += chunk
+        if not chunk or len(self._document) > size:
             raise PeerError("the peer's member list does not match its declared size")
         if len(self._document) < size:
             self._request_next_chunk()

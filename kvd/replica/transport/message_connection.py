@@ -204,7 +204,7 @@ class MessageConnection(BoxConnection):
 
     def send_batch(self, piece: Data) -> None:
         """
-        Send up to ``PIECE_BYTES_MAX`` bytes of the message stream in a ``Batch`` box.
+        Send up to ``PAYLOAD_BYTES_MAX`` bytes of the message stream in a ``Batch`` box.
         """
         data = batch_box(piece)
         transport = self.transport

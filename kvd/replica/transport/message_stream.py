@@ -37,16 +37,16 @@ class MessageReassembler:
         self._buffer = bytearray()
         self._wanted = FRAME_BYTES
 
-    def add(self, piece: bytes) -> list[Data]:
+    def add(self, chunk: bytes) -> list[Data]:
         """
         Add a chunk of the stream, and return the messages that it completes.
 
         :raises PeerError: a message's length is zero or exceeds the limit.
         """
-        whole: Data = piece
+        whole: Data = chunk
         messages: list[Data] = []
         if self._buffer:
-            self._buffer += piece
+            self._buffer += chunk
             if len(self._buffer) < self._wanted:
                 return messages
             # Use a memoryview to avoid copying a long message.
@@ -85,22 +85,22 @@ def parse_batch_boxes(data: bytes) -> tuple[list[bytes], bytes]:
     Only the exact encoding of :func:`batch_box` is recognized. Other boxes are left for
     Twisted's AMP parser.
     """
-    pieces: list[bytes] = []
+    chunks: list[bytes] = []
     at = 0
     while at + _CHUNK_START <= len(data) and data.startswith(_BOX_PREFIX, at):
         start = at + _CHUNK_START
         end = start + (data[start - 2] << 8 | data[start - 1])
         if end + 2 > len(data) or data[end] or data[end + 1]:
             break
-        pieces.append(data[start:end])
+        chunks.append(data[start:end])
         at = end + 2
-    return pieces, data[at:]
+    return chunks, data[at:]
 
 
-def batch_box(piece: Data) -> bytes:
+def batch_box(chunk: Data) -> bytes:
     """
     Serialize a ``Batch`` AMP box directly, as a fast path for replication.
 
     Twisted's serializer costs ten times as much. A test compares the two outputs.
     """
-    return b"".join((_BOX_PREFIX, _CHUNK_LENGTH.pack(len(piece)), piece, b"\0\0"))
+    return b"".join((_BOX_PREFIX, _CHUNK_LENGTH.pack(len(chunk)), chunk, b"\0\0"))

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 from twisted.logger import Logger
 
 from kvd.raft.codec import Data
-from kvd.replica.transport.commands import PIECE_BYTES_MAX, Urgent
+from kvd.replica.transport.commands import PAYLOAD_BYTES_MAX, Urgent
 from kvd.replica.transport.message_stream import frame
 from kvd.replica.transport.peer_counts import PeerCounts
 from kvd.replica.transport.settings import PeerSettings
@@ -99,13 +99,13 @@ class SendQueue:
         while (self._rest or self._queue) and not (
             connection.closed or connection.full
         ):
-            piece = self._rest or self._next_messages()
+            chunk = self._rest or self._next_messages()
             self._rest = b""
-            if len(piece) > PIECE_BYTES_MAX:
-                whole = memoryview(piece)
-                piece, self._rest = whole[:PIECE_BYTES_MAX], whole[PIECE_BYTES_MAX:]
-            self.counts.sent_bytes += len(piece)
-            connection.send_batch(piece)
+            if len(chunk) > PAYLOAD_BYTES_MAX:
+                whole = memoryview(chunk)
+                chunk, self._rest = whole[:PAYLOAD_BYTES_MAX], whole[PAYLOAD_BYTES_MAX:]
+            self.counts.sent_bytes += len(chunk)
+            connection.send_batch(chunk)
 
     def resume(self) -> None:
         """Resume writing after the transport's write buffer has drained."""
@@ -120,7 +120,7 @@ class SendQueue:
         size = 0
         while self._queue:
             message = self._queue[0]
-            if frames and size + len(message) > PIECE_BYTES_MAX:
+            if frames and size + len(message) > PAYLOAD_BYTES_MAX:
                 break
             self._queue.popleft()
             self._queued_bytes -= len(message)

@@ -66,11 +66,11 @@ def resolve_host(reactor: Reactor, host: str) -> Deferred[frozenset[str]]:
 
 async def resolve_url(url: str, lookup: Lookup) -> frozenset[UrlAddress]:
     """Return the (scheme, IP address, port) of every address of a URL's host."""
-    place = parse_address(url)
-    if normalize_ip(place.host):
-        return frozenset({place})
-    addresses = await lookup(place.host)
-    return frozenset(place._replace(host=address) for address in addresses)
+    endpoint = parse_address(url)
+    if normalize_ip(endpoint.host):
+        return frozenset({endpoint})
+    addresses = await lookup(endpoint.host)
+    return frozenset(endpoint._replace(host=address) for address in addresses)
 
 
 @attrs.define(kw_only=True, eq=False)

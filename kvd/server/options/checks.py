@@ -202,10 +202,10 @@ def _advertised_url_problems(
     """
     advertised = config.initial_advertise_peer_urls
     if all(normalize_ip(parse_address(url).host) for url in (*own, *advertised)):
-        places = (
+        addresses = (
             {url: {parse_address(url)} for url in urls} for urls in (own, advertised)
         )
-        for option, difference, _ in peer_url_differences(config.name, *places):
+        for option, difference, _ in peer_url_differences(config.name, *addresses):
             yield format_problem(given, option, difference)
 
 
@@ -238,7 +238,7 @@ def peer_url_differences(
 def _unmatched_urls(urls: ResolvedUrls, others: ResolvedUrls) -> ResolvedUrls:
     other_addresses = set().union(*others.values())
     return {
-        url: places
-        for url, places in urls.items()
-        if other_addresses.isdisjoint(places)
+        url: addresses
+        for url, addresses in urls.items()
+        if other_addresses.isdisjoint(addresses)
     }

@@ -123,7 +123,7 @@ class Forwarder:
             method=request.method.encode("ascii"),
             target=_request_target(request),
             fields=request_fields(
-                request.block.fields, client=request.client.address, host=host
+                request.headers.fields, client=request.client.address, host=host
             ),
             body=request.body,
         )

@@ -253,8 +253,12 @@ class Accounts:
             user.name,
             user.roles,
             is_root=ROOT in user.roles,
-            read=KeyRanges([within for within, kind in granted if kind != _WRITE]),
-            write=KeyRanges([within for within, kind in granted if kind != _READ]),
+            read=KeyRanges(
+                [key_range for key_range, kind in granted if kind != _WRITE]
+            ),
+            write=KeyRanges(
+                [key_range for key_range, kind in granted if kind != _READ]
+            ),
         )
 
     # -- Changes to users and roles ----------------------------------------------------

@@ -19,19 +19,19 @@ class _Node:
     :ivar end: the highest interval end in this subtree, or None if one is unbounded.
     """
 
-    __slots__ = ("end", "left", "order", "rank", "right", "within")
+    __slots__ = ("end", "key_range", "left", "order", "rank", "right")
 
-    def __init__(self, within: Interval) -> None:
-        self.within: Final = within
-        self.order: Final = _order(within)
-        self.rank: Final = hash(within)
+    def __init__(self, key_range: Interval) -> None:
+        self.key_range: Final = key_range
+        self.order: Final = _order(key_range)
+        self.rank: Final = hash(key_range)
         self.left: _Node | None = None
         self.right: _Node | None = None
-        self.end = within[1]
+        self.end = key_range[1]
 
     def update(self) -> None:
         """Recompute ``end`` after a child has changed."""
-        end = self.within[1]
+        end = self.key_range[1]
         for side in (self.left, self.right):
             if side is not None and end is not None:
                 end = None if side.end is None else max(end, side.end)
@@ -44,13 +44,13 @@ class IntervalTree:
     def __init__(self) -> None:
         self._root: _Node | None = None
 
-    def add(self, within: Interval) -> None:
+    def add(self, key_range: Interval) -> None:
         """Add an interval, which must not be in the tree yet."""
-        self._root = _add(self._root, _Node(within))
+        self._root = _add(self._root, _Node(key_range))
 
-    def remove(self, within: Interval) -> None:
+    def remove(self, key_range: Interval) -> None:
         """Remove an interval, which must be in the tree."""
-        self._root = _remove(self._root, _order(within))
+        self._root = _remove(self._root, _order(key_range))
 
     def containing(self, key: bytes) -> list[Interval]:
         """Return all intervals that contain a key."""
@@ -59,18 +59,18 @@ class IntervalTree:
         return found
 
 
-def _order(within: Interval) -> tuple[bytes, bool, bytes]:
-    least, end = within
-    return least, end is None, end or b""
+def _order(key_range: Interval) -> tuple[bytes, bool, bytes]:
+    start, end = key_range
+    return start, end is None, end or b""
 
 
 def _find(node: _Node | None, key: bytes, found: list[Interval]) -> None:
     while node is not None and (node.end is None or key < node.end):
         _find(node.left, key, found)
-        if key < node.within[0]:
+        if key < node.key_range[0]:
             return
-        if contains(node.within, key):
-            found.append(node.within)
+        if contains(node.key_range, key):
+            found.append(node.key_range)
         node = node.right
 
 

@@ -21,7 +21,7 @@ def interval(key: bytes, range_end: bytes) -> Interval:
     return key, None if range_end == FROM_KEY else range_end
 
 
-def contains(within: Interval, key: bytes) -> bool:
+def contains(key_range: Interval, key: bytes) -> bool:
     """True if a key lies in an interval."""
-    least, end = within
-    return least <= key and (end is None or key < end)
+    start, end = key_range
+    return start <= key and (end is None or key < end)

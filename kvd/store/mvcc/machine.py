@@ -621,8 +621,8 @@ class V3:
             revision -= 1
         if revision > seen:
             note(MissedChanges(self.name, seen + 1, revision))
-        for past in reversed(found):
-            note(past)
+        for summary in reversed(found):
+            note(summary)
 
     # -- Local reads -------------------------------------------------------------------
 
@@ -679,13 +679,13 @@ class V3:
         if rejection is not None:
             raise RequestRejected(rejection)
 
-    def count(self, within: Interval) -> int:
+    def count(self, key_range: Interval) -> int:
         """Count the live keys in an interval."""
-        return self._store.live.count(*within)
+        return self._store.live.count(*key_range)
 
-    def scan(self, within: Interval, limit: int) -> tuple[list[bytes], list[bytes]]:
+    def scan(self, key_range: Interval, limit: int) -> tuple[list[bytes], list[bytes]]:
         """Return the first ``limit`` live keys in an interval, and their records."""
-        return self._store.live.range_items(*within, limit)
+        return self._store.live.range_items(*key_range, limit)
 
     def estimate_range_size(self, request: RangeRequest) -> int:
         """Estimate how many records a range request returns, without reading them."""
@@ -801,7 +801,9 @@ class V3:
         self.collect_garbage(GC_STEP_CHANGES)
         return is_publishing
 
-    def watch(self, within: Interval, *, position: int, callback: Callback) -> Watcher:
+    def watch(
+        self, key_range: Interval, *, position: int, callback: Callback
+    ) -> Watcher:
         """
         Register a watcher for a key interval.
 
@@ -810,7 +812,7 @@ class V3:
         """
         # The first revision has no changes.
         position = max(position, FIRST_REVISION + 1)
-        watcher = Watcher(within, position=position, callback=callback)
+        watcher = Watcher(key_range, position=position, callback=callback)
         self.resume(watcher)
         return watcher
 
@@ -993,5 +995,5 @@ def _txn_cost(store: Store, txn: TxnRequest) -> int:
 def _count_keys(store: Store, key: bytes, range_end: bytes) -> int:
     if not range_end:
         return 1
-    least, end = interval(key, range_end)
-    return store.live.count(least, end)
+    start, end = interval(key, range_end)
+    return store.live.count(start, end)

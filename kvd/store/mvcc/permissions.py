@@ -24,10 +24,10 @@ class KeyRanges:
     def __init__(self, intervals: Iterable[Interval]) -> None:
         starts: list[bytes] = []
         ends: list[bytes | None] = []
-        for least, end in sorted(intervals, key=_interval_start):
+        for start, end in sorted(intervals, key=_interval_start):
             last = ends[-1] if ends else b""
-            if not starts or (last is not None and last < least):
-                starts.append(least)
+            if not starts or (last is not None and last < start):
+                starts.append(start)
                 ends.append(end)
             elif last is not None and (end is None or last < end):
                 ends[-1] = end
@@ -35,26 +35,26 @@ class KeyRanges:
         self._ends: Final = ends
         self.size: Final = len(starts)
 
-    def contain(self, within: Interval) -> bool:
+    def contain(self, key_range: Interval) -> bool:
         """
         True if the union covers an interval, or the start key of an empty interval.
         """
-        least, end = within
-        at = bisect_right(self._starts, least) - 1
+        start, end = key_range
+        at = bisect_right(self._starts, start) - 1
         if at < 0:
             return False
         last = self._ends[at]
-        return last is None or (end is not None and least < last and end <= last)
+        return last is None or (end is not None and start < last and end <= last)
 
     def cover(self, other: KeyRanges) -> bool:
         """True if this union contains every key of ``other``."""
-        return all(self.contain(within) for within in other.parts_of(EVERYTHING))
+        return all(self.contain(key_range) for key_range in other.parts_of(EVERYTHING))
 
-    def parts_of(self, within: Interval) -> Iterator[Interval]:
+    def parts_of(self, key_range: Interval) -> Iterator[Interval]:
         """Yield the intersections of an interval with the union, in ascending order."""
-        least, end = within
-        for at in range(max(0, bisect_right(self._starts, least) - 1), self.size):
-            first, last = max(self._starts[at], least), self._ends[at]
+        start, end = key_range
+        for at in range(max(0, bisect_right(self._starts, start) - 1), self.size):
+            first, last = max(self._starts[at], start), self._ends[at]
             if end is not None:
                 if first >= end:
                     return
@@ -78,8 +78,8 @@ class KeyRanges:
         return True
 
 
-def _interval_start(within: Interval) -> bytes:
-    return within[0]
+def _interval_start(key_range: Interval) -> bytes:
+    return key_range[0]
 
 
 class UserPermissions:
@@ -200,10 +200,10 @@ def _allows_range(
 def _allows_put(
     permissions: UserPermissions, request: pb.PutRequest, leases: LeaseKeyChecker
 ) -> bool:
-    within = interval(request.key, b"")
+    key_range = interval(request.key, b"")
     return (
-        permissions.write.contain(within)
-        and (not request.prev_kv or permissions.read.contain(within))
+        permissions.write.contain(key_range)
+        and (not request.prev_kv or permissions.read.contain(key_range))
         and (not request.lease or leases.may_use(permissions, request.lease))
     )
 
@@ -213,9 +213,9 @@ def _allows_delete(
     request: pb.DeleteRangeRequest,
     _leases: LeaseKeyChecker,
 ) -> bool:
-    within = interval(request.key, request.range_end)
-    return permissions.write.contain(within) and (
-        not request.prev_kv or permissions.read.contain(within)
+    key_range = interval(request.key, request.range_end)
+    return permissions.write.contain(key_range) and (
+        not request.prev_kv or permissions.read.contain(key_range)
     )
 
 

@@ -78,10 +78,10 @@ def estimate_range_size(store: Store, request: RangeRequest) -> int:
         return 1
     if request.count_only:
         return 0
-    least, end = interval(request.key, request.range_end)
-    size = store.live.count(least, end)
+    start, end = interval(request.key, request.range_end)
+    size = store.live.count(start, end)
     if request.revision > 0:
-        size += store.histories.count(least, end)
+        size += store.histories.count(start, end)
     if request.sort_target == _VALUE and size > 1:
         # Sorting by value copies the values, so count that memory as extra records.
         return size + min(store.size, size * _VALUE_BYTES_MAX) // ITEM_BYTES
@@ -104,15 +104,15 @@ def evaluate_short_range(store: Store, request: RangeRequest) -> RangeResult | N
         if record is None:
             return RangeResult([], 0, False)
         return RangeResult([] if request.count_only else [record], 1, False)
-    least, end = interval(request.key, request.range_end)
-    count = store.live.count(least, end)
+    start, end = interval(request.key, request.range_end)
+    count = store.live.count(start, end)
     if request.count_only or not count:
         return RangeResult([], count, False)
     limit = request.limit if 0 < request.limit < count else count
     if limit > SHORT_KEYS:
         return None
     return RangeResult(
-        store.live.range_items(least, end, limit)[1], count, limit < count
+        store.live.range_items(start, end, limit)[1], count, limit < count
     )
 
 
@@ -130,7 +130,7 @@ def evaluate_range(
 
     :param pin: keeps the view's revision readable.
     """
-    within = interval(request.key, request.range_end)
+    key_range = interval(request.key, request.range_end)
     overlay = yield from _visible_txn_changes(view)
     if not request.range_end:
         record = _record_at(store, view.revision, overlay, request.key)
@@ -141,11 +141,11 @@ def evaluate_range(
             kept = next(_filter_by_revision(iter([kept]), request))
         return RangeResult([] if request.count_only else kept, 1, False)
     yield
-    count = yield from _count_keys_at(store, view, overlay, within)
+    count = yield from _count_keys_at(store, view, overlay, key_range)
     if request.count_only or not count:
         return RangeResult([], count, False)
     limit = max(request.limit, 0)
-    found_in = record_batches(store, view.revision, within, overlay)
+    found_in = record_batches(store, view.revision, key_range, overlay)
     if is_filtered(request):
         found_in = _filter_by_revision(found_in, request)
     if is_sorted(request):
@@ -194,7 +194,7 @@ def _visible_txn_changes(view: ReadView) -> Generator[None, None, ChangeMap]:
 
 
 def _count_keys_at(
-    store: Store, view: ReadView, overlay: ChangeMap, within: Interval
+    store: Store, view: ReadView, overlay: ChangeMap, key_range: Interval
 ) -> Generator[None, None, int]:
     """
     Count an interval's keys at a past revision, by undoing later changes.
@@ -202,30 +202,30 @@ def _count_keys_at(
     Revisions that only changed values are skipped, so later pages of a paginated list
     cost little more than the first.
     """
-    count = store.live.count(within[0], within[1])
+    count = store.live.count(key_range[0], key_range[1])
     newest = store.revision
     looked_at = 0
     revision = store.log.next_key_set_change(view.revision + 1)
     while 0 < revision <= newest:
         for change in iter_changes(store.log.at(revision)):
-            count -= _key_count_delta(change, within)
+            count -= _key_count_delta(change, key_range)
             looked_at += 1
             if not looked_at % STEP_KEYS:
                 yield
         revision = store.log.next_key_set_change(revision + 1)
     for change in overlay.values():
-        count += _key_count_delta(change, within)
+        count += _key_count_delta(change, key_range)
         looked_at += 1
         if not looked_at % STEP_KEYS:
             yield
     return count
 
 
-def _key_count_delta(change: bytes, within: Interval) -> int:
+def _key_count_delta(change: bytes, key_range: Interval) -> int:
     """Return the effect of a change on an interval's key count: 1, 0 or -1."""
     if is_deletion(change):
-        return -1 if contains(within, key_of(change)) else 0
-    if revisions_and_version(change)[2] == 1 and contains(within, key_of(change)):
+        return -1 if contains(key_range, key_of(change)) else 0
+    if revisions_and_version(change)[2] == 1 and contains(key_range, key_of(change)):
         return 1
     return 0
 
@@ -236,7 +236,7 @@ def _key_count_delta(change: bytes, within: Interval) -> int:
 def record_batches(
     store: Store,
     revision: int,
-    within: Interval,
+    key_range: Interval,
     overlay: ChangeMap = _UNCHANGED,
 ) -> Iterator[list[bytes]]:
     """
@@ -244,16 +244,16 @@ def record_batches(
 
     :param overlay: changes to apply on top of that revision.
     """
-    least, end = within
+    start, end = key_range
     while True:
-        keys, records = store.live.range_items(least, end, STEP_KEYS)
+        keys, records = store.live.range_items(start, end, STEP_KEYS)
         if revision == store.revision and not overlay:
             yield records
             if len(keys) < STEP_KEYS:
                 return
-            least = keys[-1] + b"\0"
+            start = keys[-1] + b"\0"
             continue
-        others, _ = store.histories.range_items(least, end, STEP_KEYS)
+        others, _ = store.histories.range_items(start, end, STEP_KEYS)
         # The merged keys are complete only up to the end of the first truncated list.
         last = min(
             [batch[-1] for batch in (keys, others) if len(batch) == STEP_KEYS],
@@ -266,7 +266,7 @@ def record_batches(
         yield [record for record in at if record is not None]
         if last is None:
             return
-        least = last + b"\0"
+        start = last + b"\0"
 
 
 def _record_at(

@@ -134,10 +134,10 @@ class Store:
         record = self.live.get(key)
         if record is not None and mod_revision_of(record) <= revision:
             return record
-        past = self.histories.get(key)
-        if past is None:
+        history = self.histories.get(key)
+        if history is None:
             return None
-        base, revisions = past
+        base, revisions = history
         if revisions:
             known = memoryview(revisions).cast("q")
             at = bisect_right(known, revision)
@@ -211,20 +211,20 @@ class Store:
     def supersede(self, key: bytes, record: bytes) -> KeyHistory:
         """Add a live record to its key's history, before it is replaced or deleted."""
         modified = mod_revision_of(record)
-        past = self.histories.get(key)
+        history = self.histories.get(key)
         if modified < self.log.first + (self._left is not None):
             revisions = bytearray()
-            if past is not None:
-                older, revisions = past
+            if history is not None:
+                older, revisions = history
                 self.size -= 0 if older is None else len(older) + KEY_BYTES
-            past = record, revisions
-            self.histories.put(key, past)
-            return past
-        if past is None:
-            past = None, bytearray()
-            self.histories.put(key, past)
-        past[1].extend(_REVISION.pack(modified))
-        return past
+            history = record, revisions
+            self.histories.put(key, history)
+            return history
+        if history is None:
+            history = None, bytearray()
+            self.histories.put(key, history)
+        history[1].extend(_REVISION.pack(modified))
+        return history
 
     def record_deletion(self, key: bytes, record: bytes, change: bytes) -> None:
         """
@@ -233,8 +233,8 @@ class Store:
         Readers do not see it until the revision is finished and the key leaves
         ``live``.
         """
-        past = self.supersede(key, record)
-        past[1].extend(_REVISION.pack(self.revision + 1))
+        history = self.supersede(key, record)
+        history[1].extend(_REVISION.pack(self.revision + 1))
         self.live_size -= len(record) + KEY_BYTES
         self.size += len(change) + KEY_BYTES
 
@@ -344,9 +344,9 @@ class Store:
         """
         self._superseded_to_free = changes
         for key, change in changes:
-            past = self.histories.get(key)
-            if past is not None:
-                base, revisions = past
+            history = self.histories.get(key)
+            if history is not None:
+                base, revisions = history
                 if base is not None:
                     self.size -= len(base) + KEY_BYTES
                 if revisions:
@@ -370,11 +370,11 @@ class Store:
         """
         Remove a change from its key's history, keeping it as the base record if needed.
         """
-        past = self.histories.get(key)
+        history = self.histories.get(key)
         base: bytes | None = None
         revisions = bytearray()
-        if past is not None:
-            base, revisions = past
+        if history is not None:
+            base, revisions = history
             if revisions.startswith(_REVISION.pack(revision)):
                 del revisions[: _REVISION.size]
         if is_deletion(change):
@@ -395,7 +395,7 @@ class Store:
             self.size -= len(base) + KEY_BYTES
         if kept is not None or revisions:
             self.histories.put(key, (kept, revisions))
-        elif past is not None:
+        elif history is not None:
             self.histories.pop(key)
         if sub_revision and not is_deletion(change):
             self.sub_revisions.put(key, sub_revision)

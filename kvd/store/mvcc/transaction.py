@@ -141,9 +141,9 @@ class Transaction:
             return _compare_holds(compare, [store.record_at(compare.key, revision)])
         # A step has fewer keys if the value is long, because each is compared with it.
         count = max(min(STEP_KEYS, STEP_BYTES // (len(compare.value) + 1)), 1)
-        within = interval(compare.key, compare.range_end)
+        key_range = interval(compare.key, compare.range_end)
         is_empty = True
-        for batch in record_batches(store, revision, within):
+        for batch in record_batches(store, revision, key_range):
             for at in range(0, max(len(batch), 1), count):
                 records = batch[at : at + count]
                 is_empty = is_empty and not records
@@ -253,10 +253,10 @@ class Transaction:
         self, request: DeleteRangeRequest
     ) -> Generator[None, None, DeleteResult]:
         """Stage the deletion of all keys in an interval."""
-        least, end = interval(request.key, request.range_end)
+        start, end = interval(request.key, request.range_end)
         count = 0
         removed: list[bytes] = []
-        keys, records = self._store.live.range_items(least, end, STEP_KEYS)
+        keys, records = self._store.live.range_items(start, end, STEP_KEYS)
         while keys:
             for key, record in zip(keys, records, strict=True):
                 if self.delete_key(key, record):
@@ -271,7 +271,7 @@ class Transaction:
                 keys[-1] + b"\0", end, STEP_KEYS
             )
         if count:
-            self._deleted.append((least, end))
+            self._deleted.append((start, end))
         return DeleteResult(count, removed)
 
     def delete_key(self, key: bytes, record: bytes) -> bool:
@@ -335,8 +335,8 @@ class Transaction:
             store.observer(self._summarize_revision())
         if self._left is not None:
             store.live = self._left
-        for least, end in self._deleted:
-            store.live.remove_between(least, end)
+        for start, end in self._deleted:
+            store.live.remove_between(start, end)
         leases = self._leases
         for key, before in self._puts.items():
             record = changes[key]

@@ -67,10 +67,12 @@ class Watcher:
     :ivar callback: None once the watcher is canceled.
     """
 
-    __slots__ = ("callback", "position", "within")
+    __slots__ = ("callback", "key_range", "position")
 
-    def __init__(self, within: Interval, *, position: int, callback: Callback) -> None:
-        self.within: Final = within
+    def __init__(
+        self, key_range: Interval, *, position: int, callback: Callback
+    ) -> None:
+        self.key_range: Final = key_range
         self.position = position
         self.callback: Callback | None = callback
 
@@ -92,70 +94,70 @@ class _WatcherIndex:
         self._others = IntervalTree()
 
     def add(self, watcher: Watcher) -> None:
-        within = watcher.within
-        group = self._groups.get(within)
+        key_range = watcher.key_range
+        group = self._groups.get(key_range)
         if group is None:
-            group = self._groups[within] = {}
-            least, end = within
-            if end == least + b"\0":
-                self._keys[least] = within
+            group = self._groups[key_range] = {}
+            start, end = key_range
+            if end == start + b"\0":
+                self._keys[start] = key_range
             elif (
                 end is not None
-                and end == prefix_range_end(least)
+                and end == prefix_range_end(start)
                 and (
-                    len(least) in self._prefixes
+                    len(start) in self._prefixes
                     or len(self._prefixes) < PREFIX_LENGTHS_MAX
                 )
             ):
-                self._prefixes.setdefault(len(least), {})[least] = within
+                self._prefixes.setdefault(len(start), {})[start] = key_range
             else:
-                self._others.add(within)
+                self._others.add(key_range)
         group[watcher] = None
         self.size += 1
 
     def has(self, watcher: Watcher) -> bool:
-        return watcher in self._groups.get(watcher.within, {})
+        return watcher in self._groups.get(watcher.key_range, {})
 
     def remove(self, watcher: Watcher) -> bool:
         """Remove a watcher; return False if it is not in the index."""
-        within = watcher.within
-        group = self._groups.get(within)
+        key_range = watcher.key_range
+        group = self._groups.get(key_range)
         if group is None or watcher not in group:
             return False
         del group[watcher]
         self.size -= 1
         if not group:
-            del self._groups[within]
-            least = within[0]
-            prefixes = self._prefixes.get(len(least), {})
-            if self._keys.get(least) == within:
-                del self._keys[least]
-            elif prefixes.get(least) == within:
-                del prefixes[least]
+            del self._groups[key_range]
+            start = key_range[0]
+            prefixes = self._prefixes.get(len(start), {})
+            if self._keys.get(start) == key_range:
+                del self._keys[start]
+            elif prefixes.get(start) == key_range:
+                del prefixes[start]
                 if not prefixes:
-                    del self._prefixes[len(least)]
+                    del self._prefixes[len(start)]
             else:
-                self._others.remove(within)
+                self._others.remove(key_range)
         return True
 
     def matching(self, key: bytes) -> list[dict[Watcher, None]]:
         """Return the sets of watchers whose intervals contain a key."""
         found = []
-        within = self._keys.get(key)
-        if within is not None:
-            found.append(self._groups[within])
+        key_range = self._keys.get(key)
+        if key_range is not None:
+            found.append(self._groups[key_range])
         size = len(key)
         for length, prefixes in self._prefixes.items():
             if length <= size:
-                within = prefixes.get(key[:length])
-                if within is not None:
-                    found.append(self._groups[within])
+                key_range = prefixes.get(key[:length])
+                if key_range is not None:
+                    found.append(self._groups[key_range])
         found += [self._groups[other] for other in self._others.containing(key)]
         return found
 
-    def group(self, within: Interval) -> dict[Watcher, None]:
+    def group(self, key_range: Interval) -> dict[Watcher, None]:
         """Return the watchers of exactly this interval."""
-        return self._groups.get(within, {})
+        return self._groups.get(key_range, {})
 
     def all(self) -> list[Watcher]:
         return [watcher for group in self._groups.values() for watcher in group]
@@ -295,18 +297,18 @@ class WatcherGroup:
         """
         groups = self._index.matching(key_of(change))
         for group in groups:
-            within = next(iter(group)).within
-            changes = shared.get(within)
+            key_range = next(iter(group)).key_range
+            changes = shared.get(key_range)
             if changes is None:
-                shared[within] = [change]
+                shared[key_range] = [change]
             else:
                 changes.append(change)
         return 1 + len(groups)
 
     def _distribute_shared(self, shared: dict[Interval, list[bytes]]) -> None:
         """Queue the shared change lists of a very large revision for their watchers."""
-        for within, changes in shared.items():
-            for watcher in self._index.group(within):
+        for key_range, changes in shared.items():
+            for watcher in self._index.group(key_range):
                 if watcher.position <= self.position:
                     self._gathered[watcher] = changes
         self._shared = None

@@ -210,9 +210,9 @@ class V2:
         if store.observer is not None:
             if since > seen + 1:
                 store.observer(MissedChanges(self.name, seen + 1, since - 1))
-            for past in store.history.since(since, last=store.index):
-                if past is not None:
-                    store.observer(past)
+            for recorded in store.history.since(since, last=store.index):
+                if recorded is not None:
+                    store.observer(recorded)
 
     def observe_changes(
         self, note: Callable[[HistoryEvent | MissedChanges], object]

@@ -349,7 +349,7 @@ def _record_event(
     was_dir = prev is not None and prev.dir
     key = node.key
     weight = event_size(key, file, old)
-    past = HistoryEvent(
+    recorded = HistoryEvent(
         event.action,
         key,
         file,
@@ -360,9 +360,9 @@ def _record_event(
         event.time_ns,
         weight,
     )
-    store.history.append(past)
+    store.history.append(recorded)
     if store.observer is not None:
-        store.observer(past)
+        store.observer(recorded)
     if not event.refresh:
         store.hub.notify(event)
     return event

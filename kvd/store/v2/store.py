@@ -230,16 +230,16 @@ class PathNode:
     def key(self) -> str:
         """Return the directory's full key."""
         names = []
-        place: PathNode | None = self
-        while place is not None:
-            names.append(place.name)
-            place = place.above
+        path: PathNode | None = self
+        while path is not None:
+            names.append(path.name)
+            path = path.above
         names.reverse()
         return "/".join(names)
 
 
 def children(
-    place: PathNode, directory: Directory, *, recursive: bool, ordered: bool
+    path: PathNode, directory: Directory, *, recursive: bool, ordered: bool
 ) -> Iterator[NodeView | None]:
     """
     Iterate over views of a directory's non-hidden children, recursively if asked.
@@ -252,11 +252,11 @@ def children(
         if ordered
         else _unsorted_children(deque(directory.parts()))
     )
-    return _visible_children(place, found, recursive=recursive, ordered=ordered)
+    return _visible_children(path, found, recursive=recursive, ordered=ordered)
 
 
 def _visible_children(
-    place: PathNode,
+    path: PathNode,
     found: Iterator[tuple[str, StoredNode]],
     *,
     recursive: bool,
@@ -274,11 +274,11 @@ def _visible_children(
             # Release the prefix, which would otherwise stay in memory while the subtree
             # is listed.
             prefix = ""
-            below = PathNode(place, name)
+            below = PathNode(path, name)
             nodes = children(below, node, recursive=True, ordered=ordered)
             yield view_of(below.key(), node, nodes)
         elif name:
-            prefix = prefix or f"{place.key()}/"
+            prefix = prefix or f"{path.key()}/"
             yield view_of(prefix + name, node)
         else:
             yield None

@@ -131,14 +131,14 @@ class WatcherHub:
 
     def catch_up(self, events: Iterable[HistoryEvent | None]) -> None:
         """Queue the events of a restored history for the watchers that they match."""
-        for past in events:
-            if past is None or past.refresh or not self._is_watched(past):
+        for recorded in events:
+            if recorded is None or recorded.refresh or not self._is_watched(recorded):
                 continue
-            event = past.event()
-            key = past.key
+            event = recorded.event()
+            key = recorded.key
             for at in self._ancestor_lengths(key):
                 self._queue(key[:at] or "/", event, recursive=True)
-            if past.removes_directory:
+            if recorded.removes_directory:
                 for path in list(
                     self._watched_paths_under(key)
                 ):  # This includes the key itself, which sorts first.
@@ -146,13 +146,13 @@ class WatcherHub:
             else:
                 self._queue(key, event)
 
-    def _is_watched(self, past: HistoryEvent) -> bool:
+    def _is_watched(self, recorded: HistoryEvent) -> bool:
         """True if any watcher might match a history event."""
-        key, at = past.key, self._by_path
+        key, at = recorded.key, self._by_path
         return (
             key in at
             or any((key[:end] or "/") in at for end in self._ancestor_lengths(key))
-            or (past.removes_directory and any(self._watched_paths_under(key)))
+            or (recorded.removes_directory and any(self._watched_paths_under(key)))
         )
 
     def drop_before(self, index: int) -> None:

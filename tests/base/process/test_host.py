@@ -239,7 +239,7 @@ def test_clean_exit_does_not_override_the_exit_status(monkeypatch):
 
 @pytest.mark.usefixtures("restore_process")
 def test_recovered_data_is_frozen_out_of_garbage_collection():
-    Standalone(FakeReactor()).recovered()
+    Standalone(FakeReactor()).on_recovered()
     assert gc.get_freeze_count() > 0
 
 
@@ -282,7 +282,7 @@ def test_embedded_member_does_not_change_process_settings():
     process = Embedded(ended.append)
     before = (sys.getswitchinterval(), gc.get_threshold())
     process.prepare()
-    process.recovered()
+    process.on_recovered()
     process.end(1)
     assert ended == [1]
     assert (sys.getswitchinterval(), gc.get_threshold()) == before

@@ -45,9 +45,9 @@ def healthy_observation(name="m1", *, metrics=None, at=0.0, **more):
     return Observation(member=who, at_seconds=at, metrics=named, **(given | more))
 
 
-def unreachable_observation(name="m3", trouble="connection refused", **more):
+def unreachable_observation(name="m3", problem="connection refused", **more):
     who = more.pop("member", None) or make_member(name)
-    return Observation(member=who, at_seconds=0.0, trouble=trouble)
+    return Observation(member=who, at_seconds=0.0, problem=problem)
 
 
 def _parse_metric_name(text):

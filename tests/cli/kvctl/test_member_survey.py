@@ -41,7 +41,7 @@ def test_each_member_is_queried_at_its_own_client_url():
         ("m2", M2),
         ("a3", ""),
     ]
-    assert seen[2].trouble == "the member has not been started yet"
+    assert seen[2].problem == "the member has not been started yet"
 
 
 def test_survey_falls_back_to_v3_member_list():
@@ -57,7 +57,7 @@ def test_survey_falls_back_to_v3_member_list():
 def test_member_list_comes_from_first_responding_endpoint():
     seen = observe(member_responses(M2, "a2"), M1, M2)
     assert [item.is_reachable for item in seen] == [False, True, False]
-    assert seen[0].trouble == f"{M1}/debug/vars: connection refused"
+    assert seen[0].problem == f"{M1}/debug/vars: connection refused"
 
 
 def test_unadvertised_endpoint_is_used_to_reach_its_member():

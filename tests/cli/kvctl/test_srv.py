@@ -16,19 +16,19 @@ class FakeResolver(Resolver):
     A fake DNS resolver.
 
     :ivar records: (host, port) pairs by record name.
-    :ivar trouble: the exception raised for any other name.
+    :ivar problem: the exception raised for any other name.
     """
 
     def __init__(self):
         super().__init__(configure=False)
         self.nameservers = ["192.0.2.1"]
         self.records = {}
-        self.trouble = NXDOMAIN()
+        self.problem = NXDOMAIN()
 
     def resolve(self, qname, rdtype, *, lifetime):
         name = from_text(qname).to_text(omit_final_dot=True)
         if name not in self.records:
-            raise self.trouble
+            raise self.problem
         return [
             record_of("IN", rdtype, f"0 0 {port} {host}")
             for host, port in self.records[name]

@@ -194,7 +194,7 @@ def test_unreachable_member_row_shows_the_error():
     leader = healthy_observation(
         state="leader", metrics={"kvd_follower_lag_entries{To=am3}": 12}
     )
-    found = build_rows([unreachable_observation(trouble="connection refused"), leader])
+    found = build_rows([unreachable_observation(problem="connection refused"), leader])
     assert [row.bad for row in found] == [False, True]
     lost = cells(found[1])
     assert (lost["member"], lost["state"]) == ("m3", "unreachable")
@@ -206,7 +206,7 @@ def test_unstarted_member_is_shown_by_id():
     (row,) = build_rows(
         [
             unreachable_observation(
-                member=make_member("", member_id="beef"), trouble="not yet"
+                member=make_member("", member_id="beef"), problem="not yet"
             )
         ]
     )
@@ -230,7 +230,7 @@ def test_rows_are_in_the_order_of_names():
         ({"healthy": False}, "unhealthy"),
         ({"healthy": False, "leader": ""}, "unhealthy: no leader"),
         ({"metrics": {"kvd_out_of_space": 1}}, "out of disk space: rejecting writes"),
-        ({"trouble": "no metrics"}, "no metrics"),
+        ({"problem": "no metrics"}, "no metrics"),
     ],
 )
 def test_note_column_describes_the_problem(look, note):
@@ -274,7 +274,7 @@ def test_plain_table_columns_are_aligned():
         build_rows(
             [
                 healthy_observation("m1"),
-                unreachable_observation("long-name", trouble="gone"),
+                unreachable_observation("long-name", problem="gone"),
             ]
         )
     )
@@ -336,7 +336,7 @@ def test_control_characters_from_members_are_escaped():
     found = build_rows(
         [
             healthy_observation(hostile, state=hostile),
-            unreachable_observation("m2", trouble=hostile),
+            unreachable_observation("m2", problem=hostile),
         ]
     )
     assert all(cell.isprintable() for row in found for cell in row.cells)

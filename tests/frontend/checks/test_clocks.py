@@ -56,7 +56,7 @@ def levels(**members):
 
 
 def messages(**members):
-    return " | ".join(each.seen for each in check_clocks(members))
+    return " | ".join(each.message for each in check_clocks(members))
 
 
 def test_synchronized_clocks_are_reported_with_the_measurement_precision():

@@ -137,7 +137,7 @@ def test_member_fsync_latency_is_rated_by_its_histogram_bucket(counts, level, wo
         [healthy_observation("m1", metrics=fsyncs(*counts))]
     )
     assert finding.level is level
-    assert words in finding.seen
+    assert words in finding.message
 
 
 def test_too_few_fsync_samples_raise_no_warning():
@@ -146,7 +146,7 @@ def test_too_few_fsync_samples_raise_no_warning():
         [healthy_observation("m1", metrics=fsyncs(0, 9, 10, 10))]
     )
     assert finding.level is Level.OK
-    assert "too few WAL fsyncs" in finding.seen
+    assert "too few WAL fsyncs" in finding.message
 
 
 def test_member_without_fsyncs_produces_no_finding():

@@ -30,13 +30,13 @@ def findings(*hosts):
 
 
 def bad(*hosts):
-    return [each.seen for each in findings(*hosts) if each.level is Level.PROBLEM]
+    return [each.message for each in findings(*hosts) if each.level is Level.PROBLEM]
 
 
 def test_resolvable_host_names_pass_the_check():
     (finding,) = findings("a.example", "b.example")
     assert finding.level is Level.OK
-    assert finding.seen == "resolved 2 advertised hosts from this machine"
+    assert finding.message == "resolved 2 advertised hosts from this machine"
 
 
 def test_an_unknown_host_name_is_reported_once():

@@ -65,7 +65,7 @@ def test_observation_includes_everything_that_a_member_reports():
         "1.0.0",
         "cafe",
     )
-    assert (seen.endpoint, seen.trouble, seen.at_seconds) == (URL, "", 7.0)
+    assert (seen.endpoint, seen.problem, seen.at_seconds) == (URL, "", 7.0)
     assert seen.is_reachable
 
 
@@ -82,7 +82,7 @@ def test_metrics_are_found_by_name_and_labels():
 def test_metric_total_is_none_if_metrics_are_unavailable():
     seen = observed({"/metrics": json_response(b"", 404)})
     assert seen.total("etcd_http_received_total", method=("GET",)) is None
-    assert seen.trouble == "http://m1/metrics returned HTTP status 404"
+    assert seen.problem == "http://m1/metrics returned HTTP status 404"
     assert seen.is_reachable
     assert seen.version == "3.4.23"
 
@@ -90,7 +90,7 @@ def test_metric_total_is_none_if_metrics_are_unavailable():
 def test_member_that_refuses_all_connections_is_unreachable():
     seen = observed(without=[target for _, target in ANSWERS])
     assert not seen.is_reachable
-    assert seen.trouble == "http://m1/health: connection refused"
+    assert seen.problem == "http://m1/health: connection refused"
 
 
 @pytest.mark.parametrize(
@@ -135,7 +135,7 @@ def test_no_leader_is_distinguished_from_unknown_leader():
 
 @pytest.mark.parametrize("body", [b"{", b"[]", b"1"])
 def test_non_json_object_response_is_reported_as_an_error(body):
-    assert "JSON" in observed({"/version": json_response(body)}).trouble
+    assert "JSON" in observed({"/version": json_response(body)}).problem
 
 
 def test_invalid_metrics_text_parses_as_empty():
@@ -155,7 +155,7 @@ def test_member_id_is_fetched_from_debug_vars():
 
 
 @pytest.mark.parametrize(
-    ("who", "trouble"),
+    ("who", "problem"),
     [
         (make_member("m1"), "refused; timed out"),
         (make_member("", member_id="a"), "the member has not been started yet"),
@@ -165,10 +165,10 @@ def test_member_id_is_fetched_from_debug_vars():
         ),
     ],
 )
-def test_unreachable_observation_states_the_reason(who, trouble):
+def test_unreachable_observation_states_the_reason(who, problem):
     seen = unreachable_observation(who, ["refused", "timed out"], at_seconds=1.0)
-    assert (seen.trouble, seen.is_reachable) == (trouble, False)
+    assert (seen.problem, seen.is_reachable) == (problem, False)
     assert (
-        unreachable_observation(make_member("m1"), [], at_seconds=0).trouble
+        unreachable_observation(make_member("m1"), [], at_seconds=0).problem
         == "no response"
     )

@@ -21,7 +21,7 @@ def levels(*observations):
 
 def messages_by_topic(*observations):
     return {
-        each.about: each.seen
+        each.about: each.message
         for each in check_quorum(observations)
         if each.level is not Level.OK
     }
@@ -38,7 +38,7 @@ def test_three_healthy_members_pass_all_checks():
         check_quorum([LEADER, healthy_observation("m2"), healthy_observation("m3")])
     )
     assert {each.level for each in findings} == {Level.OK}
-    assert {each.seen for each in findings} == {
+    assert {each.message for each in findings} == {
         "3 of 3 voting members are healthy",
         "m1 is the leader in term 3",
         "members report etcd version 3.4.23",
@@ -126,7 +126,9 @@ def test_authentication_on_only_one_api_is_reported_once(v2, v3, said):
     observations = [
         healthy_observation(name, metrics=metrics) for name in ("m1", "m2", "m3")
     ]
-    found = [each.seen for each in check_quorum(observations) if each.about == "users"]
+    found = [
+        each.message for each in check_quorum(observations) if each.about == "users"
+    ]
     assert found == ([said] if said else [])
 
 
@@ -216,7 +218,7 @@ def test_unlisted_leader_is_shown_by_its_id():
             ]
         )
     )
-    assert "ff is the leader in term 3" in {each.seen for each in found}
+    assert "ff is the leader in term 3" in {each.message for each in found}
 
 
 def test_endpoints_of_two_clusters_are_a_problem():
@@ -267,7 +269,7 @@ def test_full_disk_is_a_problem_and_low_space_is_a_warning():
 
 
 def test_incomplete_member_status_is_reported():
-    partly = healthy_observation("m2", trouble="http://m2/metrics: status 404")
+    partly = healthy_observation("m2", problem="http://m2/metrics: status 404")
     assert (
         "incomplete status"
         in messages_by_topic(LEADER, partly, healthy_observation("m3"))["members"]

@@ -248,7 +248,7 @@ def overview(*rows, leader=1, **known):
             MemberRecord(each, f"m{each}", (), (f"http://10.0.0.{each}:1",), each == 3)
             for each in reports
         ],
-        told={each: SurveyResponse(row) for each, row in reports.items()},
+        responses={each: SurveyResponse(row) for each, row in reports.items()},
         before={},
         known={},
         now=NOW,

@@ -16,4 +16,4 @@ def test_expiring_certificate_in_a_member_report_produces_a_finding():
         has_lost_majority=False,
     )
     (found,) = findings(cluster, cluster_id=0xC)
-    assert found.seen == "m3: peer.pem expires in 12 days"
+    assert found.message == "m3: peer.pem expires in 12 days"

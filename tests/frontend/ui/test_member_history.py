@@ -11,17 +11,21 @@ from kvd.frontend.ui.member_history import (
 )
 
 
-def observe(history, now, *, leader=0, term=1, heard=()):
+def observe(history, now, *, leader=0, term=1, connected=()):
     history.observe(
-        now, leader=leader, term=term, others=frozenset({2, 3}), heard=frozenset(heard)
+        now,
+        leader=leader,
+        term=term,
+        others=frozenset({2, 3}),
+        connected=frozenset(connected),
     )
 
 
 def test_span_ends_when_the_observed_peer_state_changes():
     history = MemberHistory(100)
-    observe(history, 100, leader=2, term=7, heard={2, 3})
-    observe(history, 200, leader=2, term=7, heard={2, 3})
-    observe(history, 300, term=7, heard={3})
+    observe(history, 100, leader=2, term=7, connected={2, 3})
+    observe(history, 200, leader=2, term=7, connected={2, 3})
+    observe(history, 300, term=7, connected={3})
     assert set(history.spans) == {
         StateSpan(PeerState.LEADS, 2, 7, 100, 300),
         StateSpan(PeerState.CONNECTED, 2, 0, 100, 300),
@@ -33,7 +37,7 @@ def test_span_ends_when_the_observed_peer_state_changes():
 def test_spans_and_incidents_are_limited_in_number():
     history = MemberHistory(0)
     for now in range(SPANS_MAX + 10):
-        observe(history, now, leader=2, term=now, heard={2, 3})
+        observe(history, now, leader=2, term=now, connected={2, 3})
         history.note(IncidentRecord(now, Incident.SNAPSHOT, 1, now))
     assert len(history.spans) == SPANS_MAX + 3
     assert len(history.notes) == NOTES_MAX

@@ -24,13 +24,13 @@ AUTHENTICATE = "/etcdserverpb.Auth/Authenticate"
 class GuardedMethods:
     """All v3 methods behind the guard. Each handler returns its method's path."""
 
-    def __init__(self, *, v2=True, v3=False, prove=None):
+    def __init__(self, *, v2=True, v3=False, authenticate_root=None):
         self.machine = SimpleNamespace(accounts=SimpleNamespace(enabled=v3), revision=7)
         member = SimpleNamespace(member_id=1, cluster_id=2, term=3)
         users = V2AuthGuard(
             service_context(member, self.machine, Clock()),
             SimpleNamespace(enabled=v2),
-            prove or (lambda proof, _: "root" if proof == ROOT else None),
+            authenticate_root or (lambda proof, _: "root" if proof == ROOT else None),
         )
         self.rpcs = users.protect(
             {
@@ -110,8 +110,13 @@ def test_authenticate_by_other_users_falls_through_to_v3_auth():
 
 
 def test_asynchronous_password_check_can_succeed_deny_or_fail():
-    assert GuardedMethods(prove=lambda *_: succeed("root")).fetch(PUT) == PUT.encode()
-    assert is_denied(GuardedMethods(prove=lambda *_: succeed(None)).fetch(PUT))
+    assert (
+        GuardedMethods(authenticate_root=lambda *_: succeed("root")).fetch(PUT)
+        == PUT.encode()
+    )
+    assert is_denied(
+        GuardedMethods(authenticate_root=lambda *_: succeed(None)).fetch(PUT)
+    )
     busy = Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=False)
-    response = GuardedMethods(prove=lambda *_: fail(busy)).fetch(PUT)
+    response = GuardedMethods(authenticate_root=lambda *_: fail(busy)).fetch(PUT)
     assert response.rejection == translate_error(busy)

@@ -8,7 +8,7 @@ import pytest
 from twisted.internet.abstract import FileDescriptor
 from twisted.internet.tcp import Client
 
-from kvd.replica.transport.commands import PIECE_BYTES_MAX
+from kvd.replica.transport.commands import PAYLOAD_BYTES_MAX
 from kvd.replica.transport.message_connection import MessageConnection
 from kvd.replica.transport.message_stream import batch_box
 from kvd.replica.transport.settings import PeerIdentity, PeerSettings
@@ -60,7 +60,7 @@ def test_message_is_written_without_waiting_for_the_reactor(
 
 
 def test_data_beyond_the_socket_buffer_is_queued_in_order(connection, reactor, sockets):
-    pieces = [bytes([number]) * PIECE_BYTES_MAX for number in range(40)]
+    pieces = [bytes([number]) * PAYLOAD_BYTES_MAX for number in range(40)]
     for piece in pieces:
         connection.send_batch(piece)
     transport = connection.transport

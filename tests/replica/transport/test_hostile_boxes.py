@@ -19,7 +19,7 @@ from kvd.raft.messages import (
 )
 from kvd.replica.apply.request import Request, RequestId, encode_request
 from kvd.replica.node.proposals import BATCH_BYTES_MAX
-from kvd.replica.transport.commands import PIECE_BYTES_MAX
+from kvd.replica.transport.commands import PAYLOAD_BYTES_MAX
 from kvd.replica.transport.message_stream import batch_box, frame
 from kvd.replica.transport.settings import PROTOCOL_VERSION
 from tests.reactor_timing import ITERATION_MAX_MS, IterationRunner, longest_iteration_ms
@@ -59,8 +59,8 @@ def as_batch_boxes(message: bytes) -> bytes:
     """Encode a Raft message as the ``Batch`` boxes that carry it."""
     framed = frame(message)
     return b"".join(
-        batch_box(framed[at : at + PIECE_BYTES_MAX])
-        for at in range(0, len(framed), PIECE_BYTES_MAX)
+        batch_box(framed[at : at + PAYLOAD_BYTES_MAX])
+        for at in range(0, len(framed), PAYLOAD_BYTES_MAX)
     )
 
 
@@ -91,12 +91,12 @@ MEMBERS = {
     ),
     "empty pieces": repeated(batch_box(b"")),
     "small messages": batch_box(
-        repeated(frame(encode_message(TimeoutNow(1, 2, 1))), PIECE_BYTES_MAX)
+        repeated(frame(encode_message(TimeoutNow(1, 2, 1))), PAYLOAD_BYTES_MAX)
     ),
     "votes": batch_box(
         repeated(
             frame(encode_message(RequestVote(1, 2, 1, 5, 5, False, True))),
-            PIECE_BYTES_MAX,
+            PAYLOAD_BYTES_MAX,
         )
     ),
     "a long entry": as_batch_boxes(

@@ -9,7 +9,7 @@ from kvd.raft.codec import encode_message
 from kvd.raft.messages import RequestVote
 from kvd.replica.transport.commands import (
     MEMBER_LIST_BYTES_MAX,
-    PIECE_BYTES_MAX,
+    PAYLOAD_BYTES_MAX,
     Members,
 )
 from kvd.replica.transport.inbound_connection import InboundConnection
@@ -84,9 +84,9 @@ def test_long_member_list_is_sent_in_chunks_of_one_consistent_version():
     raw = RawPeerClient(world, one).write(members_request())
     one.records = RECORDS
     first = Members.parseResponse(amp.parseString(bytes(raw.received))[0], None)
-    assert len(first["piece"]) == PIECE_BYTES_MAX < first["size"]
+    assert len(first["piece"]) == PAYLOAD_BYTES_MAX < first["size"]
     raw.received.clear()
-    raw.write(members_request(start=PIECE_BYTES_MAX))
+    raw.write(members_request(start=PAYLOAD_BYTES_MAX))
     second = Members.parseResponse(amp.parseString(bytes(raw.received))[0], None)
     assert second["size"] == first["size"]
     assert MemberQuery(world, "http://m2:2380").result.members == records

@@ -7,7 +7,7 @@ from twisted.internet.defer import fail
 from twisted.protocols import amp
 
 from kvd.raft.messages import AppendEntries, Entry, EntryKind, Heartbeat, RequestVote
-from kvd.replica.transport.commands import PIECE_BYTES_MAX, Batch, Ping
+from kvd.replica.transport.commands import PAYLOAD_BYTES_MAX, Batch, Ping
 from kvd.replica.transport.listener import PeerListener
 from kvd.replica.transport.message_stream import batch_box
 from kvd.replica.transport.send_queue import SendQueue
@@ -129,7 +129,7 @@ def test_batch_box_rejects_a_payload_over_the_amp_limit():
     # P01: without chunking, the length would not fit in AMP's two-byte prefix.
     world = World().start()
     one, two = world.members
-    assert PIECE_BYTES_MAX < 65_536
+    assert PAYLOAD_BYTES_MAX < 65_536
     with pytest.raises(Exception, match="format requires"):
         batch_box(bytes(65_536))
     one.transport.send([append(bytes(70_000))])
@@ -144,7 +144,7 @@ def test_write_buffer_exceeds_its_limit_by_at_most_one_chunk():
     world.run(0.1)
     assert len(two.messages) == 1
     (client, _server) = world.streams(one, two)[0]
-    assert client.buffer_max_seen <= BUFFER_BYTES + PIECE_BYTES_MAX + 100
+    assert client.buffer_max_seen <= BUFFER_BYTES + PAYLOAD_BYTES_MAX + 100
 
 
 def test_messages_stay_ordered_when_a_peer_reconnects():
@@ -320,7 +320,7 @@ def test_memory_for_a_peer_that_does_not_read_is_bounded():
         one.transport.send([append(bytes(50_000), index=index)])
         world.run(0.001)
         held = peer.waiting_bytes + len(client.buffer)
-        assert held <= bound + BUFFER_BYTES + 2 * PIECE_BYTES_MAX
+        assert held <= bound + BUFFER_BYTES + 2 * PAYLOAD_BYTES_MAX
     assert held > bound / 2
     assert set(one.events.unreachable_ids) == {2}
     # After recovery, the queued messages arrive in order, followed by new ones.

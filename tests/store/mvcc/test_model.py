@@ -70,12 +70,12 @@ class CheckedWatcher:
     """A watcher that records its changes and checks them against the model."""
 
     def __init__(self, subject, key, range_end, position):
-        self.within = interval(key, range_end)
+        self.key_range = interval(key, range_end)
         self.position = position
         self.changes = []
         self.compacted = False
         self.watcher = subject.v3.watch(
-            self.within, position=position, callback=self.on_changes
+            self.key_range, position=position, callback=self.on_changes
         )
 
     def on_changes(self, changes, revision):
@@ -86,7 +86,7 @@ class CheckedWatcher:
         return True
 
     def check(self, model, *, complete):
-        least, end = self.within
+        least, end = self.key_range
         expected = [
             (revision, key, state is None)
             for revision in sorted(model.events)

@@ -203,7 +203,7 @@ def format_text(findings: Sequence[Finding]) -> list[str]:
     for finding in findings:
         lines.append(
             f"{finding.level.value:<8} {finding.about:<{width}}  "
-            f"{printable(finding.seen)}"
+            f"{printable(finding.message)}"
         )
         if finding.advice:
             lines.append(f"{'':<8} {'':<{width}}  -> {printable(finding.advice)}")
@@ -222,11 +222,11 @@ def format_json(findings: Sequence[Finding]) -> str:
         {
             "level": finding.level.value,
             "check": finding.about,
-            "message": finding.seen,
+            "message": finding.message,
             "advice": finding.advice,
             # Deprecated names of "check" and "message".
             "about": finding.about,
-            "seen": finding.seen,
+            "seen": finding.message,
         }
         for finding in findings
     ]

@@ -51,7 +51,7 @@ def findings(given, now=NOW):
 
 def problem_messages(given, now=NOW):
     return [
-        finding.seen
+        finding.message
         for finding in findings(given, now)
         if finding.level is not Level.OK
     ]
@@ -60,7 +60,7 @@ def problem_messages(given, now=NOW):
 def test_matching_certificate_and_key_pass_the_check(files):
     found = findings(files())
     assert {finding.level for finding in found} == {Level.OK}
-    assert [finding.seen for finding in found] == [
+    assert [finding.message for finding in found] == [
         "--cert-file: ann is valid for 100 days",
         "--ca-file: authority is valid for 365 days",
     ]
@@ -80,7 +80,7 @@ def test_no_tls_files_yield_no_findings():
 )
 def test_certificate_expiry_is_reported_in_days(files, days, level, words):
     found = findings(files(issue(CA, "ann", now=NOW, days=days)))
-    assert (found[0].level, words in found[0].seen) == (level, True)
+    assert (found[0].level, words in found[0].message) == (level, True)
 
 
 def test_not_yet_valid_certificate_is_a_problem(files):
@@ -149,7 +149,7 @@ def der(issued):
 
 def test_trusted_server_certificate_reports_its_validity():
     (found,) = check_presented({"https://m1:1": HandshakeResult(der(ANN))}, now=NOW)
-    assert (found.level, found.seen) == (
+    assert (found.level, found.message) == (
         Level.OK,
         "https://m1:1: ann is valid for 100 days",
     )
@@ -160,7 +160,7 @@ def test_untrusted_server_certificate_lists_its_host_names():
     shown = HandshakeResult(der(named), "Hostname mismatch")
     first, second = check_presented({"https://m1:1": shown}, now=NOW)
     assert first.level is Level.PROBLEM
-    assert first.seen == (
+    assert first.message == (
         "https://m1:1: Hostname mismatch; the certificate is for a.example, 10.0.0.1"
     )
     assert second.level is Level.OK
@@ -170,7 +170,7 @@ def test_certificate_without_host_names_is_reported_as_for_no_host():
     shown = HandshakeResult(der(ANN), "Hostname mismatch")
     assert (
         "the certificate is for no host"
-        in next(check_presented({"u": shown}, now=NOW)).seen
+        in next(check_presented({"u": shown}, now=NOW)).message
     )
 
 
@@ -178,7 +178,7 @@ def test_failed_handshake_is_a_problem():
     (found,) = check_presented(
         {"https://m1:1": HandshakeResult(b"", "refused")}, now=NOW
     )
-    assert (found.level, found.seen) == (Level.PROBLEM, "https://m1:1: refused")
+    assert (found.level, found.message) == (Level.PROBLEM, "https://m1:1: refused")
 
 
 def test_unparsable_server_certificate_is_ignored():
@@ -192,7 +192,7 @@ def test_expiring_certificates_in_member_metrics_are_reported():
         "kvd_certificate_days_left{file=ca.pem}": -1.0,
     }
     assert [
-        (finding.level, finding.seen)
+        (finding.level, finding.message)
         for finding in check_reported_certificates(
             [healthy_observation(metrics=metrics)]
         )

@@ -28,7 +28,9 @@ def start_check(text, exists):
 
 def messages(text, level, **more):
     return [
-        finding.seen for finding in findings_for(text, **more) if finding.level is level
+        finding.message
+        for finding in findings_for(text, **more)
+        if finding.level is level
     ]
 
 
@@ -47,7 +49,7 @@ def cluster_config(*hosts, name="m1", **more):
 def test_default_configuration_is_valid():
     (finding,) = findings_for(b"{}")
     assert finding.level is Level.OK
-    assert finding.seen == f"{PATH}: the configuration is valid"
+    assert finding.message == f"{PATH}: the configuration is valid"
 
 
 def test_check_returns_the_loaded_config():
