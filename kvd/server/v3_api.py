@@ -46,7 +46,8 @@ class V3Api:
     The simulator also uses this class, for the KV and Watch services only.
 
     :ivar users: the users of the v2 API.
-    :ivar authenticate_root: checks whether a client's credentials are those of a v2 root user.
+    :ivar authenticate_root: checks whether a client's credentials are those of a v2
+        root user.
     :ivar audit: records mutating calls in the audit log, or None if that is disabled.
     :ivar secret: a random per-process key for hashing cached passwords.
     """
