@@ -343,12 +343,12 @@ class Persist(ValueClass):
         hard_state: HardState | None,
         entries: tuple[Entry, ...],
         snapshot: SnapshotMeta | None,
-        after: tuple[Message, ...],
+        after_sync: tuple[Message, ...],
     ) -> None:
         self.hard_state: Final = hard_state
         self.entries: Final = entries
         self.snapshot: Final = snapshot
-        self.after_sync: Final = after
+        self.after_sync: Final = after_sync
 
 
 class Ready(ValueClass):

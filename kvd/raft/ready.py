@@ -3,9 +3,9 @@ Builds the Ready batches for the driver, and processes its completion reports.
 
 ::
 
-    Ready.messages   sent immediately    appends, heartbeats, forwards, pre-votes
-    Persist          one in flight       snapshot, entries, hard state
-    Persist.after    sent once durable   vote requests, votes, append responses
+    Ready.messages       sent immediately    appends, heartbeats, forwards, pre-votes
+    Persist              one in flight       snapshot, entries, hard state
+    Persist.after_sync   sent once durable   vote requests, votes, append responses
 """
 
 from __future__ import annotations

@@ -404,8 +404,8 @@ def test_r04_finds_append_acknowledged_before_it_is_durable(monkeypatch):
     original = ready._next_persist
 
     def hasty(state):
-        state.messages += state.after
-        state.after = []
+        state.messages += state.after_sync
+        state.after_sync = []
         return original(state)
 
     monkeypatch.setattr(ready, "_next_persist", hasty)

@@ -9,7 +9,7 @@ Runs the Raft Ready loop, which persists, sends and applies in a safe order.
         reads  -> Raft core   (one ReadIndex round)
         raft.ready():
             messages  -> transport    immediately, without waiting for the disk
-            persist   -> WAL          then persist.after -> transport
+            persist   -> WAL          then persist.after_sync -> transport
             restore   -> applier      from the snapshot that just became durable
             committed -> applier      then results -> clients, events -> watchers
             reads     -> clients      once the read index is applied
