@@ -17,6 +17,7 @@ from kvd.errors import (
     UnavailableReason,
     WatchersFailed,
 )
+from kvd.net.admission.scheduler import QUANTUM_SECONDS
 from kvd.raft.codec import encode_change
 from kvd.raft.messages import (
     AppendEntries,
@@ -38,7 +39,6 @@ from kvd.replica.apply.request import (
     tag_change,
 )
 from kvd.replica.node import driver
-from kvd.replica.node.driver import READS_SECONDS
 from kvd.replica.node.interfaces import AppliedResult
 from kvd.replica.node.promotion import LearnerPromoter
 from kvd.replica.node.snapshots import FINISH_SECONDS, IDLE_SECONDS, SHORT_BATCH_SECONDS
@@ -220,7 +220,7 @@ def test_many_reads_are_served_over_several_reactor_iterations():
 
     def result(index):
         answered.append(index)
-        world.clock.rightNow += READS_SECONDS / 2
+        world.clock.rightNow += QUANTUM_SECONDS / 2
 
     for _ in range(20):
         world[1].node.read_index().addCallback(result)
