@@ -60,6 +60,8 @@ class Reservation:
     :param is_backlog: whether the memory is released without any further request from
         the client. Only such memory may hold back the flow's requests.
     :ivar size: the bytes that are charged.
+    :ivar closes_flow: whether canceling it also ends the flow's other requests. It is
+        then shed after their reservations, so that they get an error that explains why.
     :ivar progress_at: the time of the last progress, or None unless the owner is
         waiting for its client.
     """
@@ -72,6 +74,7 @@ class Reservation:
         self.cancel = cancel
         self.is_backlog: Final = is_backlog
         self.size = 0
+        self.closes_flow = False
         self.progress_at: float | None = None
         self.granted: Task | None = None
         self._progress_bytes = 0
@@ -327,7 +330,7 @@ class Ledger:
         flows = sorted(self._by_flow, key=_consumption, reverse=True)
         until = self._clock.seconds() + _CANCEL_SECONDS
         for flow in flows:
-            for reservation in sorted(self._by_flow.get(flow, ()), key=_minus_size):
+            for reservation in sorted(self._by_flow.get(flow, ()), key=_shed_order):
                 if reservation.cancel is None:
                     # It will be released soon; smaller consumers must not pay for it.
                     target_bytes += reservation.size
@@ -357,5 +360,5 @@ def _consumption(flow: Flow) -> tuple[int, int, int]:
     )
 
 
-def _minus_size(reservation: Reservation) -> int:
-    return -reservation.size
+def _shed_order(reservation: Reservation) -> tuple[bool, int]:
+    return reservation.closes_flow, -reservation.size

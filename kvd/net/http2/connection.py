@@ -81,6 +81,7 @@ class Http2Connection:
         self._flow = flow = client.flow or port.open_flow(client)
         self._stream_memory = port.admission.ledger.reserve(flow, self._cancel)
         self._unsent_memory = port.admission.ledger.reserve(flow, self._cancel)
+        self._stream_memory.closes_flow = self._unsent_memory.closes_flow = True
         self._layer = FrameLayer(
             self.route,
             port.admission,
@@ -209,11 +210,11 @@ class Http2Connection:
             self.flush()
         elif self._draining:
             self.abort()
-        elif self._is_frame_stalled() or not (
-            arriving or self._layer.has_partial_frame
-        ):
+        elif self._is_frame_stalled():
             self._layer.send_goaway(final=True)
             self._close(linger=True)
+        elif not (arriving or self._layer.has_partial_frame):
+            self._set_deadline()  # The ledger has already ended the overdue requests.
         else:
             late = self._overdue_streams.intersection(arriving)
             self._overdue_streams = set(arriving)
