@@ -11,18 +11,25 @@ from kvd.net.admission.control import AdmissionControl
 
 
 def service_context(
-    member: Any, store: Any, clock: Any, *, parts: Any = None, **options: Any
+    member: Any,
+    store: Any,
+    clock: Any,
+    *,
+    parts: Any = None,
+    cost_seconds: Any = None,
+    **options: Any,
 ) -> ServiceContext:
     """
     Return a service context with the given configuration options.
 
     :param parts: replacements for the default components, by name.
+    :param cost_seconds: the clock that measures work; by default ``clock``.
     """
     config = Config(**{"quota_backend_bytes": -1, **options})
     after_reading = (parts or {}).get("after_reading") or AfterReading(clock)
     usual = {
         "after_reading": after_reading,
-        "admission": AdmissionControl(clock, after_reading, config),
+        "admission": AdmissionControl(clock, after_reading, config, cost_seconds),
         "wall_time_ns": lambda: 0,
         "randbelow": lambda limit: limit // 2,
     }

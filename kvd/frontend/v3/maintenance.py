@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Generator
 from functools import partial
 from math import inf
 from typing import Final, cast
+from weakref import WeakKeyDictionary
 
 import attrs
 from twisted.internet.defer import Deferred, DeferredLock
@@ -16,6 +17,7 @@ from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.coroutine_calls import propose
 from kvd.frontend.v3.pinned_reads import PinnedReads
 from kvd.frontend.v3.snapshot_stream import SnapshotStream
+from kvd.net.admission.principals import Principal
 from kvd.net.admission.shared_limit import SharedLimit
 from kvd.store.bbolt.bolt_file import BoltFile
 from kvd.store.mvcc import messages as pb
@@ -49,6 +51,10 @@ class Maintenance:
 
     def __attrs_post_init__(self) -> None:
         self._hashes = DeferredLock()  # a hash scans all keys
+        # Each principal has at most one request in that queue, so they take turns.
+        self._hashes_of: WeakKeyDictionary[Principal, DeferredLock] = (
+            WeakKeyDictionary()
+        )
         self._snapshots = SharedLimit(SNAPSHOTS_MAX)
         self._pinned = PinnedReads(self._context)
 
@@ -106,12 +112,18 @@ class Maintenance:
         return self._context.respond(pb.HashResponse(hash=found.hash))
 
     async def hash_kv(self, _caller: Caller, request: pb.HashKVRequest) -> Encoded:
+        scheduler = self._context.scheduler
+        flow = scheduler.flow
+        own_hashes = self._hashes_of.setdefault(flow.principal, DeferredLock())
+        async with own_hashes, self._hashes:
+            # Even an invalid request fails in a later task. Otherwise, each release of
+            # a lock would run the next request recursively.
+            return await scheduler.run_later(self._hash(max(request.revision, 0)), flow)
+
+    def _hash(self, revision: int) -> Generator[None, None, Encoded]:
         machine = self._context.store
-        async with self._hashes:
-            revision = max(request.revision, 0)
-            hashed = revision or machine.revision
-            steps = machine.hash_kv(revision)
-            checksum, compacted = await self._context.scheduler.run_later(steps)
+        hashed = revision or machine.revision
+        checksum, compacted = yield from machine.hash_kv(revision)
         response = pb.HashKVResponse(
             hash=checksum, compact_revision=compacted, hash_revision=hashed
         )

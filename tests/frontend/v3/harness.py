@@ -1,6 +1,7 @@
 """A harness for calling v3 services on a fake member with a real state machine."""
 
 import itertools
+from contextlib import contextmanager
 
 from twisted.internet.task import Clock
 
@@ -22,7 +23,7 @@ class ServiceHarness:
     :ivar rpcs: the service's RPC table, which the test's fixture sets.
     """
 
-    def __init__(self, **options):
+    def __init__(self, cost_seconds=None, **options):
         auth = Auth()
         self.member = FakeMember(V2(auth=auth), auth)
         self.member.term = 2
@@ -34,7 +35,12 @@ class ServiceHarness:
             "randbelow": lambda limit: next(self.randoms) % limit,
         }
         self.context = service_context(
-            self.member, self.v3, self.clock, parts=parts, **options
+            self.member,
+            self.v3,
+            self.clock,
+            parts=parts,
+            cost_seconds=cost_seconds,
+            **options,
         )
         self.scheduler = self.context.scheduler
         self.tokens = SimpleTokens(self.context)
@@ -44,6 +50,15 @@ class ServiceHarness:
 
     def wall_time_ns(self):
         return NOW_NS + int(self.clock.seconds() * 1e9)
+
+    @contextmanager
+    def client(self, address):
+        """Charge the calls in this block to a new connection from an address."""
+        previous = self.scheduler.switch(self.context.admission.open_flow(address))
+        try:
+            yield
+        finally:
+            self.scheduler.switch(previous)
 
     def start(self, method, request):
         """Start a call, and return a list that will receive its response or error."""

@@ -8,7 +8,6 @@ from kvd.frontend.v3.calls import Caller, service_rpcs
 from kvd.frontend.v3.coroutine_calls import coroutine_rpcs
 from kvd.frontend.v3.health import Health
 from kvd.frontend.v3.maintenance import Maintenance
-from kvd.net.http.exchange import Client
 from kvd.store.mvcc import machine, rpc_errors
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.rpc_errors import RequestRejected, Status
@@ -110,10 +109,19 @@ def test_hash_requests_are_scheduled_fairly_between_clients(harness):
     rpc = harness.rpcs["/etcdserverpb.Maintenance/HashKV"]
     output = []
     for address in "aaab":
-        response = rpc.unary(Caller(Client(address)), pb.HashKVRequest())
+        with harness.client(address):
+            response = rpc.unary(Caller(), pb.HashKVRequest())
         response.addCallback(lambda _, address=address: output.append(address))
     harness.clock.advance(0)
-    assert output == ["a", "a", "b", "a"]
+    assert output == ["a", "b", "a", "a"]
+
+
+def test_many_queued_invalid_hash_requests_fail_without_recursion(harness):
+    harness.start("HashKV", pb.HashKVRequest())
+    invalid = pb.HashKVRequest(revision=99)
+    outcomes = [harness.start("HashKV", invalid) for _ in range(500)]
+    harness.clock.advance(0)
+    assert outcomes == [[rpc_errors.FUTURE_REV]] * 500
 
 
 def test_canceled_hash_request_releases_its_permit(harness):
