@@ -288,8 +288,9 @@ class _PendingCall(StreamReceiver):
         self._response = None
         self._method.deadlines.remove(self)
 
-    def closed(self, stream: Stream) -> None:  # noqa: ARG002
+    def closed(self, stream: Stream) -> None:
         """See ``StreamReceiver``."""
+        stream.receiver = self._method  # Break the reference cycle.
         response = self._response
         self._end()
         if response is not None:

@@ -253,9 +253,11 @@ class MemberCollector(Collector):
         watchers = max(site.watches.watcher_count, self.watches.watcher_count)
         pending, checks = max(len(node.proposals), len(node.reads)), len(self.checks)
         queued = max((peer.waiting_bytes for peer in self.transport.peers()), default=0)
+        ledger = site.admission.ledger
         yield from limit_samples(
             {
                 "connections-max": (len(site.connections), site.connections_max),
+                "client-memory-bytes": (ledger.used_bytes, ledger.budget_bytes),
                 "watchers-max": (watchers, config.watchers_max),
                 "proposals-pending-max": (pending, config.proposals_pending_max),
                 "outbox-bytes-max": (size, config.outbox_bytes_max),

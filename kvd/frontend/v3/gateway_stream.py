@@ -14,6 +14,7 @@ from twisted.internet.interfaces import IDelayedCall
 from twisted.python.failure import Failure
 
 from kvd.frontend.v3.calls import (
+    CHUNK_BYTES,
     BadBodyError,
     Caller,
     Encoded,
@@ -60,8 +61,6 @@ class GatewayStream:
     :ivar http_response: fires with the HTTP response once there is something to send.
     """
 
-    held_bytes = 0  # The service pauses as soon as one response has to wait.
-
     def __init__(
         self, method: Method, headers: bytes, admission: AdmissionControl
     ) -> None:
@@ -74,6 +73,7 @@ class GatewayStream:
         # The chunk that is being rendered.
         self._memory: Final = admission.ledger.reserve(self._flow, self._shed)
         self._line_bytes = 0  # the encoded size of the response in ``_line``
+        self._line_held_bytes = 0
         self._requests: RequestStream | None = None
         self._outlet: BodySink | None = None
         self._waiting: deque[Encoded] = deque()
@@ -84,6 +84,12 @@ class GatewayStream:
         # The last bytes of the body; None until the call has ended.
         self._last: bytes | None = None
         self._is_closed = False
+
+    @property
+    def held_bytes(self) -> int:
+        """The memory of unsent responses. Chunked ones are shared with the store."""
+        current = self._line_held_bytes if self._line is not None else 0
+        return current + sum(map(_held_bytes, self._waiting))
 
     def open(
         self,
@@ -248,6 +254,7 @@ class GatewayStream:
                     outlet.send(b'{"result":%b}\n' % line)
                     continue
                 self._line, self._line_bytes = self._line_parts(response), size
+                self._line_held_bytes = _held_bytes(response)
             self._render_later(self._line)
 
     def _render_later(self, line: Iterator[bytes]) -> None:
@@ -332,3 +339,7 @@ class GatewayStream:
         """
         self.stop()
         response.callback(stream_error_response(CANCELED))
+
+
+def _held_bytes(response: Encoded) -> int:
+    return len(response) if isinstance(response, bytes) else CHUNK_BYTES
