@@ -348,9 +348,8 @@ idle-timeout: 0
 # maximum number of concurrent client connections
 connections-max: 10000
 
-# maximum number of pipelined requests served from one connection before other
-# connections are served
-pipelined-max: 64
+# memory in bytes for all clients' requests, unsent responses and watchers
+client-memory-bytes: 268435456
 
 # maximum number of concurrent watchers
 watchers-max: 100000

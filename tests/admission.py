@@ -14,6 +14,24 @@ def ticking_clock(readings_per_quantum: int = 16) -> Callable[[], float]:
     return count(1.0, QUANTUM_SECONDS / readings_per_quantum).__next__
 
 
+def step_clock() -> Callable[[], float]:
+    """Return a cost clock on which a queued step takes its nominal millisecond."""
+    return ticking_clock(3)
+
+
 def admission_control(clock, cost_seconds=None, **options) -> AdmissionControl:
     """Return admission control with the given configuration options."""
     return AdmissionControl(clock, AfterReading(clock), Config(**options), cost_seconds)
+
+
+def assert_nothing_is_charged(admission: AdmissionControl) -> None:
+    """Check that clients that have all disconnected left nothing behind."""
+    ledger = admission.ledger
+    assert ledger.used_bytes == 0
+    assert not (ledger._by_flow or ledger._waiting or ledger._watched)
+    assert not (ledger._requesters or ledger._granted_counts)
+    assert not (admission.log_budget._admitted or admission.log_budget._waiting)
+    assert not admission.scheduler.root.queue
+    assert admission.scheduler.current is None
+    for principal in admission.principals:
+        assert (principal.flows, principal.reserved_bytes) == ({}, 0), principal.name

@@ -366,6 +366,8 @@ class Port:
 
     ``cors`` defaults to ``*`` as in etcd, so that responses can be compared with
     etcd's.
+
+    :ivar cost_seconds: the clock that measures work. By default, work takes no time.
     """
 
     def __init__(
@@ -416,7 +418,7 @@ class Port:
             ),
             secret=b"secret of this process",
             make_root=self.make_root,
-            rpcs=rpcs or {},
+            rpcs=rpcs or self.make_rpcs(config),
             names_of=lambda _transport: (),
             audit=audit,
         )
@@ -425,6 +427,10 @@ class Port:
 
     def _read_cost_clock(self) -> float:
         return self.cost_seconds()
+
+    def make_rpcs(self, _config: Config) -> Rpcs:
+        """Return the v3 methods. A subclass may use everything but ``site`` for it."""
+        return {}
 
     def make_root(self, site: ClientPort):
         return HttpApi(site, self.ui, self.randbelow).app.resource()
@@ -454,6 +460,15 @@ class Port:
         """Run only the next delayed call. ``Clock`` would also run the ones it adds."""
         call = self.clock.calls.pop(0)
         call.func(*call.args, **call.kw)
+
+    def iterate(self) -> None:
+        """Run one reactor iteration: the calls that are due, but none that they add."""
+        now = self.clock.seconds()
+        for call in [call for call in self.clock.calls if call.getTime() <= now]:
+            if call in self.clock.calls:
+                self.clock.calls.remove(call)
+                call.called = 1
+                call.func(*call.args, **call.kw)
 
     def settle(self) -> None:
         """Run the fake member, threads and clock until no work is pending."""

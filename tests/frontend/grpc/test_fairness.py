@@ -8,6 +8,7 @@ from kvd.frontend.v3.calls import ChunkedMessage
 from kvd.net.http2 import frames
 from kvd.net.http2.frame_sender import BATCH_BYTES
 from kvd.net.http2.frames import END_HEADERS, END_STREAM, frame, settings, window_update
+from tests.admission import ticking_clock
 from tests.frontend.grpc.calls import PUT, RANGE, WATCH, GrpcPort
 from tests.net.http2.wire import RawClient, headers
 
@@ -27,9 +28,10 @@ def call(stream_id: int, path: str, *, last: bool = True) -> bytes:
 
 def client_with_large_windows(port: GrpcPort) -> RawClient:
     """Return a client whose flow-control windows are effectively unlimited."""
+    port.cost_seconds = ticking_clock()
     client = RawClient(port)
     client.client.send(settings({frames.INITIAL_WINDOW_SIZE: 1 << 30}))
-    client.client.send(window_update(0, 1 << 30))
+    client.send(window_update(0, 1 << 30))
     return client
 
 

@@ -10,6 +10,7 @@ from kvd.frontend.v3.calls import ChunkedMessage
 from kvd.net.http2 import frames
 from kvd.net.http2.frames import END_HEADERS, END_STREAM, SETTING, frame, window_update
 from kvd.store.mvcc.rpc_errors import COMPACTED, RequestRejected
+from tests.admission import assert_nothing_is_charged, ticking_clock
 from tests.frontend.grpc.calls import PUT, RANGE, WATCH, GrpcPort
 from tests.net.http2.wire import RawClient, headers
 
@@ -54,7 +55,7 @@ STEPS = st.one_of(
     st.tuples(st.just("answer"), st.booleans()),
     st.tuples(st.just("event"), st.sampled_from([1, 30_000, 90_000])),
     st.tuples(st.just("end"), st.booleans()),
-    st.tuples(st.just("time"), st.sampled_from([0.05, 0.3, 2.0])),
+    st.tuples(st.just("time"), st.sampled_from([0, 0, 0.05, 0.3, 2.0])),
     st.tuples(st.just("block"), st.booleans()),
     st.tuples(st.just("drain")),
 )
@@ -63,13 +64,15 @@ STEPS = st.one_of(
 class RandomScenario:
     """Plays random steps against a port with fake services."""
 
-    def __init__(self, waits: bool) -> None:
+    def __init__(self, waits: bool, budget_bytes: int, is_busy: bool) -> None:
         self.waiting: list[Deferred] = []
-        self.port = GrpcPort(body_timeout=1000)
+        self.port = GrpcPort(body_timeout=1000, client_memory_bytes=budget_bytes)
         self.port._answer = self.answer
         self.waits = waits
         self.client = RawClient(self.port)
         self.next_id = 1
+        if is_busy:
+            self.port.cost_seconds = ticking_clock(4)
 
     def answer(self, _caller: object, _request: object, answer: object) -> object:
         if not self.waits:
@@ -135,28 +138,33 @@ class RandomScenario:
 
 
 @settings(max_examples=100, deadline=None)
-@given(st.lists(STEPS, max_size=30), st.booleans())
-def test_random_frame_sequences_leak_no_state(steps, waits):
-    scenario = RandomScenario(waits)
+@given(
+    st.lists(STEPS, max_size=30),
+    st.booleans(),
+    st.sampled_from([100_000, 1 << 28]),
+    st.booleans(),
+    st.booleans(),
+)
+def test_random_frame_sequences_leak_no_state(
+    steps, waits, budget_bytes, is_busy, settles
+):
+    scenario = RandomScenario(waits, budget_bytes, is_busy)
     connection = scenario.client.client.protocol
     for step in steps:
         scenario.play(step)
-    scenario.port.settle()
+    if settles:
+        scenario.port.settle()
     scenario.client.client.lose()
     scenario.port.settle()
     site = scenario.port.site
     assert not site.connections
     assert not site.calls
     assert not site.deadlines
-    assert not site.stalled_clients
     assert all(each.called for each in scenario.waiting)
     for watch in scenario.port.watches:
         watch.outlet.send(b"unheard")
     layer = connection._layer
-    assert (layer.held_bytes, layer.streams) == (0, {})
-    arrivals = connection._arrivals
-    assert arrivals._small_bytes == 0
-    assert not (arrivals._arriving or arrivals._complete or arrivals._queue)
-    assert not site.admission._admitted
+    assert (layer.stream_bytes, layer.streams, layer.bodies.incomplete) == (0, {}, {})
+    assert_nothing_is_charged(site.admission)
     for counts in site.services.counts:
         assert counts.started == counts.succeeded + sum(counts.failed.values())

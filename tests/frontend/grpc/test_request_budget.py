@@ -6,14 +6,14 @@ from __future__ import annotations
 
 import pytest
 
-from kvd.config import Config
+from kvd.net.admission.scheduler import QUANTUM_SECONDS
 from kvd.net.http2 import frames
 from kvd.net.http2.frames import END_HEADERS, END_STREAM, frame, settings
 from kvd.store.mvcc import messages as pb
 from tests.frontend.grpc.calls import PUT, RANGE, WATCH, GrpcPort, framed
 from tests.net.http2.wire import RawClient, headers
 
-REQUEST_SECONDS = 0.004
+REQUEST_SECONDS = QUANTUM_SECONDS / 2.5
 STREAM_IDS = range(1, 401, 2)
 MESSAGE = framed(pb.PutRequest(key=b"a").SerializeToString())
 
@@ -30,7 +30,7 @@ COMPLETIONS = {
 
 
 class SlowPort(GrpcPort):
-    """A port on whose clock every unary request takes a few milliseconds."""
+    """A port on whose clock every unary request takes over a millisecond."""
 
     def _answer(self, caller, request, answer):
         self.clock.rightNow += REQUEST_SECONDS
@@ -63,11 +63,7 @@ def requests_per_iteration(port):
     counts = []
     while port.is_due:
         before = len(port.requests)
-        port.clock.calls.sort(key=lambda call: call.getTime())
-        for _ in [
-            call for call in port.clock.calls if call.time <= port.clock.rightNow
-        ]:
-            port.run_next_call()
+        port.iterate()
         counts.append(len(port.requests) - before)
     return counts
 
@@ -75,13 +71,14 @@ def requests_per_iteration(port):
 @pytest.mark.parametrize("completion", COMPLETIONS)
 def test_requests_count_toward_the_budget_when_they_complete(completion):
     port = GrpcPort()
+    port.cost_seconds = lambda: len(port.requests) * QUANTUM_SECONDS / 63.5
     prepare_requests(port, completion)()
     counts = [len(port.requests), *requests_per_iteration(port)]
-    assert max(counts) == Config().pipelined_max
+    assert max(counts) == 64
     assert sum(counts) == len(STREAM_IDS)
 
 
-def test_a_request_in_one_write_counts_once():
+def test_cheap_requests_in_one_write_are_served_at_once():
     port = GrpcPort()
     _, complete = COMPLETIONS["whole body"]
     # Repeated headers are short, because they come from the HPACK table.
@@ -93,7 +90,7 @@ def test_a_request_in_one_write_counts_once():
         for id_ in STREAM_IDS
     ]
     RawClient(port).client.send(b"".join(calls))
-    assert len(port.requests) >= Config().pipelined_max - 1
+    assert len(port.requests) == len(STREAM_IDS)
 
 
 @pytest.mark.parametrize("completion", COMPLETIONS)
@@ -111,7 +108,7 @@ def test_connections_that_yielded_share_one_time_limit():
         prepare_requests(port, "empty data", range(1, 21, 2)) for _ in range(20)
     ]:
         complete()
-    assert max(requests_per_iteration(port)) <= 6
+    assert max(requests_per_iteration(port)) <= 3
     assert len(port.requests) == 200
 
 
@@ -132,8 +129,8 @@ def test_messages_of_streaming_calls_yield_by_time():
     assert len(watch.requests) == 100
 
 
-def test_large_parked_requests_start_one_at_a_time():
-    port = GrpcPort()
+def test_held_requests_start_within_the_quantum():
+    port = SlowPort()
     port.range_result = bytes(40 << 20)
     client = RawClient(port)
     client.send(settings({frames.INITIAL_WINDOW_SIZE: 1000}))
@@ -148,6 +145,5 @@ def test_large_parked_requests_start_one_at_a_time():
         )
     assert len(port.requests) == 1
     client.client.send(frames.reset(1, frames.CANCEL))
-    assert len(port.requests) == 2
-    port.settle()
+    assert max(requests_per_iteration(port)) == 3
     assert len(port.requests) == 11

@@ -87,6 +87,7 @@ def test_a_busy_service_gets_one_request_at_a_time(client, port):
     assert len(watch.requests) == 1
     watch.busy = None
     first.callback(None)
+    port.settle()
     assert len(watch.requests) == 3
     assert watch.notified == ["half closed"]
 

@@ -80,7 +80,6 @@ OF_EACH_CLIENT = {
     "header-timeout",
     "body-timeout",
     "idle-timeout",
-    "pipelined-max",
     "stream-backlog-max",
     "json-depth-max",
     "auth-cache-max",

@@ -11,6 +11,7 @@ from twisted.internet.defer import CancelledError, Deferred
 
 from kvd.errors import Unavailable, UnavailableReason
 from kvd.frontend.admin.versions import SERVER_VERSION
+from kvd.net.admission.scheduler import QUANTUM_SECONDS
 from kvd.replica.node.raft_traffic import LatencyStats
 from kvd.store.mvcc import messages as pb
 
@@ -334,6 +335,7 @@ def test_any_host_reaches_klein(port, read):
 
 
 def test_concurrent_large_bodies_are_parsed_one_per_iteration(port):
+    port.cost_seconds = lambda: len(port.member.proposals) * QUANTUM_SECONDS
     clients = [port.connect() for _ in range(4)]
     for number, client in enumerate(clients):
         body = json.dumps({"role": f"r{number}"}) + " " * 300_000

@@ -10,6 +10,7 @@ import pytest
 from kvd.frontend.v2.key_json import event_json_chunks
 from kvd.frontend.v2.watches import ChunkedEvent
 from kvd.store.v2.commands import Command, Op, encode_command
+from tests.admission import ticking_clock
 
 
 def watch(query: str = "", path: str = "/a", version: str = "1.1") -> str:
@@ -242,15 +243,16 @@ def test_reading_client_receives_all_events_of_a_write_burst(port, size):
     assert not ended
 
 
-def test_backlog_schedules_only_one_write_slice(port):
+def test_watch_backlog_queues_only_one_write_task(port):
     client = port.connect().send(watch("stream=true"))
+    port.cost_seconds = ticking_clock()
     for number in range(500):
         command = Command(Op.SET, "/a", f"{number:04000}")
         port.v2.apply(index=1, time_ns=0, body=encode_command(command))
     port.v2.publish()
-    assert len(port.site.watches.scheduler._scheduler) == 2, (
-        "one to write, one to forget"
-    )
+    ((flow,),) = [principal.flows for principal in port.admission.principals]
+    assert len(flow.tasks) == 1
+    assert len(port.site.scheduler.background.tasks) == 1, "clears the event cache"
     port.settle()
     assert client.end == "open"
 

@@ -7,7 +7,6 @@ from weakref import ref
 
 import pytest
 
-from kvd.base.after_reading import AfterReading
 from kvd.errors import Unavailable, UnavailableReason
 from kvd.frontend.v3.audit import Audit
 from kvd.frontend.v3.calls import Caller
@@ -42,6 +41,7 @@ class AuditedPort:
                 port.v3,
                 port.clock,
                 parts={
+                    "admission": port.admission,
                     "wall_time_ns": port.wall_time_ns,
                     "randbelow": lambda limit: next(randoms) % limit,
                 },
@@ -62,7 +62,6 @@ class AuditedPort:
             rpcs=api.rpcs,
             names_of=lambda _transport: (),
             audit=None,
-            after_reading=AfterReading(port.clock),
         )
         port.site.start_serving()
         self.api = api

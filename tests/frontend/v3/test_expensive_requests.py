@@ -26,6 +26,7 @@ from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.machine import V3
 from kvd.store.mvcc.messages import METHODS, PutRequest, Request, TxnRequest
 from kvd.store.mvcc.rpc_errors import RequestRejected
+from tests.admission import step_clock
 from tests.audit_lines import AuditLines
 from tests.client_port import Port
 from tests.frontend.grpc.calls import GrpcClient
@@ -134,6 +135,7 @@ class Member(Port):
                 self.v3,
                 self.clock,
                 parts={"wall_time_ns": self.wall_time_ns},
+                cost_seconds=step_clock(),
                 bcrypt_cost=4,
                 quota_backend_bytes=0,
             ),
@@ -143,7 +145,9 @@ class Member(Port):
             checks=PasswordChecks(threads=self.threads, running_max=4, waiting_max=9),
             secret=b"secret",
         )
-        self.site = Port(clock=self.clock, rpcs=api.rpcs).site
+        port = Port(clock=self.clock, rpcs=api.rpcs)
+        port.cost_seconds = step_clock()
+        self.site = port.site
         for number in range(500):
             put = Request(put=PutRequest(key=b"%d" % number, value=b"value"))
             self.v3.apply(index=1, time_ns=0, body=put.SerializeToString())

@@ -12,6 +12,7 @@ from kvd.frontend.v3 import gateway, gateway_stream
 from kvd.frontend.v3.calls import ChunkedMessage, Rpc
 from kvd.frontend.v3.failures import raise_as_rpc_error
 from kvd.frontend.v3.gateway import PREFIXES
+from kvd.net.admission.scheduler import QUANTUM_SECONDS
 from kvd.net.http.calls import Call, CallRequest
 from kvd.net.http.exchange import Client
 from kvd.store.mvcc import messages as pb
@@ -339,6 +340,7 @@ def test_malformed_grpc_timeout_is_rejected_with_400(port, given):
 
 
 def test_concurrent_large_requests_are_parsed_one_per_iteration(port, service):
+    port.cost_seconds = lambda: len(service.calls) * QUANTUM_SECONDS
     clients = [port.connect() for _ in range(4)]
     for client in clients:
         client.send(post("/v3/kv/range", '{"key":"YQ=="}' + " " * 300_000))
@@ -598,7 +600,8 @@ def test_very_large_stream_response_is_chunked_with_backpressure(
     port.settle()
     output = client.output
     assert len(output) < 200_000, "the rest waits until it reads"
-    assert client.protocol.held_bytes > 1_000_000
+    port.clock.advance(1)
+    assert port.admission.ledger.used_bytes > 1_000_000
     while stream.outlet.blocked:
         client.wire.client_reads()
         port.settle()
@@ -618,7 +621,7 @@ def test_a_client_that_does_not_read_blocks_its_stream_only(port, streams):
     assert client.output
     stream.outlet.send(pb.WatchResponse(watch_id=2).SerializeToString())
     assert not client.wire.written
-    assert client.protocol.held_bytes > 64 << 10
+    assert port.admission.ledger.used_bytes > 0
     client.wire.client_reads()
     assert split_chunks(client.output) == [b'{"result":{"watch_id":"2"}}\n']
     assert stream.events_seen[-1] == "resume"

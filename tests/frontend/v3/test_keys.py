@@ -10,12 +10,13 @@ from twisted.internet.defer import CancelledError
 from twisted.python.failure import Failure
 
 from kvd.errors import Unavailable, UnavailableReason
-from kvd.frontend.v3 import calls, key_responses, key_validation, keys, long_responses
+from kvd.frontend.v3 import calls, key_responses, key_validation, keys
 from kvd.frontend.v3.calls import Caller, ChunkedMessage, service_rpcs
 from kvd.frontend.v3.failures import translate_error
 from kvd.frontend.v3.keys import Keys
 from kvd.frontend.v3.quota import Quota
-from kvd.net.http.exchange import Client
+from kvd.net.admission import scheduler
+from kvd.net.admission.log_budget import LOG_SECONDS
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import ranges, rpc_errors, transaction
 from kvd.store.mvcc.rpc_errors import RequestRejected
@@ -46,7 +47,7 @@ def _small_steps(monkeypatch):
     monkeypatch.setattr(key_responses, "_STEP_RECORDS", 2)
     monkeypatch.setattr(key_responses, "CHUNK_BYTES", 30)
     monkeypatch.setattr(calls, "CHUNK_BYTES", 30)
-    monkeypatch.setattr(long_responses, "_STEPS_AT_ONCE", 1)
+    monkeypatch.setattr(scheduler, "_STEPS_AT_ONCE", 1)
 
 
 def put(harness, key, value=b"", **more):
@@ -110,15 +111,19 @@ def test_serializable_range_is_served_immediately(harness):
     assert harness.start("Txn", txn)[0].responses[0].response_range.count == 1
 
 
-def test_read_only_transaction_is_not_proposed_unless_nested(harness):
+@pytest.mark.parametrize("is_nested", [False, True])
+def test_read_only_transaction_is_linearizable_without_a_log_entry(harness, is_nested):
+    """As in etcd, a nested transaction is linearizable whatever its ranges say."""
     put(harness, b"a")
-    read = operation(range=pb.RangeRequest(key=b"a"))
-    harness.start("Txn", pb.TxnRequest(success=[read]))
-    assert not harness.member.proposals
+    read = operation(range=pb.RangeRequest(key=b"a", serializable=is_nested))
+    txn = pb.TxnRequest(success=[read])
+    if is_nested:
+        txn = pb.TxnRequest(success=[operation(txn=txn)])
+    outcome = harness.start("Txn", txn)
     assert harness.member.reads
-    inner = operation(txn=pb.TxnRequest(success=[read]))
-    harness.start("Txn", pb.TxnRequest(success=[inner]))
-    assert harness.member.proposals
+    assert not (harness.member.proposals or outcome)
+    harness.member.iterate()
+    assert outcome[0].succeeded
 
 
 def test_read_only_transaction_rejects_a_future_revision(harness):
@@ -399,14 +404,15 @@ def send_expensive_txn(harness, monkeypatch):
     """
     for number in range(9):
         put(harness, b"%d" % number)
-    monkeypatch.setattr(keys, "CONCURRENT_TXN_KEYS_MAX", 8)
+    monkeypatch.setattr(keys, "_KEY_SECONDS", LOG_SECONDS / 9)
     compare = pb.Compare(**EVERYTHING, target="VERSION", version=99)
     deletion = operation(delete_range=pb.DeleteRangeRequest(key=b"none"))
 
     def ask(address, *others):
         txn = pb.TxnRequest(compare=[compare, *others], success=[deletion])
         rpc = harness.rpcs["/etcdserverpb.KV/Txn"]
-        return rpc.unary(Caller(Client(address)), txn)
+        with harness.client(address):
+            return rpc.unary(Caller(), txn)
 
     return ask
 
@@ -424,7 +430,7 @@ def test_other_writes_run_between_expensive_transactions(harness, send_expensive
     assert all(response.called for response in responses)
 
 
-def test_expensive_transaction_keeps_its_permit_after_cancellation(
+def test_expensive_transaction_keeps_its_log_budget_after_cancellation(
     harness, send_expensive_txn
 ):
     for _ in range(9):
@@ -450,7 +456,7 @@ def test_failure_of_a_canceled_expensive_transaction_is_handled(
     assert not isinstance(waiting.result, Failure)
 
 
-def test_oversized_expensive_transaction_releases_its_permit(
+def test_oversized_expensive_transaction_releases_its_log_budget(
     harness, send_expensive_txn
 ):
     failures = []
@@ -462,7 +468,9 @@ def test_oversized_expensive_transaction_releases_its_permit(
     assert failures[0].value.rejection == rpc_errors.REQUEST_TOO_LARGE
 
 
-def test_failed_expensive_transaction_releases_its_permit(harness, send_expensive_txn):
+def test_failed_expensive_transaction_releases_its_log_budget(
+    harness, send_expensive_txn
+):
     lost = send_expensive_txn("a")
     lost.addErrback(lambda failure: failure.trap(RequestRejected))
     send_expensive_txn("b")

@@ -363,9 +363,9 @@ def test_unknown_lease_has_ttl_minus_one_and_no_error(service):
 
 def test_lease_that_expires_during_a_ttl_query_has_ttl_minus_one(service):
     service.grant(60, 7)
+    service.leases.seconds_left = lambda _lease_id: succeed(59)
     service.member.read_index = lambda: succeed(service.machine.leases.clear())
     request = LeaseTimeToLiveRequest(ID=7, keys=True)
-    service.leases.clock._certain_until = float("inf")
     assert service.call("LeaseTimeToLive", request).TTL == -1
 
 

@@ -1,4 +1,4 @@
-"""The shared memory limit for large responses, and its permits."""
+"""Large v3 responses reserve memory, and release it however they end."""
 
 from __future__ import annotations
 
@@ -8,89 +8,85 @@ import pytest
 from twisted.internet.defer import CancelledError
 from twisted.internet.task import Clock
 
-from kvd.frontend.v3 import long_responses
-from kvd.frontend.v3.calls import Caller, ChunkedMessage
+from kvd.frontend.v3.calls import ChunkedMessage
+from kvd.frontend.v3.failures import translate_error
 from kvd.frontend.v3.key_responses import list_response
-from kvd.frontend.v3.long_responses import SHORT_MAX, LongResponses
-from kvd.frontend.v3.permits import Permits
-from kvd.net.admission.scheduler import Scheduler
-from kvd.net.http.exchange import Client
+from kvd.frontend.v3.long_responses import SHED_ERROR, LongResponses
+from kvd.net.admission.ledger import SMALL_BYTES
+from kvd.store.mvcc.rpc_errors import Status
+from tests.admission import admission_control
 
-LONG = SHORT_MAX + 1
+SIZE = 1 << 20
 
 
 class ResponseHarness:
-    """
-    Builds equal-sized responses. The limit allows four in total and two per client.
-    """
+    """Builds equal-sized responses, of which one client may have two at a time."""
 
     def __init__(self):
         self.clock = Clock()
-        self.responses = LongResponses(Scheduler(self.clock), self.clock)
+        self.admission = admission_control(self.clock, client_memory_bytes=5 * SIZE)
+        self.ledger = self.admission.ledger
+        self.responses = LongResponses(self.admission, self.clock)
         self.begun = []
-        self.made = {}
+        self.built = {}
 
-    def fetch(self, name, items=LONG, steps=99):
+    def request(self, name, size=SIZE, written=None):
         """Request a response. The first letter of ``name`` is the client's address."""
 
-        def make():
-            for _ in range(steps):
-                yield
+        def steps():
+            yield from [None] * 99
             return ChunkedMessage(3, iter([b"abc"]))
 
         def begin():
             self.begun.append(name)
-            return make()
+            return steps()
 
-        answer = self.responses.make(Caller(Client(name[0])), items, begin)
-        answer.addCallback(lambda response: self.made.update({name: response}))
-        return answer
+        scheduler = self.admission.scheduler
+        scheduler.switch(self.admission.open_flow(name[0]))
+        result = self.responses.build(size, begin, written=written)
+        scheduler.switch(None)
+        return result.addCallback(lambda response: self.built.update({name: response}))
 
     def run(self):
-        self.clock.pump([0] * 9)
+        self.clock.advance(0)
 
 
 @pytest.fixture
-def harness(monkeypatch):
-    monkeypatch.setattr(
-        long_responses, "RETAINED_BYTES_MAX", 4 * long_responses.ITEM_BYTES * LONG
-    )
-    gc.disable()  # permits must not rely on the cycle collector
+def harness():
+    gc.disable()  # releasing memory must not rely on the cycle collector
     yield ResponseHarness()
     gc.enable()
 
 
-def test_a_long_response_waits_until_others_are_sent(harness):
+def test_a_large_response_waits_until_others_are_sent(harness):
     for name in ("a1", "a2", "a3", "b1"):
-        harness.fetch(name)
+        harness.request(name)
     harness.run()
     assert harness.begun == ["a1", "a2", "b1"]
     for name in ("a1", "b1"):
-        assert b"".join(harness.made[name].chunks) == b"abc"
+        assert b"".join(harness.built[name].chunks) == b"abc"
     harness.run()
     assert harness.begun == ["a1", "a2", "b1", "a3"]
 
 
-@pytest.mark.parametrize("when", ["waiting", "being made", "unsent"])
-def test_canceled_response_releases_its_memory_permit(harness, when):
-    given_up = [harness.fetch(f"a{number}") for number in range(40)]
-    if when != "waiting":
-        harness.clock.advance(0)
-    if when == "unsent":
+@pytest.mark.parametrize("are_built", [False, True])
+def test_canceled_responses_release_their_memory(harness, are_built):
+    results = [harness.request(f"a{number}") for number in range(40)]
+    if are_built:
         harness.run()
-        assert len(harness.made) == 2
-    for answer in given_up:
-        answer.addErrback(lambda failure: failure.trap(CancelledError))
-        answer.cancel()
-    harness.made.clear()
+        assert len(harness.built) == 2
+    for result in results:
+        result.addErrback(lambda failure: failure.trap(CancelledError))
+        result.cancel()
+    harness.built.clear()
     harness.run()
-    harness.begun.clear()
-    harness.fetch("a-last")
+    assert harness.ledger.used_bytes == 0
+    harness.request("a-last")
     harness.run()
-    assert "a-last" in harness.made
+    assert "a-last" in harness.built
 
 
-def test_failed_response_releases_its_memory_permit(harness):
+def test_failed_response_releases_its_memory(harness):
     def fail_later():
         yield from [None] * 9
         raise ZeroDivisionError
@@ -100,42 +96,48 @@ def test_failed_response_releases_its_memory_permit(harness):
 
     failures = []
     for begin in (fail, fail_later) * 9:
-        answer = harness.responses.make(Caller(), LONG, begin)
-        answer.addErrback(failures.append)
+        harness.responses.build(SIZE, begin).addErrback(failures.append)
         harness.run()
     assert len(failures) == 18
+    assert harness.ledger.used_bytes == 0
 
 
-def test_small_response_needs_no_memory_permit(harness):
-    harness.fetch("a1")
-    harness.fetch("a2")
-    short = harness.responses.make(
-        Caller(),
-        SHORT_MAX,
-        lambda: list_response(b"", b"\x12", [b"a"]),
+def test_small_response_does_not_wait_for_memory(harness):
+    for _ in range(3):
+        harness.responses.build(SIZE, lambda: (None for _ in range(99)))
+    small = harness.responses.build(
+        SMALL_BYTES, lambda: list_response(b"", b"\x12", [b"a"])
     )
-    assert short == b"\x12\x01a"
+    assert small == b"\x12\x01a"
 
 
-def test_oversized_permit_is_granted_alongside_others():
-    clock = Clock()
-    permits = Permits(clock, 100)
-    given = []
-    permits.fetch("a", 1).addCallback(given.append)
-    permits.fetch("b", 1000).addCallback(given.append)
-    assert len(given) == 2
+def test_response_larger_than_the_budget_is_built_alongside_others(harness):
+    harness.request("a1")
+    harness.request("b1", 100 * SIZE)
+    harness.run()
+    assert sorted(harness.built) == ["a1", "b1"]
 
 
-def test_permit_granted_to_a_canceled_request_is_not_leaked():
-    clock = Clock()
-    permits = Permits(clock, 1)
-    given = []
-    permits.fetch("a", 1).addCallback(given.append)
-    late = permits.fetch("a", 1)
-    late.addErrback(lambda failure: failure.trap(CancelledError))
-    given.pop().end()
-    clock.callLater(0, late.cancel)  # granted, but not delivered yet
-    clock.advance(0)
-    permits.fetch("a", 1).addCallback(given.append)
-    clock.advance(0)
-    assert given
+def test_memory_granted_to_a_canceled_response_is_not_leaked(harness):
+    results = [harness.request(name) for name in ("a1", "a2", "a3")]
+    for result in results:  # The last one is granted, but not notified yet.
+        result.addErrback(lambda failure: failure.trap(CancelledError))
+        result.cancel()
+    harness.run()
+    assert (harness.begun, harness.ledger.used_bytes) == (["a1", "a2"], 0)
+
+
+@pytest.mark.parametrize("written", [0, 7])
+def test_shed_response_of_a_write_says_whether_it_was_applied(harness, written):
+    errors = []
+    harness.admission.scheduler.later = lambda *_: None  # The steps never finish.
+    for number in range(6):
+        harness.request(f"a{number}", written=written).addErrback(
+            lambda failure: errors.append(translate_error(failure.value))
+        )
+    harness.run()
+    if written:
+        assert errors[0].status == Status.UNKNOWN
+        assert "was applied at revision 7" in errors[0].text
+    else:
+        assert errors[0] == SHED_ERROR

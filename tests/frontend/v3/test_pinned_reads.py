@@ -12,6 +12,7 @@ from kvd.frontend.v3.keys import Keys
 from kvd.frontend.v3.maintenance import Maintenance
 from kvd.frontend.v3.pinned_reads import CHECK_SECONDS, GRACE_SECONDS
 from kvd.frontend.v3.quota import Quota
+from kvd.net.admission import ledger
 from kvd.store.bbolt.export import export_database
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.mvcc import messages as pb
@@ -26,9 +27,7 @@ WRITE = pb.RequestOp(request_put=pb.PutRequest(key=b"written"))
 
 
 class Store(ServiceHarness):
-    """
-    A KV service in which every range over an interval needs the single memory permit.
-    """
+    """A KV service in which every range over an interval has to reserve memory."""
 
     def __init__(self):
         super().__init__(quota_backend_bytes=QUOTA_BYTES)
@@ -37,8 +36,19 @@ class Store(ServiceHarness):
         for key in (b"a", b"b"):
             self.call("Put", pb.PutRequest(key=key))
 
-    def take_permit(self):
-        return self.context.responses._permits.fetch("", 1).result
+    def take_all_memory(self):
+        """Make ranges wait until the returned reservation is released."""
+        ledger = self.context.admission.ledger
+        memory = ledger.reserve(self.scheduler.flow, None)
+        memory.acquire(ledger.budget_bytes // 2)
+        return memory
+
+    def hold_steps(self):
+        """Simulate a long scheduler queue; return the list of the tasks that wait."""
+        queued = []
+        self.scheduler.later = lambda task, _flow=None: queued.append(task)
+        self.scheduler.has_time = lambda _size=0: False
+        return queued
 
     def overwrite_and_compact(self, megabytes):
         for _ in range(megabytes + 1):
@@ -57,28 +67,34 @@ class Store(ServiceHarness):
         return self.v3.size - self.v3.live_size
 
 
+def run(queued):
+    while queued:
+        queued.pop(0)()
+
+
 @pytest.fixture
 def store(monkeypatch):
-    monkeypatch.setattr(long_responses, "RETAINED_BYTES_MAX", 1)
-    monkeypatch.setattr(long_responses, "SHORT_MAX", 1)
+    for module in (long_responses, ledger):
+        monkeypatch.setattr(module, "SMALL_BYTES", 1)
     gc.disable()  # the revision must be released without a garbage collection
     yield Store()
     gc.enable()
 
 
 def test_a_waiting_transaction_is_aborted_before_the_quota_is_reached(store):
-    _permit = store.take_permit()
+    queued = store.hold_steps()
     outcome = store.start("Txn", pb.TxnRequest(success=[READ]))
     store.overwrite_and_compact(5)
     assert store.history_bytes() > 4 << 20
     store.clock.advance(CHECK_SECONDS)
     assert outcome == [rpc_errors.COMPACTED]
+    run(queued)
     assert store.history_bytes() == 0
     assert not store.clock.getDelayedCalls()
 
 
 def test_a_waiting_transaction_has_a_grace_period_while_there_is_space(store):
-    _permit = store.take_permit()
+    queued = store.hold_steps()
     outcome = store.start("Txn", pb.TxnRequest(success=[READ]))
     store.clock.pump([GRACE_SECONDS] * 3)  # nothing is compacted yet
     store.overwrite_and_compact(1)
@@ -86,29 +102,31 @@ def test_a_waiting_transaction_has_a_grace_period_while_there_is_space(store):
     assert not outcome
     store.clock.advance(1)
     assert outcome == [rpc_errors.COMPACTED]
+    run(queued)
     assert store.history_bytes() == 0
 
 
 def test_a_read_that_finishes_in_the_grace_period_sees_its_revision(store):
-    permit = store.take_permit()
+    queued = store.hold_steps()
     outcome = store.start("Txn", pb.TxnRequest(success=[READ]))
     store.overwrite_and_compact(1)
     store.clock.advance(CHECK_SECONDS)
     store.history_bytes()
-    permit.end()
+    run(queued)
     store.clock.advance(0)
     assert [kv.value for kv in outcome[0].responses[0].response_range.kvs] == [b"", b""]
     assert not store.clock.getDelayedCalls()
 
 
 def test_an_aborted_transaction_that_wrote_says_that_it_was_applied(store):
-    _permit = store.take_permit()
+    queued = store.hold_steps()
     outcome = store.start("Txn", pb.TxnRequest(success=[WRITE, READ]))
     store.member.iterate()
     store.overwrite_and_compact(5)
     store.clock.advance(CHECK_SECONDS)
     assert outcome[0].status == Status.UNKNOWN
     assert "was applied at revision 4" in outcome[0].text
+    run(queued)
     assert store.history_bytes() == 0
 
 
@@ -120,10 +138,8 @@ class Outlet:
 
 
 @pytest.mark.parametrize("method", ["Range", "RangeStream", "Txn"])
-def test_read_delayed_by_a_long_slice_queue_is_aborted(store, method):
-    queued = []
-    store.scheduler.later = queued.append
-    store.scheduler.has_time = lambda _size: False
+def test_read_delayed_by_a_long_scheduler_queue_is_aborted(store, method):
+    queued = store.hold_steps()
     request = pb.RangeRequest(key=b"\0", range_end=b"\0", serializable=True, revision=3)
     if method == "RangeStream":
         outcome = []
@@ -136,14 +152,14 @@ def test_read_delayed_by_a_long_slice_queue_is_aborted(store, method):
     assert store.history_bytes() > 4 << 20
     store.clock.advance(CHECK_SECONDS)
     assert outcome == [rpc_errors.COMPACTED]
-    queued.pop()()
+    run(queued)
     assert store.history_bytes() == 0
 
 
-@pytest.mark.parametrize("method", ["Range", "RangeStream"])
-def test_a_range_that_waits_for_a_permit_pins_nothing_and_is_not_aborted(store, method):
+@pytest.mark.parametrize("method", ["Range", "RangeStream", "Txn"])
+def test_a_read_that_waits_for_memory_pins_nothing_and_is_not_aborted(store, method):
     store.overwrite_and_compact(0)  # a large value, so that the response is long
-    permit = store.take_permit()
+    memory = store.take_all_memory()
     if method == "RangeStream":
         outcome = []
         rpc = store.rpcs["/etcdserverpb.KV/RangeStream"]
@@ -151,13 +167,14 @@ def test_a_range_that_waits_for_a_permit_pins_nothing_and_is_not_aborted(store, 
         outlet.blocked = True
         rpc.open(Caller(), outlet).received(EVERYTHING)
     else:
-        outcome = store.start(method, EVERYTHING)
+        txn = pb.TxnRequest(success=[READ])
+        outcome = store.start(method, txn if method == "Txn" else EVERYTHING)
     store.overwrite_and_compact(1)
     assert store.history_bytes() == 0
     store.clock.pump([CHECK_SECONDS, 2 * GRACE_SECONDS])
     assert not outcome
-    if method == "Range":
-        permit.end()
+    if method != "RangeStream":
+        memory.release()
         store.clock.advance(0)
         assert outcome[0].header.revision == store.v3.revision
 

@@ -50,9 +50,11 @@ def test_full_store_rejects_puts_until_the_alarm_is_disarmed():
     size = harness.v3.size
     assert size < 3000
     txn = pb.TxnRequest(success=[pb.RequestOp(request_put=PUT)])
-    grant = pb.LeaseGrantRequest(TTL=60)
     for method, request in (("Put", PUT), ("Txn", txn)):
         assert call_or_error(harness, method, request) == rpc_errors.NO_SPACE
+    grant = pb.Request(lease_grant=pb.LeaseGrantRequest(ID=1, TTL=60))
+    granted = harness.v3.apply(index=1, time_ns=0, body=grant.SerializeToString())
+    assert granted == rpc_errors.NO_SPACE
     # Requests that free space still succeed.
     assert (
         call_or_error(harness, "DeleteRange", pb.DeleteRangeRequest(key=b"a")).deleted
@@ -67,7 +69,7 @@ def test_full_store_rejects_puts_until_the_alarm_is_disarmed():
     harness.member.propose("v3", pb.Request(alarm=disarm).SerializeToString())
     harness.member.iterate()
     assert isinstance(call_or_error(harness, "Put", PUT), pb.PutResponse)
-    assert grant.TTL == 60
+    harness.check_lease()
 
 
 def change(harness, **request):

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 
 from kvd.frontend.v3.calls import Caller, service_rpcs
@@ -10,6 +12,7 @@ from kvd.frontend.v3.quota import Quota
 from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.mvcc import messages as pb
 from kvd.store.state_machine import IncrementalApply, run_to_completion
+from tests.admission import step_clock, ticking_clock
 from tests.frontend.v3.harness import ServiceHarness
 from tests.reactor_timing import count_executed_lines
 
@@ -26,16 +29,20 @@ def apply(harness, **request):
     )
 
 
-@pytest.fixture
-def harness():
+def make_harness(cost_seconds=None):
     """A store with 200 keys under the prefix, and 200 other keys that came later."""
-    harness = ServiceHarness()
+    harness = ServiceHarness(cost_seconds)
     service = Keys(harness.context, Quota(harness.context), harness.authorization)
     harness.rpcs = service_rpcs("etcdserverpb.KV", service)
     for prefix in (b"a", b"x"):
         puts = [pb.PutRequest(key=b"%b%d" % (prefix, number)) for number in range(200)]
         apply(harness, txn=txn_of([pb.RequestOp(request_put=put) for put in puts]))
     return harness
+
+
+@pytest.fixture
+def harness():
+    return make_harness(step_clock())
 
 
 def txn_of(operations):
@@ -51,12 +58,12 @@ def read(**fields):
 
 
 def longest_step_lines(harness):
-    """
-    Run the queued time slices, and return the most lines that one of them executed.
-    """
-    queue, longest = harness.scheduler._scheduler, 0
-    while queue:
-        longest = max(longest, count_executed_lines(queue.popleft()))
+    """Run the queued work, and return the most lines that one iteration executed."""
+    longest = 0
+    while harness.clock.calls and harness.clock.calls[0].getTime() == 0:
+        call = harness.clock.calls.pop(0)
+        lines = count_executed_lines(partial(call.func, *call.args))
+        longest = max(longest, lines)
     return longest
 
 
@@ -72,9 +79,13 @@ def longest_step_lines(harness):
     ],
     ids=["limit", "count", "empty", "missing key", "nested", "nested keys"],
 )
-def test_the_ranges_of_a_transaction_are_evaluated_in_steps(harness, txn):
+@pytest.mark.parametrize("writes", [False, True])
+def test_the_ranges_of_a_transaction_are_evaluated_in_steps(harness, txn, writes):
+    if writes:
+        write = pb.RequestOp(request_put=pb.PutRequest(key=b"x"))
+        txn = pb.TxnRequest(success=txn.success, failure=[write])
     outcome = harness.start("Txn", txn)
-    if harness.member.proposals:
+    if writes:
         ((waiting, _, _),) = harness.member.proposals
         applied = AppliedResult(1, 1, apply(harness, txn=txn))
         assert count_executed_lines(lambda: waiting.callback(applied)) < STEP_LINES_MAX
@@ -84,7 +95,8 @@ def test_the_ranges_of_a_transaction_are_evaluated_in_steps(harness, txn):
     assert len(outcome[0].responses) == len(txn.success)
 
 
-def test_concurrent_responses_share_one_iterations_budget(harness):
+def test_concurrent_responses_share_one_iterations_budget():
+    harness = make_harness(ticking_clock())
     request = pb.RangeRequest(**PREFIX, revision=OLD_REVISION, serializable=True)
     responses = [
         harness.rpcs["/etcdserverpb.KV/Range"].unary(Caller(), request)
@@ -94,7 +106,7 @@ def test_concurrent_responses_share_one_iterations_budget(harness):
     assert sum(isinstance(response, bytes) for response in responses) <= 32
 
 
-def test_a_transaction_that_reads_a_few_keys_never_waits_for_a_slice(harness):
+def test_a_transaction_that_reads_a_few_keys_is_never_queued(harness):
     txn = txn_of([read(key=b"a1", serializable=True)] * 8)
     for _ in range(100):
         assert len(harness.start("Txn", txn)[0].responses) == 8

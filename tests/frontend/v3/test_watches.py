@@ -9,6 +9,7 @@ import pytest
 from kvd.errors import WatchersFailed
 from kvd.frontend.v3 import watch_responses, watches
 from kvd.frontend.v3.calls import Caller, ChunkedMessage, encoded_size, join_chunks
+from kvd.frontend.v3.long_responses import SHED_ERROR
 from kvd.frontend.v3.watches import PROGRESS_SECONDS, SHORT_PREVIOUS, Watches
 from kvd.net.http.exchange import Client
 from kvd.store.mvcc import messages as pb
@@ -43,8 +44,8 @@ class Outlet:
 class WatchHarness:
     """A store and a watch call, with shorthand methods for writing and watching."""
 
-    def __init__(self):
-        self.asked = ServiceHarness(watchers_max=600)
+    def __init__(self, **options):
+        self.asked = ServiceHarness(watchers_max=600, **options)
         self.v3 = self.asked.v3
         self.clock = self.asked.clock
         self.service = Watches(self.asked.context, self.asked.authorization)
@@ -597,8 +598,7 @@ def test_blocked_client_cannot_send_further_watch_requests(harness):
     assert harness.request_progress() is None
 
 
-def test_watcher_count_and_total_key_size_are_limited(monkeypatch):
-    monkeypatch.setattr(watches, "INTERVAL_BYTES_MAX", 6_000)
+def test_watcher_count_is_limited():
     harness = WatchHarness()
     for _ in range(600):
         harness.watch()
@@ -606,9 +606,23 @@ def test_watcher_count_and_total_key_size_are_limited(monkeypatch):
     too_many = (-1, "canceled etcdserver: too many watchers")
     assert harness.take_responses()[-2:] == [(599, "created"), too_many]
     harness.cancel(5)
-    harness.watch(b"x" * 5_000)
     harness.watch()
-    assert harness.take_responses() == [(5, "canceled "), too_many, (600, "created")]
+    assert harness.take_responses() == [(5, "canceled "), (600, "created")]
+
+
+def test_watch_call_whose_keys_exceed_the_memory_budget_is_shed():
+    harness = WatchHarness(client_memory_bytes=1 << 20)
+    outlet, other = harness.open()
+    other.received(pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"a")))
+    for _ in range(10):
+        harness.watch(b"x" * 50_000)
+    harness.iterate()
+    assert not harness.outlet.ended
+    harness.watch(b"x" * 50_000)
+    harness.iterate()
+    assert (harness.outlet.ended, outlet.ended) == ([SHED_ERROR], [])
+    assert harness.service.watcher_count == 1
+    assert harness.service.ledger.used_bytes == watches.WATCHER_BYTES + 3
 
 
 def test_one_address_can_take_only_half_of_the_free_watcher_slots(harness):

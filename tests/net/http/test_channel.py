@@ -7,6 +7,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import INegotiated
 from zope.interface import alsoProvides
 
+from kvd.net.admission.scheduler import QUANTUM_SECONDS
 from kvd.net.http.exchange import Response
 
 FORM = "Content-Type: application/x-www-form-urlencoded\r\n"
@@ -43,9 +44,11 @@ def test_responses_of_one_iteration_are_sent_in_one_write(port):
     assert client.wire.writes == 1
 
 
-def test_connection_yields_after_pipelined_max_requests(make_port, read):
-    port = make_port(pipelined_max=4)
-    client = port.connect().send(get() * 10)
+def test_pipelined_requests_yield_when_the_quantum_is_used_up(port, read):
+    client = port.connect()
+    principal = port.admission.principals[0]
+    port.cost_seconds = lambda: principal.requests * QUANTUM_SECONDS / 3.5
+    client.send(get() * 10)
     assert len(read(client.output)) == 4
     client.send(get())
     assert client.output == b""
@@ -55,9 +58,11 @@ def test_connection_yields_after_pipelined_max_requests(make_port, read):
     assert client.send(get()).output
 
 
-def test_connection_does_not_yield_at_exactly_pipelined_max(make_port, read):
-    port = make_port(pipelined_max=4)
-    client = port.connect().send(get() * 4)
+def test_connection_does_not_yield_after_its_last_pipelined_request(port, read):
+    client = port.connect()
+    (principal,) = port.admission.principals
+    port.cost_seconds = lambda: principal.requests * QUANTUM_SECONDS / 3.5
+    client.send(get() * 4)
     assert len(read(client.output)) == 4
     assert not port.clock.getDelayedCalls()
 

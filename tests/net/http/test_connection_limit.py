@@ -30,7 +30,7 @@ def test_an_address_with_all_connections_makes_room_for_others(make_port):
     for client in (*greedy, *others):
         client.lose()
     assert not port.site.connections
-    assert not port.site._shares._of
+    assert not port.site._by_address._by_address
 
 
 def test_many_addresses_with_one_connection_each_lose_none(make_port):

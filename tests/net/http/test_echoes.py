@@ -7,6 +7,7 @@ import pytest
 from kvd.store.membership.members import MemberRecord
 from kvd.store.v2.accounts import PutRole, PutUser
 from kvd.store.v2.permissions import Permissions
+from tests.admission import step_clock
 from tests.frontend.v2.accounts import HASH, apply_auth_change
 from tests.reactor_timing import ITERATION_MAX_MS, IterationRunner, longest_iteration_ms
 
@@ -23,6 +24,7 @@ def longest_request_iteration_ms(
     def run(turn: IterationRunner) -> None:
         port = make_port(**options)
         prepare(port)
+        port.cost_seconds = step_clock()
         client = port.connect()
         turn(lambda: client.send(data))
         turn(port.member.iterate)

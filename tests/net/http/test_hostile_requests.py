@@ -13,6 +13,7 @@ from typing import Self
 
 import pytest
 
+from tests.admission import step_clock
 from tests.frontend.v2.accounts import enable_auth
 from tests.reactor_timing import (
     ITERATION_MAX_MS,
@@ -48,6 +49,7 @@ def longest_request_iteration_ms(
 
     def run(turn: IterationRunner) -> None:
         port = make_port()
+        port.cost_seconds = step_clock()
         if guarded:
             enable_auth(port)
         client = port.connect()
@@ -55,6 +57,8 @@ def longest_request_iteration_ms(
         for at in range(0, len(data), READ):
             if client.end == "open":
                 turn(lambda: client.send(data[at : at + READ]))
+            while port.is_due and not client.wire.reading:
+                turn(port.run_next_call)
         member, threads = port.member, port.threads
         while (
             member.proposals

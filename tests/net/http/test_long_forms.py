@@ -15,7 +15,7 @@ from kvd.net.http import long_forms
 from kvd.net.http.exchange import Request
 from kvd.net.http.headers import HeaderBlockCache
 from kvd.net.http.query import add_fields
-from tests.admission import admission_control, ticking_clock
+from tests.admission import admission_control, step_clock, ticking_clock
 
 FORM = "Content-Type: application/x-www-form-urlencoded\r\n"
 BLOCK = HeaderBlockCache(count_max=9).parse(
@@ -71,8 +71,11 @@ def test_query_parameters_are_merged_with_a_large_form(port, read):
 
 
 def test_other_clients_are_served_while_a_large_form_is_parsed(port):
-    slow = port.connect().send(put())
-    assert port.connect().send(GET).output.startswith(b"HTTP/1.1 404 ")
+    port.cost_seconds = step_clock()
+    slow = port.connect("slow").send(put())
+    other = port.connect("other").send(GET)
+    port.iterate()
+    assert other.output.startswith(b"HTTP/1.1 404 ")
     assert not port.member.proposals
     assert not slow.output
     port.settle()

@@ -8,6 +8,7 @@ import pytest
 
 from kvd.frontend.v2.key_json import event_json
 from kvd.store.v2.commands import Command, Op, encode_command
+from tests.admission import step_clock
 from tests.client_port import NOW_NS
 
 LONG = "\x01<é\udcff" * 50_000
@@ -32,14 +33,14 @@ def expected_body(port, path: str, **how: bool) -> bytes:
 
 
 @pytest.fixture
-def large_port(make_port, monkeypatch):
+def large_port(make_port):
     """
     A port whose store has one large value and a directory with many keys.
 
-    Each reactor iteration renders only two scheduler.
+    Each reactor iteration renders only a few chunks.
     """
-    monkeypatch.setattr("kvd.net.http.scheduler.TURN_BYTES", 64 << 10)
     port = make_port()
+    port.cost_seconds = step_clock()
     put(port, "/a", LONG)
     for number in range(KEYS):
         put(port, f"/d/{number % 7}/{number}", "1")
@@ -157,11 +158,12 @@ def test_listing_is_consistent_despite_concurrent_writes(large_port, read, query
 
 def test_other_clients_are_served_during_a_large_response(large_port):
     client = large_port.connect().send(get("/?recursive=true"))
-    other = large_port.connect()
+    other = large_port.connect("other")
     served = 0
-    while large_port.is_due:
-        assert other.send(get("/d")).output.startswith(b"HTTP/1.1 200")
-        large_port.run_next_call()
+    while not client.wire.written.endswith(b"\r\n0\r\n\r\n"):
+        other.send(get("/d/0/0"))
+        large_port.iterate()
+        assert other.output.startswith(b"HTTP/1.1 200")
         served += 1
     assert served > 3
     assert client.output.endswith(b"0\r\n\r\n")

@@ -1,4 +1,4 @@
-"""Clients that do not finish what they send, or do not take what they are sent."""
+"""HTTP/1 clients that do not finish their requests or do not read their responses."""
 
 from __future__ import annotations
 
@@ -6,7 +6,8 @@ import tracemalloc
 
 import pytest
 
-from kvd.net.http import admission, stalled_clients
+from kvd.config import Config
+from kvd.net.admission.ledger import SCARCE_PROGRESS_SECONDS
 from kvd.store.v2.commands import Command, Op, encode_command
 
 FORM = "Content-Type: application/x-www-form-urlencoded\r\n"
@@ -18,7 +19,7 @@ def head(size: int) -> str:
 
 
 def store(port, value: str) -> None:
-    """Without a request."""
+    """Store a value without a request."""
     body = encode_command(Command(Op.SET, "/a", value))
     port.v2.apply(index=1, time_ns=0, body=body)
     port.v2.publish()
@@ -27,16 +28,16 @@ def store(port, value: str) -> None:
 GET = "GET /v2/keys/a HTTP/1.1\r\nHost: k\r\n\r\n"
 
 
-# -- what arrives ----------------------------------------------------------------------
+# -- Requests --------------------------------------------------------------------------
 
 
-def test_large_bodies_wait_unread_and_small_ones_do_not(port, read):
-    size = 8 * MIB
-    first = [port.connect(host).send(head(size) + "value=") for host in "abc"]
+def test_large_bodies_wait_for_memory_and_small_ones_do_not(make_port, read):
+    port, size = make_port(client_memory_bytes=50 * MIB), 8 * MIB
+    first = [port.connect().send(head(size) + "value=") for _ in range(3)]
     waiting = port.connect().send(head(size) + "value=")
     assert all(client.wire.reading for client in first)
     assert not waiting.wire.reading
-    assert waiting not in port.site.deadlines
+    assert waiting.protocol not in port.site.deadlines
     small = port.connect().send(head(7) + "value=")
     assert small.wire.reading
     small.send("1")
@@ -50,9 +51,10 @@ def test_large_bodies_wait_unread_and_small_ones_do_not(port, read):
     assert read(waiting.output)[0].status == 200
 
 
-def test_a_client_that_waits_to_go_on_is_told_when_there_is_room(port):
-    first = port.connect("a").send(head(10 * MIB))
-    other = port.connect("b").send(head(10 * MIB))
+def test_100_continue_is_sent_once_memory_is_granted(make_port):
+    port = make_port(client_memory_bytes=50 * MIB)
+    first = port.connect().send(head(10 * MIB))
+    other = port.connect().send(head(10 * MIB))
     data = head(10 * MIB).replace("\r\n\r\n", "\r\nExpect: 100-continue\r\n\r\n")
     waiting = port.connect().send(data)
     assert waiting.output == b""
@@ -62,28 +64,40 @@ def test_a_client_that_waits_to_go_on_is_told_when_there_is_room(port):
     assert other.end == "open"
 
 
-def test_a_body_that_lacks_a_byte_is_refused_once_others_wait(port, read):
-    size = 10 * MIB
-    slow = [port.connect(host).send(head(size) + "value=") for host in "ab"]
+def test_stalled_body_gets_408_once_other_requests_wait(make_port, read):
+    port, size = make_port(client_memory_bytes=50 * MIB), 10 * MIB
+    slow = [port.connect().send(head(size) + "value=") for _ in range(2)]
     port.clock.pump([1] * 30)
     assert all(client.end == "open" for client in slow)
-    honest = port.connect("c").send(head(size) + "value=")
+    honest = port.connect().send(head(size) + "value=")
     assert not honest.wire.reading
-    port.clock.pump([1] * 2)
-    assert all(client.output.startswith(b"HTTP/1.1 408 ") for client in slow)
+    port.clock.advance(1)
+    assert slow[0].output.startswith(b"HTTP/1.1 408 ")
     assert honest.wire.reading
     honest.send("x" * (size - 6))
     port.settle()
     assert read(honest.output)[0].status == 201
 
 
-def test_a_long_head_that_does_not_end_needs_room_too(port):
+def test_stalled_bodies_do_not_delay_the_body_of_another_client(make_port, read):
+    port, size = make_port(client_memory_bytes=50 * MIB), 10 * MIB
+    for _ in range(9):
+        port.connect("slow").send(head(size) + "value=")
+    honest = port.connect("honest").send(head(size) + "value=")
+    assert honest.wire.reading
+    honest.send("x" * (size - 6))
+    port.settle()
+    assert read(honest.output)[0].status == 201
+
+
+def test_incomplete_large_headers_wait_for_memory(make_port):
+    port = make_port(client_memory_bytes=63 * Config().header_bytes_max)
     begun = "GET /version HTTP/1.1\r\nX: " + "y" * 20_000
-    clients = [port.connect(f"{host}").send(begun) for host in range(32)]
+    clients = [port.connect().send(begun) for _ in range(32)]
     assert [client.wire.reading for client in clients] == [True] * 31 + [False]
     clients[0].send("\r\nHost: k\r\n\r\n")
-    assert clients[0].output.startswith(b"HTTP/1.1 200")
     port.settle()
+    assert clients[0].output.startswith(b"HTTP/1.1 200")
     assert clients[-1].wire.reading
 
 
@@ -96,10 +110,10 @@ def test_an_unneeded_body_is_not_kept(port, read):
     assert read(client.output)[0].status == 200
 
 
-# -- what is not taken -----------------------------------------------------------------
+# -- Responses -------------------------------------------------------------------------
 
 
-def test_a_client_that_takes_nothing_is_cut_off_in_the_end(make_port):
+def test_client_that_reads_nothing_is_aborted_after_body_timeout(make_port):
     port = make_port(body_timeout=60_000)
     store(port, "x" * 200_000)
     client = port.connect()
@@ -111,10 +125,10 @@ def test_a_client_that_takes_nothing_is_cut_off_in_the_end(make_port):
     port.clock.pump([1] * 4)
     assert client.end == "aborted"
     client.lose()
-    assert not port.site.stalled_clients
+    assert port.admission.ledger.used_bytes == 0
 
 
-def test_a_client_that_takes_a_little_now_and_then_is_not_cut_off(make_port):
+def test_client_that_reads_slowly_is_not_aborted(make_port):
     port = make_port(body_timeout=60_000)
     store(port, "x" * 900_000)
     client = port.connect()
@@ -130,7 +144,7 @@ def test_a_client_that_takes_a_little_now_and_then_is_not_cut_off(make_port):
 
 
 @pytest.mark.parametrize("query", ["wait=true", "wait=true&stream=true"])
-def test_a_watch_without_events_may_last_for_ever(make_port, query):
+def test_a_watch_without_events_never_times_out(make_port, query):
     port = make_port(body_timeout=60_000)
     client = port.connect().send(GET.replace("/a", f"/a?{query}"))
     assert client.output
@@ -138,7 +152,7 @@ def test_a_watch_without_events_may_last_for_ever(make_port, query):
     assert client.end == "open"
 
 
-def test_a_stream_whose_reader_is_stalled_is_cut_off(make_port):
+def test_streaming_watch_with_a_stalled_client_is_aborted(make_port):
     port = make_port(body_timeout=60_000)
     client = port.connect().send(GET.replace("/a", "/a?wait=true&stream=true"))
     client.wire.capacity = 0
@@ -149,8 +163,8 @@ def test_a_stream_whose_reader_is_stalled_is_cut_off(make_port):
     assert port.v2.stats.watchers == 0
 
 
-def test_with_too_much_untaken_the_longest_stalled_are_cut_off_soon(port, monkeypatch):
-    monkeypatch.setattr(stalled_clients, "BYTES_MAX", 1_500_000)
+def test_longest_stalled_clients_are_aborted_soon_when_memory_is_scarce(make_port):
+    port = make_port(client_memory_bytes=3_000_000)
     store(port, "x" * 500_000)
     clients = []
     for _ in range(4):
@@ -162,7 +176,7 @@ def test_with_too_much_untaken_the_longest_stalled_are_cut_off_soon(port, monkey
         clients.append(client)
     port.clock.pump([1] * 2)
     assert [client.end for client in clients] == ["open"] * 4
-    port.clock.pump([1] * 8)
+    port.clock.pump([1] * int(2 * SCARCE_PROGRESS_SECONDS))
     assert [client.end for client in clients] == ["aborted"] * 2 + ["open"] * 2
 
 
@@ -189,11 +203,11 @@ def test_stalled_clients_of_one_long_value_share_its_memory(port, target):
         held, _ = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
-    assert len(port.site.stalled_clients) == 30
+    assert len(port.site._blocked) == 30
     assert held < 12 * MIB  # one for each would be 120
 
 
-def test_a_connection_that_closes_does_not_wait_for_its_client_for_ever(make_port):
+def test_a_connection_that_closes_does_not_wait_for_its_client_forever(make_port):
     port = make_port(body_timeout=60_000)
     client = port.connect()
     client.send("GET /version HTTP/1.1\r\nHost: k\r\nConnection: close\r\n\r\n")
@@ -202,5 +216,6 @@ def test_a_connection_that_closes_does_not_wait_for_its_client_for_ever(make_por
     assert client.end == "aborted"
 
 
-def test_the_limits_leave_room_for_a_request_of_any_usual_size():
-    assert admission.BYTES_MAX >= 3 * 10 * MIB
+def test_default_budget_admits_several_requests_of_the_maximum_size(port):
+    clients = [port.connect().send(head(Config().request_bytes_max)) for _ in range(3)]
+    assert all(client.wire.reading for client in clients)

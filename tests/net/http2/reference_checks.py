@@ -5,18 +5,15 @@ from __future__ import annotations
 from h2.config import H2Configuration
 from h2.connection import H2Connection
 from h2.exceptions import ProtocolError
+from twisted.internet.task import Clock
 
-from kvd.net.admission.shared_limit import SharedLimit
-from kvd.net.http.admission import Admission
 from kvd.net.http2 import frames
-from kvd.net.http2.answer_memory import AnswerMemory
-from kvd.net.http2.arrivals import Arrivals
 from kvd.net.http2.frame_layer import FrameLayer
 from kvd.net.http2.frames import HeaderFrame
 from kvd.net.http2.header_encoder import block
-from kvd.net.http2.places import ALL_COUNT, Places
 from kvd.net.http2.request_headers import RequestHeaders
 from kvd.net.http2.stream import Stream, StreamReceiver
+from tests.admission import admission_control
 from tests.net.http2.wire import read_frames
 
 EMPTY = HeaderFrame(block(200, []), ends_stream=True)
@@ -49,20 +46,17 @@ class RecordingReceiver(StreamReceiver):
         self.lost.append(stream.id)
 
 
-def make_layer(
-    listener: RecordingReceiver | None = None, seconds: list[float] | None = None
-) -> FrameLayer:
-    """Create a frame layer without a connection. ``seconds[0]`` is the current time."""
-    time = seconds or [0.0]
-    admission = Admission(lambda: time[0], lambda each: each.resume())
+def make_layer(listener: RecordingReceiver) -> FrameLayer:
+    """Create a frame layer without a connection."""
+    clock = Clock()
+    admission = admission_control(clock)
     return FrameLayer(
-        (listener or RecordingReceiver()).route,
-        Arrivals(admission, "1"),
-        places=Places(SharedLimit(ALL_COUNT), "1", 100),
-        memory=AnswerMemory(),
-        pipelined_max=100,
+        listener.route,
+        admission,
+        admission.open_flow("1"),
+        streams_max=100,
         flush=lambda: None,
-        seconds=lambda: time[0],
+        seconds=clock.seconds,
     )
 
 

@@ -7,13 +7,14 @@ import gc
 import pytest
 
 from kvd.frontend.v3.calls import ChunkedMessage
-from kvd.net.http.stalled_clients import BUSY_SECONDS
+from kvd.net.admission.ledger import BACKLOG_BYTES_MAX, SCARCE_PROGRESS_SECONDS
+from kvd.net.admission.scheduler import QUANTUM_SECONDS
 from kvd.net.http2 import frames
-from kvd.net.http2.answer_memory import ALL_BYTES_MAX, HELD_BYTES_MAX
-from kvd.net.http2.connection import STREAMS_PER_SLICE, WAITING_FRAMES_MAX
+from kvd.net.http2.connection import WAITING_FRAMES_MAX
 from kvd.net.http2.frame_layer import OVERHEAD_FRAMES_PER_SECOND
 from kvd.net.http2.frames import END_HEADERS, SETTING, frame, settings, window_update
 from kvd.net.http2.stream import Stream
+from tests.admission import ticking_clock
 from tests.frontend.grpc.calls import PUT, RANGE, WATCH, GrpcPort
 from tests.net.http2.wire import REQUEST, RawClient, block, headers
 
@@ -26,6 +27,7 @@ CALL = [
 ]
 PING = frame(frames.PING, 0, 0, bytes(8))
 EMPTY = frame(frames.DATA, 0, 1)
+MIB = 1 << 20
 
 
 def is_enhance_your_calm(said: list) -> bool:
@@ -108,14 +110,17 @@ def test_concurrent_streams_are_limited(make_port):
     assert client.send(headers(203))[0].kind == frames.HEADERS
 
 
-def test_large_headers_count_as_several_streams(make_port):
-    client = RawClient(make_port(max_concurrent_streams=100))
-    long = [*WAIT, ("a", "b" * 10_000)]
-    said = client.send(b"".join([headers(2 * item + 1, long) for item in range(100)]))
-    assert [item.kind for item in said[:16]] == [frames.HEADERS] * 16
-    assert {item.kind for item in said[20:]} == {frames.RST_STREAM}
-    client.send(frames.reset(1, frames.CANCEL), frames.reset(3, frames.CANCEL))
-    assert client.send(headers(201, long))[0].kind == frames.HEADERS
+def test_headers_of_open_streams_are_charged_to_their_connection(make_port):
+    port = make_port(client_memory_bytes=MIB // 4)
+    client, other = RawClient(port, address="a"), RawClient(port, address="b")
+    large = [*WAIT, ("a", "b" * 10_000)]
+    other.send(headers(1, large))
+    client.send(*[headers(2 * number + 1, large) for number in range(15)])
+    assert port.admission.ledger.used_bytes > 100_000
+    assert client.end == "open"
+    client.send(*[headers(2 * number + 1, large) for number in range(15, 30)])
+    assert (client.end, other.end) == ("aborted", "open")
+    assert port.admission.ledger.used_bytes == 0
 
 
 def test_header_field_count_is_limited(port):
@@ -131,6 +136,7 @@ def test_many_small_data_frames_are_spread_over_iterations():
     client = RawClient(port)
     watch = [*CALL[:2], (":path", WATCH), CALL[3]]
     client.send(headers(1, watch, flags=END_HEADERS))
+    port.cost_seconds = lambda: len(port.watches[0].requests) * QUANTUM_SECONDS / 100
     client.client.send(frame(frames.DATA, 0, 1, bytes(5)) * 1000)
     assert 0 < len(port.watches[0].requests) < 300
     port.settle()
@@ -142,6 +148,7 @@ def test_data_arriving_during_a_backlog_is_buffered():
     client = RawClient(port)
     watch = [*CALL[:2], (":path", WATCH), CALL[3]]
     client.send(headers(1, watch, flags=END_HEADERS))
+    port.cost_seconds = lambda: len(port.watches[0].requests) * QUANTUM_SECONDS / 100
     for _ in range(10):  # like TLS, which delivers several records per read
         client.client.send(frame(frames.DATA, 0, 1, bytes(5)) * 300)
     assert 0 < len(port.watches[0].requests) < 300
@@ -165,7 +172,7 @@ def test_no_request_starts_while_client_leaves_responses_unread():
     port.put_result = b"x" * (1 << 20)
     client = RawClient(port)
     client.send(settings({frames.INITIAL_WINDOW_SIZE: 0}))
-    begun = HELD_BYTES_MAX >> 20
+    begun = BACKLOG_BYTES_MAX // MIB
     count = 2 * begun
     for stream_id in range(1, 2 * count, 2):
         body = frame(frames.DATA, frames.END_STREAM, stream_id, bytes(5))
@@ -183,37 +190,42 @@ def test_no_request_starts_while_client_leaves_responses_unread():
 
 def test_unread_responses_of_all_clients_share_a_memory_budget():
     port = GrpcPort()
-    port.put_result = b"x" * (1 << 20)  # shared, so it uses little real memory
+    port.put_result = b"x" * MIB  # shared, so it uses little real memory
     body = [frame(frames.DATA, frames.END_STREAM, item, bytes(5)) for item in range(20)]
     sent = [headers(i, CALL, flags=END_HEADERS) + body[i] for i in range(1, 20, 2)]
     clients = [RawClient(port) for _ in range(100)]
-    for item in clients:
-        item.send(settings({frames.INITIAL_WINDOW_SIZE: 0}), *sent)
-    # Once the budget is used up, each further client gets one response at a time.
-    full = ALL_BYTES_MAX // HELD_BYTES_MAX
+    for client in clients:
+        client.send(settings({frames.INITIAL_WINDOW_SIZE: 0}), *sent)
+    # Once half of the budget is used, each further client gets one response at a time.
+    full = port.admission.ledger.budget_bytes // 2 // BACKLOG_BYTES_MAX
     assert len(port.requests) == full * 8 + 100 - full
     begun = len(port.requests)
-    for item in clients[:-1]:
-        item.client.lose()
+    for client in clients[:-1]:
+        client.client.lose()
     port.settle()
     clients[-1].send(frames.reset(1, frames.CANCEL))
     assert len(port.requests) == begun + 8
 
 
-def test_client_not_reading_a_huge_response_is_aborted_early():
-    port = GrpcPort()
-    port.range_result = ChunkedMessage(1 << 30, iter([b"x" * 1000]))
+def reset_stream_ids(client: RawClient) -> list[int]:
+    """Return the streams that the server has reset since the last call."""
+    return [item.stream_id for item in client.output if item.kind == frames.RST_STREAM]
+
+
+def test_unread_response_is_reset_early_while_memory_is_scarce():
+    port = GrpcPort(client_memory_bytes=16 * MIB)
+    port.range_result = ChunkedMessage(1 << 30, iter([b"x" * 9 * MIB]))
     client = RawClient(port)
-    client.send(settings({frames.INITIAL_WINDOW_SIZE: 0}))
+    client.send(settings({frames.INITIAL_WINDOW_SIZE: 1000}))
     call = [*CALL[:2], (":path", RANGE), CALL[3]]
     body = frame(frames.DATA, frames.END_STREAM, 1, bytes(5))
     client.send(headers(1, call, flags=END_HEADERS) + body)
-    for _ in range(int(BUSY_SECONDS) + 2):
-        port.clock.advance(1)
-    assert client.end == "aborted"
+    port.clock.pump([1] * int(SCARCE_PROGRESS_SECONDS + 1))
+    assert reset_stream_ids(client) == [1]
+    assert port.admission.ledger.used_bytes == 0
 
 
-def test_client_trickle_reading_a_large_response_is_aborted():
+def test_large_response_that_is_read_in_a_trickle_is_reset():
     port = GrpcPort(body_timeout=60_000)
     port.put_result = b"x" * (1 << 20)
     client = RawClient(port)
@@ -223,12 +235,13 @@ def test_client_trickle_reading_a_large_response_is_aborted():
     for _ in range(59):
         port.clock.advance(1)
         client.send(window_update(1, 10))
-    assert client.end == "open"
+    assert port.admission.ledger.used_bytes
     port.clock.advance(2)
-    assert client.end == "aborted"
+    assert reset_stream_ids(client) == [1]
+    assert port.admission.ledger.used_bytes == 0
 
 
-def test_client_that_never_opens_its_window_is_aborted():
+def test_stream_whose_window_stays_closed_is_reset():
     port = GrpcPort(body_timeout=60_000)
     port.put_result = b"x" * 1000
     client = RawClient(port)
@@ -241,9 +254,10 @@ def test_client_that_never_opens_its_window_is_aborted():
     client.send(window_update(1, 10))
     for _ in range(59):
         port.clock.advance(1)
-    assert client.end == "open"
+    assert port.admission.ledger.used_bytes
     port.clock.advance(2)
-    assert client.end == "aborted"
+    assert reset_stream_ids(client) == [1]
+    assert port.admission.ledger.used_bytes == 0
 
 
 def test_client_that_does_not_read_ping_acks_is_aborted(port):
@@ -287,7 +301,7 @@ def streams_in_memory() -> int:
     return sum(isinstance(item, Stream) for item in gc.get_objects())
 
 
-@pytest.mark.parametrize("held", [0, HELD_BYTES_MAX + 1], ids=["answered", "parked"])
+@pytest.mark.parametrize("held", [0, BACKLOG_BYTES_MAX + 1], ids=["responded", "held"])
 def test_streams_reset_while_queued_are_freed(held):
     port = GrpcPort()
     client = RawClient(port)
@@ -313,11 +327,12 @@ def test_many_streams_are_ended_over_several_iterations(end):
     watch = [*CALL[:2], (":path", WATCH), CALL[3]]
     head = [headers(2 * item + 1, watch, flags=END_HEADERS) for item in range(100)]
     client.send(*head)
+    port.cost_seconds = ticking_clock()
     if end == "lost":
         client.client.lose()
     else:
         client.client.protocol.drain()
-    assert sum(item.notified == ["stop"] for item in port.watches) == STREAMS_PER_SLICE
+    assert 0 < sum(item.notified == ["stop"] for item in port.watches) < 20
     port.settle()
     assert all(item.notified == ["stop"] for item in port.watches)
 
@@ -335,7 +350,7 @@ def test_full_connection_blocks_all_its_streams_until_client_reads():
             blocked.append(item)
         else:
             item.outlet.send(event)
-    assert len(blocked) == 300 - HELD_BYTES_MAX // len(event) - 1
+    assert len(blocked) == 300 - BACKLOG_BYTES_MAX // len(event) - 1
     client.send(window_update(0, 1 << 30))
     assert not any(item.notified for item in port.watches)
     client.send(settings({frames.INITIAL_WINDOW_SIZE: 1 << 24}))

@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from kvd.net.admission.shared_limit import SharedLimit
-from kvd.net.http.admission import BYTES_MAX
+from kvd.net.admission.ledger import SCARCE_PROGRESS_SECONDS
+from kvd.net.admission.scheduler import QUANTUM_SECONDS
 from kvd.net.http2 import frames
-from kvd.net.http2.arrivals import WAITING_BYTES_MAX
 from kvd.net.http2.frames import END_HEADERS, PREFACE, frame, settings
-from kvd.net.http2.places import ALL_COUNT, FREE_COUNT, LOT_COUNT, Places
-from kvd.net.http2.request_headers import parse_request_headers
+from kvd.net.http2.request_headers import STREAM_BYTES, parse_request_headers
 from kvd.net.http2.stream import Stream, StreamReceiver
 from tests.client_port import Client
 from tests.frontend.grpc.calls import PUT, WATCH, GrpcPort
@@ -21,6 +19,7 @@ CALL = [
     ("content-type", "application/grpc"),
 ]
 MIB = 1 << 20
+BUDGET_MIB = 32
 
 
 def start_rpc(client: RawClient, stream_id: int, size: int, sent: int) -> list:
@@ -49,11 +48,11 @@ def test_large_message_gets_its_full_window_immediately():
 
 
 def test_large_messages_of_all_clients_share_a_memory_budget():
-    port = GrpcPort()
-    clients = [RawClient(port) for _ in range(BYTES_MAX // MIB)]
+    port = GrpcPort(client_memory_bytes=BUDGET_MIB * MIB)
+    clients = [RawClient(port) for _ in range(BUDGET_MIB)]
     granted = [window_growth(start_rpc(item, 1, MIB, 5), 1) > 0 for item in clients]
-    assert BYTES_MAX // MIB // 4 < sum(granted) < BYTES_MAX // MIB // 2
-    # One request per connection waits, and continues when memory is released.
+    assert BUDGET_MIB // 4 < sum(granted) <= BUDGET_MIB // 2
+    # The other requests wait, and continue when memory is released.
     waiting = clients[granted.index(False)]
     assert window_growth(start_rpc(waiting, 3, MIB, 5), 3) == 0
     for client, was_granted in zip(clients, granted, strict=True):
@@ -63,26 +62,22 @@ def test_large_messages_of_all_clients_share_a_memory_budget():
 
 
 def test_many_partial_messages_count_against_the_memory_budget():
-    port = GrpcPort()
-    hog = RawClient(port)
-    for number in range(60):
-        start_rpc(hog, 2 * number + 1, 2 * MIB, 5)
+    port = GrpcPort(client_memory_bytes=4 * MIB)
     client = RawClient(port)
-    count = 150
-    refused = 0
-    for number in range(count):
-        said = start_rpc(client, 2 * number + 1, 60_000, 59_000)
-        refused += any(item.kind == frames.RST_STREAM for item in said)
-    assert 0 < refused < count - WAITING_BYTES_MAX // 60_000
+    shed = 0
+    for number in range(150):
+        output = start_rpc(client, 2 * number + 1, 60_000, 59_000)
+        shed += sum(b"client-memory-bytes" in item.content for item in output)
+        assert port.admission.ledger.used_bytes <= 4 * MIB
+    assert 150 - 4 * MIB // 59_000 <= shed < 150 - 2 * MIB // 59_000
 
 
 def test_stalled_large_request_is_ended_when_others_are_waiting():
-    port = GrpcPort()
-    clients = [RawClient(port) for _ in range(BYTES_MAX // MIB - 4)]
-    for item in clients:
-        start_rpc(item, 1, MIB, 5)
-    for _ in range(4):
-        port.clock.advance(1)
+    port = GrpcPort(client_memory_bytes=BUDGET_MIB * MIB)
+    clients = [RawClient(port) for _ in range(BUDGET_MIB - 4)]
+    for client in clients:
+        start_rpc(client, 1, MIB, 5)
+    port.clock.pump([1] * int(SCARCE_PROGRESS_SECONDS))
     assert b"grpc-status" in clients[0].client.output
     assert window_growth(clients[-1].output, 1) > 0
 
@@ -91,7 +86,7 @@ def test_body_timeout_ends_only_the_overdue_rpc():
     port = GrpcPort(body_timeout=60_000)
     client = RawClient(port)
     start_rpc(client, 1, 100, 10)
-    for _ in range(100):
+    for _ in range(50):
         port.clock.advance(1)
     start_rpc(client, 3, 100, 10)
     for _ in range(30):
@@ -226,28 +221,27 @@ def test_keepalive_interval_is_at_least_one_second():
     assert [item.kind for item in client.output] == [frames.PING]
 
 
-def test_connection_yields_after_pipelined_max_requests(make_port):
-    port = make_port(pipelined_max=4)
+def test_http_requests_on_one_connection_yield_when_the_quantum_is_used_up(port):
     client = RawClient(port)
+    (principal,) = port.admission.principals
+    port.cost_seconds = lambda: principal.requests * QUANTUM_SECONDS / 3.5
     client.client.send(b"".join([headers(2 * item + 1) for item in range(10)]))
-    wire = client.client.wire
-    turns = []
-    while not turns or not wire.reading:
-        turns.append(len({item.stream_id for item in client.output}))
-        port.run_next_call()
-    turns.append(len({item.stream_id for item in client.output}))
-    assert max(turns) <= 4
-    assert len(turns) >= 3
-    port.settle()
+    counts = [principal.requests]
+    while port.is_due:
+        port.iterate()
+        counts.append(principal.requests)
+    assert counts[:3] == [4, 8, 10]
+    assert len({item.stream_id for item in client.output}) == 10
     assert client.send(headers(99))[0].kind == frames.HEADERS
 
 
-def test_streaming_rpc_yields_after_64_messages():
+def test_messages_in_one_frame_yield_when_the_quantum_is_used_up():
     port = GrpcPort()
     client = RawClient(port)
     watch = [*CALL[:2], (":path", WATCH), CALL[3]]
     client.client.send(headers(1, watch, flags=END_HEADERS))
     (called,) = port.watches
+    port.cost_seconds = lambda: len(called.requests) * QUANTUM_SECONDS / 63.5
     client.client.send(frame(frames.DATA, frames.END_STREAM, 1, bytes(5 * 200)))
     assert len(called.requests) == 64
     port.settle()
@@ -255,21 +249,18 @@ def test_streaming_rpc_yields_after_64_messages():
     assert called.notified == ["half closed"]
 
 
-def test_one_address_cannot_take_all_stream_slots():
-    pool = SharedLimit(ALL_COUNT)
-    greedy = [Places(pool, "greedy", 1000) for _ in range(ALL_COUNT // 500)]
-    for item in greedy:
-        while item.grow():
-            pass
-    taken = sum(item.count for item in greedy) - FREE_COUNT * len(greedy)
-    assert ALL_COUNT * 0.45 < taken <= ALL_COUNT // 2
-    modest = Places(pool, "modest", 1000)
-    assert modest.count == FREE_COUNT
-    assert modest.grow()
-    assert modest.count == FREE_COUNT + LOT_COUNT
-    for item in (*greedy, modest):
-        item.clear()
-    assert all(Places(pool, "other", 1000).grow() for _ in range(1000))
+def test_open_streams_of_one_address_cannot_exceed_the_memory_budget():
+    port = GrpcPort(client_memory_bytes=MIB)
+    watch = [*CALL[:2], (":path", WATCH), CALL[3]]
+    opened = [headers(2 * item + 1, watch, flags=END_HEADERS) for item in range(100)]
+    modest = RawClient(port, address="modest")
+    modest.send(*opened)
+    greedy = [RawClient(port, address="greedy") for _ in range(10)]
+    for client in greedy:
+        client.send(*opened)
+    assert modest.end == "open"
+    still_open = [watch for watch in port.watches if not watch.notified]
+    assert 200 <= len(still_open) <= MIB // STREAM_BYTES
 
 
 def test_one_address_cannot_take_all_request_slots(make_port):

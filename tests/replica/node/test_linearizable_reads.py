@@ -4,8 +4,9 @@ import pytest
 from twisted.internet.task import Clock
 
 from kvd.errors import Unavailable, UnavailableReason
+from kvd.net.admission.scheduler import QUANTUM_SECONDS
 from kvd.replica.node.linearizable_reads import LinearizableReads
-from tests.admission import admission_control, ticking_clock
+from tests.admission import admission_control
 
 
 class FakeRaftCore:
@@ -65,9 +66,15 @@ def test_read_waits_for_apply(core, reads):
 
 def test_reads_beyond_the_quantum_wait_for_the_next_iteration(core):
     clock = Clock()
-    scheduler = admission_control(clock, ticking_clock(1)).scheduler
+    scheduler = admission_control(clock).scheduler
     reads = LinearizableReads(core.start_round, scheduler, pending_max=3)
     first, second = reads.wait(now=0.0), reads.wait(now=0.0)
+
+    def use_up_the_quantum(index):
+        clock.rightNow += QUANTUM_SECONDS
+        return index
+
+    first.addCallback(use_up_the_quantum)
     reads.start_round(now=0.0)
     reads.confirm(1, 5)
     reads.release(5)

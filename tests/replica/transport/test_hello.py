@@ -342,7 +342,7 @@ def test_briefly_unknown_member_causes_no_warning(log_lines):
     one.transport.set_peers({2: (two.url,)})
     world.run(3)
     assert one.transport.connected() == {2}
-    assert not any("warn refused" in line or "cannot" in line for line in log_lines)
+    assert not any("warn rejected" in line or "cannot" in line for line in log_lines)
     one.transport.set_peers({})
     world.run(2 * REJECTION_LOG_SECONDS)
     assert any(

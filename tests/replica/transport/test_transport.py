@@ -534,7 +534,7 @@ def test_removed_peer_receives_no_new_messages():
     one.transport.send([heartbeat(1)])
     one.transport.set_peers({})
     world.run(0.1)
-    assert two.messages == [heartbeat(1)] or two.messages == []
+    assert two.messages == [heartbeat(1)]
     one.transport.send([heartbeat(2)])
     world.run(0.1)
     assert heartbeat(2) not in two.messages

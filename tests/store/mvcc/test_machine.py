@@ -262,17 +262,19 @@ def test_v3_has_no_due_requests_and_ignores_internal_writes(subject):
     assert subject.v3.revision == 1
 
 
-def test_read_only_transaction_runs_locally_unless_it_is_large(subject, monkeypatch):
+def test_read_only_transaction_runs_locally_within_the_cost_limit(subject, monkeypatch):
     subject.put(b"a")
     subject.put(b"b")
     read = pb.RequestOp(request_range=pb.RangeRequest(key=b"a", revision=5))
     compare = pb.Compare(**EVERYTHING, target="VERSION", version=1)
     txn = pb.TxnRequest(compare=[compare], failure=[read])
-    done = subject.v3.read_txn(txn)
+    done = finished(subject.v3.read_txn(txn))
     assert (done.revision, done.value.succeeded) == (3, True)
-    assert subject.v3.read_txn(pb.TxnRequest(success=[read])) is rpc_errors.FUTURE_REV
-    monkeypatch.setattr(machine, "STEP_KEYS", 3)
-    assert subject.v3.read_txn(txn) is None
+    with pytest.raises(RequestRejected, match="future revision"):
+        finished(subject.v3.read_txn(pb.TxnRequest(success=[read])))
+    monkeypatch.setattr(machine, "_WEIGHT_FREE", 0)
+    with pytest.raises(RequestRejected, match="too many operations"):
+        finished(subject.v3.read_txn(pb.TxnRequest(compare=[compare] * 100)))
 
 
 def test_store_can_be_restored_from_an_encoded_history(subject):

@@ -189,7 +189,7 @@ def test_long_values_are_compared_in_steps(subject):
     request = pb.Request(txn=pb.TxnRequest(compare=[compare]))
     body = request.SerializeToString()
     assert steps_of(subject.v3.apply(index=1, time_ns=0, body=body).steps) >= 10
-    assert subject.v3.read_txn(request.txn) is None
+    assert steps_of(subject.v3.read_txn(request.txn)) >= 10
 
 
 def nested(txn, times):
@@ -214,7 +214,10 @@ READ = pb.RequestOp(request_range=pb.RangeRequest(key=b"a"))
     ],
     ids=["compares", "nested", "failing", "deletes", "single keys", "operations"],
 )
-def test_small_operations_of_a_transaction_add_up_to_steps(full, txn, examined):
+def test_small_operations_of_a_transaction_add_up_to_steps(
+    full, txn, examined, monkeypatch
+):
+    monkeypatch.setattr(ranges, "STEP_KEYS", transaction.STEP_KEYS)
     body = pb.Request(txn=txn).SerializeToString()
     applying = full.v3.apply(index=1, time_ns=0, body=body)
     assert steps_of(applying.steps) >= examined // (2 * transaction.STEP_KEYS)
