@@ -30,6 +30,7 @@ def stored_items(
     *,
     compacted: int,
     live_at: int,
+    with_last_tombstones: bool = False,
 ) -> Iterator[list[Item]]:
     """
     Yield the key bucket's items up to a pinned revision, in sorted batches.
@@ -39,6 +40,8 @@ def stored_items(
     :param compacted: the store's compacted revision when the pin was taken.
     :param live_at: a change up to ``compacted`` is included only if it was still live
         at this revision.
+    :param with_last_tombstones: also include the deletions of revision ``compacted``.
+        etcd stores them, so that a watch can start there, but does not hash them.
     """
     first = store.log.first
     older: list[list[tuple[int, int, bytes]]] = []
@@ -60,7 +63,11 @@ def stored_items(
     for modified, sub_revision, change in chain(
         _assign_sub_revisions(older), iter_logged_changes(store, first, revision)
     ):
-        if not first <= modified <= compacted or (modified, key_of(change)) in current:
+        if (
+            not first <= modified <= compacted
+            or (modified, key_of(change)) in current
+            or (with_last_tombstones and modified == compacted and is_deletion(change))
+        ):
             items.append(_encode_item(modified, sub_revision, change))
         budget -= len(change) + RECORD_BYTES
         if budget < 0:

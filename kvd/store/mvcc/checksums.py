@@ -25,7 +25,14 @@ def hash_kv(
     """
     compacted = store.compacted_revision
     crc = extend(0, b"key")
-    items = stored_items(store, revision, pin, compacted=compacted, live_at=revision)
+    # If no key is live at the revision, etcd hashes all that the compaction has left.
+    live_at = compacted
+    for records in record_batches(store, revision, EVERYTHING):
+        if records:
+            live_at = revision
+            break
+        yield
+    items = stored_items(store, revision, pin, compacted=compacted, live_at=live_at)
     for batch in items:
         for name, value in batch:
             crc = extend(extend(crc, name), value)

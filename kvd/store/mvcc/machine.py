@@ -79,6 +79,8 @@ from kvd.store.state_machine import (
 
 NO_SPACE: Final = 1
 CORRUPT: Final = 2
+_EMPTY_DATABASE_BYTES: Final = 20 << 10  # the size of etcd's empty database
+
 ALARMS_MAX: Final = 1000
 """
 Maximum number of active alarms, since clients can raise them for any member ID.
@@ -655,6 +657,16 @@ class V3:
         return self._store.size + self.lease_size
 
     @property
+    def database_size(self) -> int:
+        """
+        The size in bytes that is reported as that of etcd's database file.
+
+        All of it is in use, because there is no fragmentation. It is never 0, since
+        tools divide by it.
+        """
+        return max(self.size, _EMPTY_DATABASE_BYTES)
+
+    @property
     def lease_size(self) -> int:
         """The part of :attr:`size` that is used by leases."""
         return len(self.leases) * LEASE_BYTES
@@ -782,6 +794,7 @@ class V3:
             self._pin_log(),
             compacted=compacted,
             live_at=compacted,
+            with_last_tombstones=True,
         )
 
     # -- Watchers ----------------------------------------------------------------------

@@ -175,10 +175,11 @@ def test_every_revision_reads_as_in_the_model(taken):
 def etcd_hash(model, revision):
     """Compute HashKV from its definition, using the model's events."""
     crc = google_crc32c.value(b"key")
-    live = {(state.modified, key) for key, state in model.states[revision].items()}
+    states = model.states[revision] or model.states[max(model.compacted, 1)]
+    live = {(state.modified, key) for key, state in states.items()}
     for at in range(2, revision + 1):
         for place, (key, state) in enumerate(model.events.get(at, ())):
-            if at <= model.compacted and live and (at, key) not in live:
+            if at <= model.compacted and (at, key) not in live:
                 continue
             name = at.to_bytes(8, "big") + b"_" + place.to_bytes(8, "big")
             if state is None:
@@ -197,9 +198,8 @@ def test_hashes_follow_the_definition_and_survive_compaction_and_snapshots(taken
     for step in taken:
         run(subject, model, step, [])
     for revision in range(max(1, model.compacted), model.revision + 1):
-        if model.states[revision]:
-            found = finished(subject.v3.hash_kv(revision))
-            assert found == (etcd_hash(model, revision), model.compacted)
+        found = finished(subject.v3.hash_kv(revision))
+        assert found == (etcd_hash(model, revision), model.compacted)
     other = subject.restored()
     assert finished(other.v3.compute_checksum()) == finished(
         subject.v3.compute_checksum()
