@@ -7,6 +7,7 @@ import hashlib
 import mmap
 import os
 import secrets
+import shlex
 import sys
 from collections.abc import Sequence
 from typing import Final
@@ -41,6 +42,12 @@ restore <snapshot>            create a data directory from an etcd v3 snapshot
     --data-dir directory      an empty or new directory that is not a mount point
     --bump-revision number    add this to the revision and compact earlier revisions
     --skip-hash-check         accept a snapshot whose checksum does not match
+    --wal-dir directory       an empty or new directory for the WAL
+    --name name               the member's name, for the start command that is printed
+    --initial-advertise-peer-urls urls  its peer URLs, for the same command
+    --initial-cluster members           as in etcdutl, but with one member only
+    --initial-cluster-token token       ignored; the new cluster gets a random ID
+    --initial-memory-map-size number    ignored
     --mark-compacted          accepted for etcdutl compatibility; always in effect
 
     The data directory gets the v3 keys with their history, leases, users and roles.
@@ -77,9 +84,11 @@ def run(context: Context) -> None:
         raise CommandError(
             "kvd: bump-revision: the number of revisions is negative or too large"
         )
+    _check_single_member(context.text("initial-cluster"))
+    wal_dir = context.text("wal-dir") and os.path.abspath(context.text("wal-dir"))
     try:
         v3 = _read_snapshot(file, bump, skip_checksum=context.is_set("skip-hash-check"))
-        _create_data_dir(data_dir, v3)
+        _create_data_dir(StorageSettings(data_dir=data_dir, wal_dir=wal_dir), v3)
     except StorageError as error:
         raise CommandError(f"kvd: {error}") from None
     except OSError as error:
@@ -88,15 +97,38 @@ def run(context: Context) -> None:
         raise CommandError(
             "kvd: interrupted; the partial data directory was removed"
         ) from None
+    start = ["kvd", "--force-new-cluster", "--data-dir", data_dir]
+    if wal_dir:
+        start += "--wal-dir", wal_dir
+    for flag in ("name", "initial-advertise-peer-urls"):
+        if context.text(flag):
+            start += f"--{flag}", context.text(flag)
     context.print_lines(
         f"revision {v3.revision}, {v3.count(EVERYTHING)} keys, {len(v3.leases)} "
         "leases, "
         f"{len(v3.accounts.users)} users\n"
-        f"start it with: kvd --force-new-cluster --data-dir {data_dir}"
+        f"start it with: {shlex.join(start)}"
     )
 
 
-def _create_data_dir(data_dir: str, v3: V3) -> None:
+def _check_single_member(initial_cluster: str) -> None:
+    """
+    Reject etcd's procedure of restoring the same snapshot on every member.
+
+    :raises CommandError: there are several members. Each would become its own cluster.
+    """
+    items = filter(None, map(str.strip, initial_cluster.split(",")))
+    names = {item.partition("=")[0] for item in items}
+    if len(names) > 1:
+        raise CommandError(
+            f"kvd: initial-cluster lists {len(names)} members, but kvd restores only "
+            "one. Restore on one machine without --initial-cluster, start that member "
+            "with --force-new-cluster, then add the others with empty data directories "
+            "(etcdctl member add). They receive the data from the first member."
+        )
+
+
+def _create_data_dir(settings: StorageSettings, v3: V3) -> None:
     """
     Write a new data directory that contains the restored v3 store.
 
@@ -115,7 +147,7 @@ def _create_data_dir(data_dir: str, v3: V3) -> None:
     identity = Identity(1 + secrets.randbelow(1 << 63), 1 + secrets.randbelow(1 << 63))
     create_data_dir_from_snapshot(
         RealDisk(),
-        StorageSettings(data_dir=data_dir),
+        settings,
         meta=SnapshotMeta(1, 1, Configuration()),
         chunks=applier.snapshot(),
         identity=identity,

@@ -432,3 +432,53 @@ def test_restore_module_runs_with_python_m():
         check=True,
     )
     assert b"kvd restore [flags] <snapshot>" in done.stdout
+
+
+def test_restore_accepts_etcdutl_flags_for_a_single_member(shell):
+    data, wal = shell.directory / "k", shell.directory / "w"
+    urls = "http://a:1,http://a:2"
+    status = shell.run(
+        shell.file,
+        f"--data-dir={data}",
+        f"--wal-dir={wal}",
+        "--name=a b",
+        "--initial-cluster=a b=http://a:1,a b=http://a:2",
+        "--initial-cluster-token=t",
+        f"--initial-advertise-peer-urls={urls}",
+        "--initial-memory-map-size=1024",
+    )
+    assert status == 0
+    assert shell.out.endswith(
+        f"--data-dir {data} --wal-dir {wal} --name 'a b' "
+        f"--initial-advertise-peer-urls {urls}\n"
+    )
+    settings_ = StorageSettings(data_dir=str(data), wal_dir=str(wal))
+    finished(read_contents(RealDisk(), settings_, pause=lambda _: None)).close()
+    assert any(wal.iterdir())
+
+
+def test_restore_of_several_members_is_rejected_with_the_procedure(shell):
+    target = shell.directory / "k"
+    members = "--initial-cluster=a=http://a:1,b=http://b:1"
+    assert shell.run(shell.file, "--data-dir", target, members) == 1
+    assert "lists 2 members" in shell.err
+    assert "--force-new-cluster" in shell.err
+    assert not target.exists()
+
+
+@pytest.mark.parametrize("is_collected", [False, True])
+def test_snapshot_keeps_only_the_tombstones_of_the_compacted_revision(is_collected):
+    subject = Subject()
+    for key in (b"a", b"b", b"c", b"d"):
+        subject.put(key, b"")
+    subject.delete(b"a", b"")
+    subject.delete(b"b", b"d")
+    subject.compact(7)
+    if is_collected:
+        subject.collect_all_garbage()
+    data = database(subject)
+    assert [
+        (name[7], name[17:], pb.KeyValue.FromString(record).key)
+        for name, record in BoltReader(data).items(b"key")
+    ] == [(5, b"", b"d"), (7, b"t", b"b"), (7, b"t", b"c")]
+    assert all_keys(restore_store(data)) == all_keys(subject)
