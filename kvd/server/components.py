@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from functools import cached_property
+from functools import cached_property, partial
 from typing import TYPE_CHECKING
 
 import attrs
@@ -18,6 +18,7 @@ from kvd.frontend.admin.metrics_port import MetricsPort, metrics_settings
 from kvd.frontend.admin.password_checks import LowPriorityThreads, PasswordChecks
 from kvd.frontend.admin.process_diagnostics import ProcessDiagnostics
 from kvd.frontend.admin.served_member import ServedMember
+from kvd.frontend.admin.versions import version_document
 from kvd.frontend.client_port import ClientPort
 from kvd.frontend.ui.member_report import METRICS
 from kvd.frontend.v2.audit import Audit as AuditOfV2
@@ -277,6 +278,7 @@ class Components:
             ),
             may_lead=self.raft.may_be_led_by,
             facts=self._describe_cluster,
+            version=partial(version_document, cluster, self.config),
             settings=PeerSettings(queue_bytes_max=self.config.peer_queue_bytes_max),
         )
 

@@ -18,10 +18,10 @@ from twisted.python.failure import Failure
 from kvd.errors import Unavailable
 from kvd.frontend.admin.request_counts import RequestCounts
 from kvd.frontend.admin.served_member import ServedMember
-from kvd.frontend.admin.versions import cluster_version
+from kvd.frontend.admin.versions import version_document
 from kvd.net.http import common_responses
 from kvd.net.http.exchange import Request, Response
-from kvd.net.http.json_text import encode, quoted
+from kvd.net.http.json_text import quoted
 from kvd.net.http.query import all_values
 
 # Deprecated names of checks, still accepted in the path and in ?exclude=.
@@ -41,11 +41,8 @@ class StatusEndpoints:
 
     def version(self) -> Response:
         """Handle ``/version``: versions of the server and of the cluster."""
-        config = self._member.config
-        server = config.reported_etcd_version
-        cluster = cluster_version(self._member.cluster, config) or "not_decided"
-        shown = f'{{"etcdserver":"{server}","etcdcluster":{quoted(cluster)}}}'
-        return Response(200, common_responses.JSON, encode(shown))
+        document = version_document(self._member.cluster, self._member.config)
+        return Response(200, common_responses.JSON, document)
 
     def health(self, request: Request) -> Response | Deferred[Response]:
         """

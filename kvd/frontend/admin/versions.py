@@ -5,12 +5,18 @@ from __future__ import annotations
 from typing import Final
 
 from kvd.config import Config
+from kvd.net.http.json_text import encode, quoted
 from kvd.store.membership.machine import ClusterMachine
 
 SERVER_VERSION: Final = Config().reported_etcd_version
 """The default server version. ``make tables`` updates the pages that show it."""
 
 _V3_LEVEL: Final = 2  # the first feature level that serves the v3 API
+
+
+def minor_version(config: Config) -> str:
+    """Return the reported version with a patch level of 0, such as ``3.5.0``."""
+    return f"{config.reported_etcd_version.rpartition('.')[0]}.0"
 
 
 def cluster_version(cluster: ClusterMachine, config: Config) -> str:
@@ -21,5 +27,12 @@ def cluster_version(cluster: ClusterMachine, config: Config) -> str:
     versions are derived from the feature level.
     """
     if cluster.version and cluster.feature_level >= _V3_LEVEL:
-        return f"{config.reported_etcd_version.rpartition('.')[0]}.0"
+        return minor_version(config)
     return cluster.version
+
+
+def version_document(cluster: ClusterMachine, config: Config) -> bytes:
+    """Return the JSON body of ``/version``."""
+    server = config.reported_etcd_version
+    decided = cluster_version(cluster, config) or "not_decided"
+    return encode(f'{{"etcdserver":"{server}","etcdcluster":{quoted(decided)}}}')

@@ -17,6 +17,7 @@ from twisted.python.failure import Failure
 
 from kvd.errors import PeerError
 from kvd.replica.transport.commands import DECLINED, AmpValues
+from kvd.replica.transport.http_queries import NOT_FOR_CLIENTS
 from kvd.replica.transport.settings import PeerSettings
 
 BOX_KEYS_MAX = 64
@@ -38,10 +39,11 @@ REASON_CHARACTERS_MAX = 300
 
 _log = Logger()
 
-_HTTP = "received HTTP on the peer port; clients must connect to listen-client-urls"
 # Recognizes other protocols by their first two bytes, which AMP reads as a key length.
 _OTHER_PROTOCOLS = {
-    **dict.fromkeys((b"GE", b"HE", b"PO", b"PU", b"DE", b"OP", b"PA", b"PR"), _HTTP),
+    **dict.fromkeys(
+        (b"GE", b"HE", b"PO", b"PU", b"DE", b"OP", b"PA", b"PR"), NOT_FOR_CLIENTS
+    ),
     b"\x16\x03": "received a TLS handshake, but this URL in listen-peer-urls uses http",
 }
 

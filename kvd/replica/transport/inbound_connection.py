@@ -34,6 +34,7 @@ from kvd.replica.transport.commands import (
     Urgent,
     encode_initial_members,
 )
+from kvd.replica.transport.http_queries import NOT_FOR_CLIENTS
 from kvd.replica.transport.message_connection import MessageConnection
 from kvd.replica.transport.message_stream import parse_batch_boxes
 from kvd.replica.transport.peer_counts import PeerCounts
@@ -92,6 +93,7 @@ class InboundConnection(MessageConnection):
         unverified -- Hello accepted --> messages | snapshot | bootstrap
            |
            +-- Members --> only further requests for the member list
+           +-- HTTP GET --> one response (see http_queries)
 
     Any protocol violation closes the connection.
 
@@ -102,6 +104,7 @@ class InboundConnection(MessageConnection):
     :ivar rejection_code: the code with which the Hello was rejected, or None.
     :ivar member_list: the encoded member list as of the peer's first request for it, or
         empty.
+    :ivar is_http_query: whether it was a valid HTTP request for the peer port.
     """
 
     def __init__(
@@ -120,6 +123,8 @@ class InboundConnection(MessageConnection):
         self.directory_id = self.process_id = 0
         self.rejection_code: RejectionCode | None = None
         self.member_list = b""
+        self.is_http_query = False
+        self._http_request = b""
 
     @property
     def address(self) -> str:
@@ -147,8 +152,24 @@ class InboundConnection(MessageConnection):
                 self.batch_received(piece)
                 if self.closed:
                     return
+        elif self._http_request or (
+            # An AMP box starts with a zero byte.
+            self.bytes_received == len(data) and data.startswith(b"G")
+        ):
+            self._receive_http(data)
+            return
         if data:
             super().receive_boxes(data)
+
+    def _receive_http(self, data: bytes) -> None:
+        self._http_request += data
+        if not b"GET /".startswith(self._http_request[:5]):
+            raise PeerError(NOT_FOR_CLIENTS)
+        result = self._listener.http_response(self._http_request)
+        if result is not None:
+            response, self.is_http_query = result
+            self.transport.write(response)
+            self.finish(NOT_FOR_CLIENTS)
 
     def command_received(self, name: bytes, box: amp.AmpBox) -> None:
         if not self.member_id:

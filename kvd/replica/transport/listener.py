@@ -17,6 +17,7 @@ from kvd.replica.transport.commands import (
     ConnectionPurpose,
     RejectionCode,
 )
+from kvd.replica.transport.http_queries import respond_to_get
 from kvd.replica.transport.inbound_connection import (
     HelloFields,
     HelloRejection,
@@ -77,6 +78,7 @@ class PeerListener:
     :param handle_rpc: serves RPCs from peers. With None, they are declined.
     :param bootstrapped: called if this member knows no peers, and a dialer expects it
         to have a different data directory ID. With None, this is not checked.
+    :param version: returns the body of ``/version``, or nothing if it is unknown.
     """
 
     _log = Logger()
@@ -94,6 +96,7 @@ class PeerListener:
     _deliver: Callable[[Message], None]
     _handle_rpc: Callable[[bytes, bytes], Deferred[bytes]] | None = None
     _bootstrapped: Callable[[str], None] | None = None
+    _version: Callable[[], bytes] = bytes
 
     def __attrs_post_init__(self) -> None:
         self._running = False
@@ -288,6 +291,10 @@ class PeerListener:
         """Return the encoded member list, for a query from a non-member process."""
         return encode_cluster_info(self._facts())
 
+    def http_response(self, request: bytes) -> tuple[bytes, bool] | None:
+        """Serve an HTTP request; see :func:`respond_to_get`."""
+        return respond_to_get(request, self._facts, self._version)
+
     def hello_accepted(self, connection: InboundConnection) -> None:
         """
         Register a connection whose Hello was accepted; it replaces an older one of the
@@ -378,7 +385,8 @@ class PeerListener:
         if not self._running or connection.purpose is ConnectionPurpose.BOOTSTRAP:
             return
         if was_awaiting_hello:
-            if connection.bytes_received and not connection.member_list:
+            is_query = connection.member_list or connection.is_http_query
+            if connection.bytes_received and not is_query:
                 self._log_rejection(connection, why)
             return
         self._log.info(

@@ -65,6 +65,7 @@ class AmpTransport:
         directory_ids: DirectoryIds,
         may_lead: Callable[[int], bool],
         facts: Callable[[], ClusterInfo],
+        version: Callable[[], bytes] = bytes,
         settings: PeerSettings | None = None,
     ) -> None:
         self._clock = clock
@@ -108,6 +109,7 @@ class AmpTransport:
             directory_ids=directory_ids,
             may_lead=may_lead,
             facts=facts,
+            version=version,
             deliver=self._deliver,
             handle_rpc=self._handle_rpc,
             bootstrapped=self._report_bootstrapped,

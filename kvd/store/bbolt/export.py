@@ -10,8 +10,8 @@ from itertools import islice
 from typing import Final, TypeVar
 
 from kvd.store.bbolt.bolt_file import BoltFile, ItemBatches
+from kvd.store.membership.codec import record_as_etcd_json
 from kvd.store.membership.machine import ClusterMachine
-from kvd.store.membership.members import MemberRecord
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.accounts import Grants, User, permissions_of
 from kvd.store.mvcc.leases import Lease
@@ -47,7 +47,8 @@ def export_database(
         compacted = machine.compacted_revision.to_bytes(8, "big") + b"_" + bytes(8)
         meta |= dict.fromkeys(COMPACTIONS, compacted)
     members = {
-        b"%x" % item.member_id: _encode_member(item) for item in cluster.members()
+        b"%x" % item.member_id: json.dumps(record_as_etcd_json(item)).encode()
+        for item in cluster.members()
     }
     removed = [b"%x" % item for item in cluster.removed]
     leases = machine.leases.copy()  # A shallow copy is fast even for many leases.
@@ -95,16 +96,6 @@ def _encode_leases(leases: Mapping[int, Lease]) -> Iterator[list[tuple[bytes, by
             (name, pb.StoredLease(ID=id_, TTL=leases[id_].ttl).SerializeToString())
             for name, id_ in names
         ]
-
-
-def _encode_member(record: MemberRecord) -> bytes:
-    fields = {
-        "id": record.member_id,
-        "peerURLs": record.peer_urls,
-        "name": record.name,
-        "clientURLs": record.client_urls,
-    }
-    return json.dumps(fields).encode()
 
 
 def _encode_user(item: tuple[str, User]) -> tuple[bytes, bytes]:

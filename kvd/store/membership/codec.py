@@ -39,6 +39,19 @@ def record_as_json(record: MemberRecord) -> dict[str, object]:
     return document | level_as_json(record.feature_level)
 
 
+def record_as_etcd_json(record: MemberRecord) -> dict[str, object]:
+    """Convert a member record to the form in etcd's database and on its peer port."""
+    document: dict[str, object] = {
+        "id": record.member_id,
+        "peerURLs": list(record.peer_urls),
+        "name": record.name,
+        "clientURLs": list(record.client_urls),
+    }
+    if record.stays_learner:
+        document["isLearner"] = True
+    return document
+
+
 def record_from_json(document: object) -> MemberRecord:
     """
     Convert parsed JSON to a member record.

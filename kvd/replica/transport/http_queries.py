@@ -1,0 +1,64 @@
+"""
+Serves ``GET /members`` and ``GET /version`` on the peer port, as etcd does.
+
+Clients that know only the peer URLs, such as Patroni with ``_etcd-server`` SRV records,
+find the client URLs this way. A connection gets one response and is then closed. Until
+then, the limits for connections that have not sent a Hello apply to it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from http import HTTPStatus
+from typing import Final
+
+from kvd.errors import PeerError
+from kvd.store.membership import codec
+from kvd.store.membership.cluster_info import ClusterInfo
+
+HEAD_BYTES_MAX: Final = 8 << 10
+"""Maximum size of the request line and the headers."""
+
+NOT_FOR_CLIENTS: Final = (
+    "received HTTP on the peer port; clients must connect to listen-client-urls"
+)
+
+
+def respond_to_get(
+    request: bytes, facts: Callable[[], ClusterInfo], version: Callable[[], bytes]
+) -> tuple[bytes, bool] | None:
+    """
+    Build the response to a GET request, or return None if the request is incomplete.
+
+    :param version: returns the JSON body of ``/version``, or nothing while starting.
+    :returns: the response, and whether the path is one that the peer port serves.
+    :raises PeerError: the request is too large.
+    """
+    if len(request) > HEAD_BYTES_MAX:
+        raise PeerError(NOT_FOR_CLIENTS)
+    if b"\n\r\n" not in request and b"\n\n" not in request:
+        return None
+    path = request.partition(b" ")[2].partition(b" ")[0].partition(b"?")[0]
+    info = facts()
+    if path == b"/version":
+        body = version()
+    elif path == b"/members":
+        members = [codec.record_as_etcd_json(record) for record in info.members]
+        body = codec.dump(members) if members else b""
+    else:
+        return _error(HTTPStatus.NOT_FOUND, NOT_FOR_CLIENTS), False
+    if not body:
+        return _error(HTTPStatus.SERVICE_UNAVAILABLE, "the member is starting"), True
+    headers = f"application/json\r\nX-Etcd-Cluster-Id: {info.cluster_id:x}"
+    return _response(HTTPStatus.OK, headers, body), True
+
+
+def _error(status: HTTPStatus, text: str) -> bytes:
+    return _response(status, "text/plain; charset=utf-8", f"{text}\n".encode())
+
+
+def _response(status: HTTPStatus, type_and_headers: str, body: bytes) -> bytes:
+    return (
+        f"HTTP/1.1 {status:d} {status.phrase}\r\nContent-Type: {type_and_headers}\r\n"
+        f"Content-Length: {len(body)}\r\nConnection: close\r\n\r\n"
+    ).encode() + body
