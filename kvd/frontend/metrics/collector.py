@@ -175,8 +175,9 @@ class MemberCollector(Collector):
     def _v3_store_samples(self) -> Iterator[Sample]:
         v3 = self.site.member.v3
         yield from unlabeled_samples(
-            etcd_mvcc_db_total_size_in_bytes=v3.size,
-            etcd_mvcc_db_total_size_in_use_in_bytes=v3.live_size,
+            etcd_mvcc_db_total_size_in_bytes=v3.database_size,
+            etcd_mvcc_db_total_size_in_use_in_bytes=v3.database_size,
+            kvd_mvcc_live_bytes=v3.live_size,
             etcd_server_quota_backend_bytes=self.quota.bytes_max,
             etcd_debugging_mvcc_watcher_total=self.watches.watcher_count,
             etcd_debugging_auth_revision=v3.accounts.revision,

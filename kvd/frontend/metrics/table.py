@@ -68,7 +68,8 @@ counter   etcd_debugging_store_expires_total                  Number of v2 keys 
 counter   etcd_debugging_store_watch_requests_total           Number of v2 watch requests, including those served from the event history
 gauge     etcd_debugging_store_watchers                       Number of v2 watches waiting for an event
 gauge     etcd_mvcc_db_total_size_in_bytes                    Size of the v3 store including history; this counts against the quota
-gauge     etcd_mvcc_db_total_size_in_use_in_bytes             Size that the v3 store would have after a full compaction
+gauge     etcd_mvcc_db_total_size_in_use_in_bytes             Same as the total size, because the v3 store has no fragmentation
+gauge     kvd_mvcc_live_bytes                                 Size that the v3 store would have after a full compaction
 gauge     etcd_server_quota_backend_bytes                     Storage quota of the v3 store; a negative value means no limit
 gauge     etcd_debugging_mvcc_watcher_total                   Number of open v3 watchers
 gauge     etcd_debugging_auth_revision                        Revision of the v3 users and roles; starts at 1 and increases with each change

@@ -12,10 +12,12 @@ import attrs
 from twisted.internet.defer import Deferred, DeferredLock
 
 from kvd.frontend.admin.status import ALARMS
+from kvd.frontend.admin.versions import minor_version
 from kvd.frontend.v3.calls import Caller, Encoded, RequestStream, ResponseOutlet
 from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.coroutine_calls import propose
 from kvd.frontend.v3.pinned_reads import PinnedReads
+from kvd.frontend.v3.quota import DEFAULT_BYTES
 from kvd.frontend.v3.snapshot_stream import SnapshotStream
 from kvd.net.admission.principals import Principal
 from kvd.net.admission.shared_limit import SharedLimit
@@ -85,10 +87,13 @@ class Maintenance:
             f"memberID:{id_} alarm:{ALARMS.get(kind, kind)} "
             for id_, kind in machine.alarms
         ]
+        config = self._context.config
         response = pb.StatusResponse(
-            version=self._context.config.reported_etcd_version,
-            dbSize=machine.size,
-            dbSizeInUse=machine.live_size,
+            version=config.reported_etcd_version,
+            storageVersion=minor_version(config),
+            dbSize=machine.database_size,
+            dbSizeInUse=machine.database_size,
+            dbSizeQuota=config.quota_backend_bytes or DEFAULT_BYTES,
             leader=status.leader,
             raftIndex=member.commit_index,
             raftAppliedIndex=member.applied_index,
@@ -125,7 +130,9 @@ class Maintenance:
         hashed = revision or machine.revision
         checksum, compacted = yield from machine.hash_kv(revision)
         response = pb.HashKVResponse(
-            hash=checksum, compact_revision=compacted, hash_revision=hashed
+            hash=checksum,
+            compact_revision=compacted or -1,  # as in etcd, before the first compaction
+            hash_revision=hashed,
         )
         return self._context.respond(response)
 

@@ -8,12 +8,17 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, Final
 
+from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+
 from kvd.config import TokenSigning
 from kvd.errors import ConfigError
 from kvd.store.mvcc.accounts import Principal
 from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected, Status
 
 _REVISIONS: Final = 1 << 63
+_CERTIFICATE: Final = b"-----BEGIN CERTIFICATE-----"
 # Claims that the library must not verify: the expiry is checked by our own clock, and
 # the other claims mean nothing to etcd.
 _UNCHECKED: Final = {
@@ -109,16 +114,21 @@ class SignedTokens:
 
 # The key type depends on the algorithm.
 def _read_key(method: str, path: str) -> Any:  # noqa: ANN401
+    """Load a key. As in etcd, a certificate stands for its public key."""
     import jwt  # noqa: PLC0415 -- only needed for signed tokens
 
     if not path:
         return None
     algorithm = jwt.get_algorithm_by_name(method)
     try:
-        return algorithm.prepare_key(Path(path).read_bytes())
+        data = Path(path).read_bytes()
+        if _CERTIFICATE in data and b"PRIVATE KEY" not in data and method[:2] != "HS":
+            key = x509.load_pem_x509_certificate(data).public_key()
+            data = key.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
+        return algorithm.prepare_key(data)
     except OSError as error:
         raise ConfigError([f"auth-token: {path}: {error.strerror}"]) from None
-    except (TypeError, ValueError, jwt.PyJWTError):
+    except (TypeError, ValueError, UnsupportedAlgorithm, jwt.PyJWTError):
         raise _invalid_key_error(path, f"key for {method}") from None
 
 

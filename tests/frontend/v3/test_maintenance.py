@@ -76,7 +76,6 @@ def test_status_shows_the_member_and_its_store(harness):
     status = harness.call("Status", pb.StatusRequest())
     assert status.version == SERVER_VERSION
     assert status.header.revision == 3
-    assert status.dbSize > 1000 > status.dbSizeInUse
     assert status.leader == harness.member.member_id
     assert (status.raftIndex, status.raftAppliedIndex, status.raftTerm) == (8, 8, 2)
     assert list(status.errors) == ["memberID:5 alarm:NOSPACE "]
@@ -84,6 +83,28 @@ def test_status_shows_the_member_and_its_store(harness):
     harness.member.leader = 0
     status = harness.call("Status", pb.StatusRequest())
     assert status.errors[0] == "etcdserver: no leader"
+
+
+def test_status_reports_history_as_in_use_and_never_an_empty_database(harness):
+    status = harness.call("Status", pb.StatusRequest())
+    assert status.dbSize == status.dbSizeInUse > 0
+    for _ in range(3):
+        put(harness, b"a", b"x" * 20_000)
+    status = harness.call("Status", pb.StatusRequest())
+    assert status.dbSize == status.dbSizeInUse > 60_000
+
+
+@pytest.mark.parametrize(("option", "quota"), [(0, 2 << 30), (5000, 5000), (-1, -1)])
+def test_status_reports_the_quota_and_the_storage_version(option, quota):
+    harness = ServiceHarness(quota_backend_bytes=option)
+    service = Maintenance(harness.context, lambda: None)
+    harness.rpcs = coroutine_rpcs("etcdserverpb.Maintenance", service)
+    status = harness.call("Status", pb.StatusRequest())
+    assert (status.dbSizeQuota, status.storageVersion) == (quota, "3.5.0")
+
+
+def test_hash_kv_reports_minus_one_before_the_first_compaction(harness):
+    assert harness.call("HashKV", pb.HashKVRequest()).compact_revision == -1
 
 
 def test_defragment_is_a_no_op(harness):

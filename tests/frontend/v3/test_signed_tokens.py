@@ -9,6 +9,8 @@ from twisted.internet.defer import Deferred
 from kvd.config import TokenSigning
 from kvd.errors import ConfigError
 from kvd.frontend.v3.signed_tokens import SignedTokens
+from kvd.net.tls.certificates import make_ca
+from kvd.net.tls.material import utc_now
 from kvd.store.mvcc.accounts import Principal
 from kvd.store.mvcc.rpc_errors import RequestRejected
 
@@ -166,3 +168,19 @@ def test_mismatched_keys_are_detected_at_startup(keys, tmp_path):
             make_tokens(method, signing, checking)
     _, tokens = make_tokens("RS256", private, private)
     assert tokens.find(issue(tokens)) == ANN, "a private key has a public part"
+
+
+def test_certificate_is_accepted_as_the_public_key(tmp_path):
+    own, other = (make_ca(name, now=utc_now(), days=1) for name in ("own", "other"))
+    files = {"key": own.key_pem, "own": own.certificate_pem}
+    for name, data in (files | {"other": other.certificate_pem}).items():
+        (tmp_path / name).write_bytes(data)
+    _, signer = make_tokens("ES256", f"{tmp_path}/key", f"{tmp_path}/own")
+    _, verifier = make_tokens("ES256", public=f"{tmp_path}/own")
+    assert verifier.find(Deferred.fromCoroutine(signer.issue(ANN)).result) == ANN
+    with pytest.raises(ConfigError, match="public key that matches"):
+        make_tokens("ES256", f"{tmp_path}/key", f"{tmp_path}/other")
+    with pytest.raises(ConfigError, match="private key"):
+        make_tokens("ES256", f"{tmp_path}/own")
+    with pytest.raises(ConfigError, match="key for RS256"):
+        make_tokens("RS256", public=f"{tmp_path}/own")
