@@ -30,6 +30,10 @@ _NAME_LENGTH_MAX: Final = 256
 _LOG_SECONDS: Final = 1.0  # least time between two log messages
 _MESSAGES: Final = {
     "throttled": "throttling {principal}: it waits for memory or for the Raft log",
+    "stream-limited": (
+        "a connection of {principal} has reached max-concurrent-streams, so its "
+        "further requests wait; raise that option, or use more connections"
+    ),
     "stalled": "canceling requests of {principal} that make no progress",
     "shed": "shedding requests of {principal}, the largest user of client-memory-bytes",
 }
@@ -40,7 +44,8 @@ class AdmissionControl:
     Decides whom work is charged to, and reports throttling and shedding.
 
     :param cost_seconds: the clock that measures work; by default that of ``clock``.
-    :ivar events: how often requests were ``throttled``, ``stalled`` and ``shed``.
+    :ivar events: how often requests were ``throttled``, ``stream-limited``,
+        ``stalled`` and ``shed``.
     """
 
     def __init__(
@@ -123,10 +128,10 @@ class AdmissionControl:
     def report(self, principal: Principal, event: str) -> None:
         """Count an event, and log the first one of its kind for each principal."""
         self.events[event] += 1
-        if event == "throttled":
-            principal.throttled += 1
-        else:
+        if event in {"stalled", "shed"}:
             principal.shed += 1
+        else:
+            principal.throttled += 1
         now, entry = self._clock.seconds(), (principal.name, event)
         if entry not in self._logged and now - self._logged_at >= _LOG_SECONDS:
             self._logged.add(entry)

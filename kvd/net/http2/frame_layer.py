@@ -67,6 +67,7 @@ class FrameLayer(FrameSender):
         super().__init__(admission, flow, flush)
         self._heads = HeaderReader(route)
         self._streams_max = streams_max
+        self._report = admission.report
         self._seconds = seconds
         self._unread = b""
         self._has_preface = False
@@ -284,6 +285,9 @@ class FrameLayer(FrameSender):
         stream.timeout = self._heads.timeout
         self.streams[stream_id] = stream
         self.stream_bytes += stream.size
+        if len(self.streams) == self._streams_max:
+            # A client that respects the limit now waits, and sends no sign of that.
+            self._report(self.flow.principal, "stream-limited")
         if flags & frames.END_STREAM:
             if stream.left > 0:
                 self.reset(stream, frames.PROTOCOL_ERROR)

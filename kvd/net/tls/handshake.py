@@ -40,6 +40,9 @@ The approximate memory limit for all oversized handshakes on one port.
 Without it, OpenSSL would buffer 100 KiB or more for each handshake.
 """
 
+CLOSED_BY_PEER: Final = "the connection was closed during the handshake"
+"""The failure reason if the peer disconnects without a TLS alert."""
+
 _NORMAL_HANDSHAKE_BYTES: Final = 12 << 10
 """Larger handshakes count as oversized. Most take 2 KiB, or 5 with certificates."""
 
@@ -219,8 +222,9 @@ class Handshake(PendingConnection):
             rejection = connection.rejection
             return f"certificate of {rejection.name}: {rejection.reason}"
         if error is None or isinstance(error, ConnectionDone | ConnectionLost):
-            return "the connection was closed during the handshake"
-        return error_text(error)
+            return CLOSED_BY_PEER
+        text = error_text(error)
+        return CLOSED_BY_PEER if "unexpected eof" in text.lower() else text
 
 
 class HandshakeFactory(PendingFactory):

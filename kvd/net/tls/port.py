@@ -29,7 +29,12 @@ from kvd.base.twisted_compat import check_tls_transport
 from kvd.errors import PeerError
 from kvd.net.certificate_names import read_common_name
 from kvd.net.tls.contexts import inbound_context, outbound_context
-from kvd.net.tls.handshake import HandshakeFactory, HandshakePolicy, InnerFactory
+from kvd.net.tls.handshake import (
+    CLOSED_BY_PEER,
+    HandshakeFactory,
+    HandshakePolicy,
+    InnerFactory,
+)
 from kvd.net.tls.material import ReadFile, TlsMaterial, read_fingerprint, read_material
 from kvd.net.tls.rejections import VerifiedConnection, check_host, check_names
 from kvd.net.tls.settings import TlsSettings
@@ -227,6 +232,9 @@ class TlsPort:
         """
         Count a failed handshake, and log each distinct reason at most once a minute.
         """
+        if why == CLOSED_BY_PEER:  # a canceled dial or a TCP health check
+            self._log.debug("{address}: {why}", address=address, why=why)
+            return
         self.rejected += 1
         now = self._clock.seconds()
         logged = self._rejections_logged  # ordered from oldest to newest

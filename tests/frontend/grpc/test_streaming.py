@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from twisted.internet.defer import Deferred
+from twisted.logger import capturedLogs
 
 from kvd.frontend.grpc.messages import MISSING_REQUEST, MULTIPLE_REQUESTS
 from kvd.frontend.v3.calls import ChunkedMessage
@@ -260,3 +261,17 @@ def test_incomplete_message_times_out():
     client.iterate()
     assert grpc_status(client.answers[half])[0] == 4
     assert not client.answers[whole].ended
+
+
+def test_reaching_the_stream_limit_is_counted_and_logged_once():
+    port = GrpcPort(max_concurrent_streams=2)
+    with capturedLogs() as events:
+        for count in (0, 1):
+            client = port.client()
+            client.open(WATCH)
+            assert port.admission.events["stream-limited"] == count
+            client.open(WATCH)
+            port.clock.advance(2)
+    assert port.admission.events["stream-limited"] == 2
+    (event,) = events
+    assert "has reached max-concurrent-streams" in event["log_format"]

@@ -13,7 +13,7 @@ from cryptography.x509.name import _ASN1Type
 from OpenSSL import SSL, crypto
 from twisted.internet.protocol import Factory, Protocol
 from twisted.internet.task import Clock
-from twisted.logger import globalLogPublisher
+from twisted.logger import capturedLogs, globalLogPublisher
 
 from kvd.errors import ConfigError, PeerError
 from kvd.net.certificate_names import is_valid_for_host
@@ -575,3 +575,17 @@ def test_idle_connections_release_their_openssl_buffers(certificates):
     port.load()
     for context in (port._loaded_contexts().inbound, port._loaded_contexts().outbound):
         assert context.set_mode(0) & SSL.MODE_RELEASE_BUFFERS
+
+
+@pytest.mark.parametrize("sent", [b"", b"\x16\x03\x01\x02\x00\x01"])
+def test_client_that_abandons_its_handshake_is_not_reported_as_rejected(
+    certificates, sent
+):
+    port = server(certificates)
+    protocol = port.accept(Factory.forProtocol(lambda: Echo([]))).buildProtocol(ADDRESS)
+    wire = Wire(protocol, SilentProtocol())
+    protocol.dataReceived(sent)
+    with capturedLogs() as events:
+        wire.end()
+    assert [event["log_level"].name for event in events] == ["debug"]
+    assert port.rejected == 0
