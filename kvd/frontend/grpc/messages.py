@@ -3,17 +3,23 @@ gRPC message framing: each message has a compression flag and a length prefix.
 
 ::
 
-    | 0 | length  | protobuf ...
-      1   4 bytes
+    | flag   | length  | protobuf ...
+      1 byte   4 bytes
 """
 
 from __future__ import annotations
 
+import zlib
 from typing import Final
 
+from kvd.net.http2.request_headers import RequestHeaders
 from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected, Status
 
 PREFIX_BYTES: Final = 5
+ENCODINGS: Final = (b"identity", b"gzip")
+"""The ``grpc-encoding`` values of requests. Responses are never compressed."""
+
+_GZIP_FORMAT: Final = 16 + zlib.MAX_WBITS
 
 
 def prefix(size: int) -> bytes:
@@ -25,10 +31,12 @@ class MessageReader:
     """
     Splits a request body into gRPC messages, independently of HTTP/2 frame boundaries.
 
-    :param bytes_max: maximum size of a message.
+    :param bytes_max: maximum size of a message, both before and after decompression.
+    :param head: the request headers, which name the compression algorithm.
     """
 
-    def __init__(self, bytes_max: int) -> None:
+    def __init__(self, bytes_max: int, head: RequestHeaders) -> None:
+        self._head = head
         self._bytes_max = bytes_max
         self._data = bytearray()
         self._at = 0  # bytes consumed so far
@@ -60,7 +68,7 @@ class MessageReader:
         """
         Return the next message, or None if it is still incomplete.
 
-        :raises RequestRejected: the message is too large or compressed.
+        :raises RequestRejected: the message is too large, or cannot be decompressed.
         """
         if self.unread < PREFIX_BYTES:
             return None
@@ -69,13 +77,29 @@ class MessageReader:
             more = f"larger than max ({size} vs. {self._bytes_max})"
             text = f"grpc: received message {more}"
             raise RequestRejected(Rejection(Status.RESOURCE_EXHAUSTED, text))
-        if self._data[self._at]:
+        flag = self._data[self._at]
+        if flag and (flag > 1 or (b"grpc-encoding", b"gzip") not in self._head.fields):
             raise RequestRejected(COMPRESSED)
         begin = self._at + PREFIX_BYTES
         if len(self._data) < begin + size:
             return None
         self._at = begin + size
-        return bytes(self._data[begin : self._at])
+        message = bytes(self._data[begin : self._at])
+        return self._decompress(message) if flag else message
+
+    def _decompress(self, data: bytes) -> bytes:
+        decompressor = zlib.decompressobj(_GZIP_FORMAT)
+        try:
+            message = decompressor.decompress(data, self._bytes_max + 1)
+        except zlib.error:
+            raise RequestRejected(_BAD_GZIP) from None
+        if len(message) > self._bytes_max:
+            more = f"after decompression larger than max {self._bytes_max}"
+            text = f"grpc: received message {more}"
+            raise RequestRejected(Rejection(Status.RESOURCE_EXHAUSTED, text))
+        if not decompressor.eof or decompressor.unused_data:
+            raise RequestRejected(_BAD_GZIP)
+        return message
 
     def _size(self) -> int:
         at = self._at
@@ -84,6 +108,9 @@ class MessageReader:
 
 COMPRESSED: Final = Rejection(
     Status.INTERNAL, "grpc: compressed flag set with identity or empty encoding"
+)
+_BAD_GZIP: Final = Rejection(
+    Status.INTERNAL, "grpc: failed to decompress the received message"
 )
 TRUNCATED_MESSAGE: Final = Rejection(
     Status.INTERNAL, "grpc: the request ended in the middle of a message"

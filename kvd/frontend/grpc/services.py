@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 from kvd.frontend.grpc.call_counts import CallCounts
 from kvd.frontend.grpc.deadlines import Deadlines
+from kvd.frontend.grpc.messages import ENCODINGS
 from kvd.frontend.grpc.metadata import CONTENT_TYPE, read_metadata, trailers_only_error
 from kvd.frontend.grpc.streaming import StreamingMethod
 from kvd.frontend.grpc.unary import UnaryMethod
@@ -83,7 +84,7 @@ class Services:
         ):
             return _RejectingReceiver(_CROSS_ORIGIN)
         encoding = fields.get(b"grpc-encoding")
-        if encoding and encoding != b"identity":
+        if encoding and encoding not in ENCODINGS:
             shown = encoding[:_SHOWN_BYTES].decode("latin-1")
             text = f'grpc: Decompressor is not installed for grpc-encoding "{shown}"'
             return _RejectingReceiver(Rejection(Status.UNIMPLEMENTED, text))

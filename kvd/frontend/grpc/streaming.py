@@ -86,7 +86,7 @@ class StreamingCall(StreamReceiver):
     def __init__(self, method: StreamingMethod, stream: Stream) -> None:
         self._method = method
         self._stream = stream
-        self._reader = MessageReader(method.bytes_max)
+        self._reader = MessageReader(method.bytes_max, stream.head)
         self._requests: RequestStream | None = None
         self._headers_sent = False
         self._has_ended = False

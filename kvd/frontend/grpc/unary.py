@@ -81,7 +81,7 @@ class UnaryMethod(StreamReceiver):
             stream.layer.retain(stream, size)
             self.call(stream, data[PREFIX_BYTES:])
         else:
-            stream.receiver = _MultiFrameRequest(self)
+            stream.receiver = _MultiFrameRequest(self, stream)
             stream.receiver.received(stream, data, ended)
 
     # The stream is not needed for counting.
@@ -163,11 +163,11 @@ class UnaryMethod(StreamReceiver):
 
 
 class _MultiFrameRequest(StreamReceiver):
-    """Buffers a unary request that arrives in several frames."""
+    """Buffers a unary request that arrives in several frames, or is compressed."""
 
-    def __init__(self, method: UnaryMethod) -> None:
+    def __init__(self, method: UnaryMethod, stream: Stream) -> None:
         self._method = method
-        self._reader = MessageReader(method.bytes_max)
+        self._reader = MessageReader(method.bytes_max, stream.head)
         self._body: bytes | None = None
 
     def received(self, stream: Stream, data: bytes, ended: bool) -> None:
@@ -194,6 +194,8 @@ class _MultiFrameRequest(StreamReceiver):
                 stream, TRUNCATED_MESSAGE if reader.unread else MISSING_REQUEST
             )
         else:
+            if stream.request_memory is None:  # a single compressed frame
+                stream.layer.retain(stream, len(self._body))
             stream.layer.bodies.complete(stream, len(self._body))
             self._method.call(stream, self._body)
 

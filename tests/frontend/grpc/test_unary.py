@@ -89,10 +89,10 @@ def test_unknown_method_is_unimplemented(client, path, text):
     assert grpc_status(client.call(path, b"")) == (12, text)
 
 
-def test_compressed_messages_are_unimplemented(client):
-    assert grpc_status(client.call(PUT, b"", ("grpc-encoding", "gzip"))) == (
+def test_unknown_compression_is_unimplemented(client):
+    assert grpc_status(client.call(PUT, b"", ("grpc-encoding", "snappy"))) == (
         12,
-        'grpc: Decompressor is not installed for grpc-encoding "gzip"',
+        'grpc: Decompressor is not installed for grpc-encoding "snappy"',
     )
     assert grpc_status(client.call(PUT, b"", ("grpc-encoding", "identity"))) == (0, "")
     stream = client.open(PUT)
