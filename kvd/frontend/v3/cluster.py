@@ -60,7 +60,10 @@ class Cluster:
                 "{member_id:x}",
                 member_id=added.member_id,
             )
-        return self._respond(pb.MemberAddResponse, member=_member_message(added))
+        # Automatic promotion is not the caller's concern. etcdctl would report "added
+        # as learner", and scripts would try to promote the member.
+        member = _member_message(attrs.evolve(added, learner=stays_learner))
+        return self._respond(pb.MemberAddResponse, member=member)
 
     async def member_remove(
         self, caller: Caller, request: pb.MemberRemoveRequest

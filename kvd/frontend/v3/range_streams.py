@@ -27,11 +27,11 @@ the target size.
 
 def check_stream(request: RangeRequest) -> None:
     """
-    :raises RequestRejected: the range is invalid, or uses sorting or filters, which
-        cannot be streamed.
+    :raises RequestRejected: the range is invalid, or has a sort order or filters, which
+        etcd does not stream. A sort target alone is accepted.
     """
     check_range(request)
-    if is_sorted(request):
+    if request.sort_order != RangeRequest.NONE and is_sorted(request):
         raise RequestRejected(rpc_errors.STREAM_SORT)
     if is_filtered(request):
         raise RequestRejected(rpc_errors.STREAM_FILTER)

@@ -43,7 +43,8 @@ def publish(harness, member_id, feature_level=1):
 def test_a_member_is_added_and_listed(harness):
     added = harness.call("MemberAdd", pb.MemberAddRequest(peerURLs=["http://b:1"]))
     assert added.member.peerURLs == ["http://b:1"]
-    assert added.member.isLearner, "until it has caught up"
+    assert not added.member.isLearner, "the caller did not ask for a learner"
+    assert harness.member.cluster.member(added.member.ID).learner
     assert added.header.revision == 0
     assert added.header.member_id == harness.member.member_id
     listed = harness.call("MemberList", pb.MemberListRequest())

@@ -101,7 +101,10 @@ def test_all_chunks_show_one_revision_despite_concurrent_writes(harness):
 @pytest.mark.parametrize(
     ("request_", "rejection"),
     [
-        ({"sort_target": pb.RangeRequest.MOD}, rpc_errors.STREAM_SORT),
+        (
+            {"sort_target": pb.RangeRequest.MOD, "sort_order": pb.RangeRequest.ASCEND},
+            rpc_errors.STREAM_SORT,
+        ),
         ({"sort_order": pb.RangeRequest.DESCEND}, rpc_errors.STREAM_SORT),
         ({"min_mod_revision": 5}, rpc_errors.STREAM_FILTER),
     ],
@@ -110,6 +113,18 @@ def test_sorted_or_filtered_range_stream_is_rejected(harness, request_, rejectio
     with pytest.raises(RequestRejected) as refused:
         stream(harness, Outlet(), **request_)
     assert refused.value.rejection == rejection
+
+
+@pytest.mark.parametrize("target", ["VERSION", "CREATE", "MOD", "VALUE"])
+@pytest.mark.parametrize("limit", [0, 30])
+def test_range_stream_accepts_a_sort_target_without_an_order(harness, target, limit):
+    harness.call("Put", pb.PutRequest(key=b"005", value=b"z"))
+    outlet, request = Outlet(), {"sort_target": target, "limit": limit}
+    stream(harness, outlet, **request)
+    run(harness)
+    assert outlet.ends == [None]
+    expected = harness.call("Range", pb.RangeRequest(**EVERYTHING, **request))
+    assert merged(outlet.chunks) == expected
 
 
 def test_future_revision_fails_the_range_stream(harness):
