@@ -25,7 +25,13 @@ from kvd.frontend.v3.failures import raise_as_rpc_error
 from kvd.replica.node.node import Node
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.accounts import Principal
-from kvd.store.mvcc.messages import Message, Method, WatchRequest
+from kvd.store.mvcc.messages import (
+    MemberListRequest,
+    Message,
+    Method,
+    StatusRequest,
+    WatchRequest,
+)
 from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected
 
 Authorize: TypeAlias = Callable[[Caller, Message], None]
@@ -34,6 +40,7 @@ Checks a caller's permissions against local state; see :meth:`Authorization.chec
 """
 
 _EXEMPT_TRAITS: Final = frozenset(("no-user", "own-check"))
+_FOR_ANY_USER: Final = (MemberListRequest, StatusRequest)  # no permissions needed
 _NEVER_STALE_REVISION: Final = (
     1 << 63
 ) - 1  # the auth revision of credentials that never expire
@@ -144,7 +151,7 @@ class Authorization:
         principal = self._find_principal(caller)
         if isinstance(principal, Rejection):
             return principal
-        if lists_alarms(request):
+        if type(request) in _FOR_ANY_USER or lists_alarms(request):
             return None
         return self._store.check_permission(principal, request)
 

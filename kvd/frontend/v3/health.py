@@ -7,7 +7,13 @@ from typing import Final
 from twisted.internet.defer import Deferred
 
 from kvd.frontend.v3.calls import Caller, Encoded, RequestStream, ResponseOutlet
-from kvd.store.mvcc.messages import HealthCheckRequest, HealthCheckResponse
+from kvd.store.mvcc.messages import (
+    HealthCheckRequest,
+    HealthCheckResponse,
+    HealthListEntry,
+    HealthListRequest,
+    HealthListResponse,
+)
 from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected, Status
 
 _UNKNOWN: Final = Rejection(Status.NOT_FOUND, "unknown service")
@@ -28,6 +34,12 @@ class Health:
             raise RequestRejected(_UNKNOWN)
         status = HealthCheckResponse.SERVING
         return HealthCheckResponse(status=status).SerializeToString()
+
+    def list(self, _: Caller, _request: HealthListRequest) -> Encoded:
+        """Report the status of all known services."""
+        serving = HealthCheckResponse(status=HealthCheckResponse.SERVING)
+        entry = HealthListEntry(key="", value=serving)
+        return HealthListResponse(statuses=[entry]).SerializeToString()
 
     def watch(self, _: Caller, outlet: ResponseOutlet) -> RequestStream:
         """Open a stream that reports the health of a service."""

@@ -944,6 +944,17 @@ class HealthCheckResponse(Message):
     status: int
     def __init__(self, *, status: int = ...) -> None: ...
 
+class HealthListRequest(Message): ...
+
+class HealthListResponse(Message):
+    statuses: Repeated[HealthListEntry]
+    def __init__(self, *, statuses: list[HealthListEntry] = ...) -> None: ...
+
+class HealthListEntry(Message):
+    key: str
+    value: HealthCheckResponse
+    def __init__(self, *, key: str = ..., value: HealthCheckResponse = ...) -> None: ...
+
 class ImportKeysRequest(Message):
     kvs: Repeated[KeyValue]
     def __init__(self, *, kvs: list[KeyValue] = ...) -> None: ...

@@ -271,9 +271,8 @@ def test_only_exempt_methods_can_be_called_without_a_user(cluster):
     assert {path.rpartition("/")[2] for path in set(served) - made_of_others} == {
         "Authenticate",
         "AuthStatus",
-        "MemberList",
-        "Status",
         "Check",
+        "List",
     }
 
 
@@ -666,3 +665,20 @@ def test_a_large_transaction_is_not_validated_for_an_anonymous_client(
     no_auth.enable_auth().become(user)
     put = pb.RequestOp(request_put=pb.PutRequest(key=b"/w/" + bytes(30)))
     assert no_auth.call("Txn", pb.TxnRequest(success=[put] * operations)) == rejection
+
+
+@pytest.mark.parametrize(
+    "path", ["/etcdserverpb.Maintenance/Status", "/etcdserverpb.Cluster/MemberList"]
+)
+def test_status_and_member_list_need_a_user_but_no_permissions(cluster, path):
+    rpcs = {path: Rpc(path, unary=lambda *_: b"")}
+    cluster.rpcs |= cluster.authorization.protect(rpcs)
+    method, name = pb.METHODS[path], path.rpartition("/")[2]
+    assert cluster.call(name, method.request()) == rpc_errors.USER_EMPTY
+    cluster.caller = Caller(metadata={"token": b"forged.1"})
+    assert cluster.call(name, method.request()) == rpc_errors.INVALID_AUTH_TOKEN
+    cluster.become("ann")
+    assert cluster.call(name, method.request()) == method.response()
+    # kubeadm has only a certificate, whose name need not be that of a user.
+    cluster.caller = Caller(Client("", ("kube-apiserver-etcd-client",)))
+    assert cluster.call(name, method.request()) == method.response()

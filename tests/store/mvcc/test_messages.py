@@ -66,7 +66,7 @@ def test_schema_only_adds_to_the_released_schema():
     [
         ("/etcdserverpb.KV/Compact", set()),
         ("/etcdserverpb.KV/Range", {"reads", "own-check"}),
-        ("/etcdserverpb.Maintenance/Status", {"reads", "no-user", "learner"}),
+        ("/etcdserverpb.Maintenance/Status", {"reads", "learner"}),
     ],
 )
 def test_traits_come_from_the_method_option(path, traits):

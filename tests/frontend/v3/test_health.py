@@ -1,0 +1,11 @@
+"""The standard gRPC health checking service."""
+
+from kvd.frontend.v3.calls import Caller, service_rpcs
+from kvd.frontend.v3.health import Health
+from kvd.store.mvcc.messages import HealthListRequest
+
+
+def test_health_list_encodes_a_map_with_the_serving_member():
+    rpc = service_rpcs("grpc.health.v1.Health", Health())["/grpc.health.v1.Health/List"]
+    # statuses { key: "" value { status: SERVING } }
+    assert rpc.unary(Caller(), HealthListRequest()) == b"\x0a\x04\x12\x02\x08\x01"
