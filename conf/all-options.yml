@@ -411,7 +411,7 @@ bump-revision: auto
 
 # etcd version reported to clients, for tools that require a minimum version.
 # It does not change how kvd behaves
-reported-etcd-version: 3.5.27
+reported-etcd-version: 3.5.33
 
 # make members added through this member voters immediately, as in etcd; by
 # default they join as learners and are promoted once they have caught up

@@ -200,7 +200,7 @@ class Config:
     bump_revision: int | None = None  # None: derive it from the wall clock
     # The newest etcd release whose behavior kvd has. From 3.5.28 on, etcd requires
     # authentication for the member list and the status.
-    reported_etcd_version: str = "3.5.27"
+    reported_etcd_version: str = "3.5.33"
     join_as_voter: bool = False  # False: new members start as learners
     hang_timeout: int = 60_000  # ms the reactor may be blocked, 0: no limit
 

@@ -179,7 +179,7 @@ class Version(ValueType):
 
     def read(self, text: str) -> str:
         if not _VERSION.fullmatch(text):
-            raise ValueError("expected MAJOR.MINOR.PATCH, such as 3.5.27")
+            raise ValueError("expected MAJOR.MINOR.PATCH, such as 3.5.33")
         return text
 
 
