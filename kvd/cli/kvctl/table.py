@@ -161,14 +161,14 @@ import <file>|-               import keys from a file written by kvctl export
 
     Without --overwrite or --skip, the import stops at the first existing key whose content differs.
 move                          migrate all keys to another cluster while clients keep writing
-    --from urls               client URLs of all members to read from; nothing is written there
-    --to urls                 client URLs of all members to write to
-    --when-equal              switch as soon as the target has everything, not when Enter is pressed
-    --quiet duration=2s       time without a write after which the writers count as stopped
-    --delete-others           the target may lose the keys that it has before
-    --only api                only the keys of this API: 2 or 3
-    --hidden key...           also this hidden key of the v2 API, with all below it; may be repeated
-    --v2-to-v3 key            copy this directory to keys of the v3 API, in the cluster of --endpoints
+    --from urls               client URLs of all source members; the source is only read
+    --to urls                 client URLs of all target members
+    --when-equal              switch over once the target has caught up, without waiting for Enter
+    --quiet duration=2s       how long the source must have no writes before the switchover
+    --delete-others           allow the target's existing keys to be deleted
+    --only api                migrate only the keys of this API: 2 or 3
+    --hidden key...           also migrate this hidden v2 key and its children; may be repeated
+    --v2-to-v3 key            copy this v2 directory to v3 keys, within the cluster at --endpoints
     --from-user name[:password]  user of the source; kvctl prompts for a missing password
     --from-cacert file        CA certificates that verify the source's members
     --from-cert file          client certificate for the source
@@ -178,8 +178,8 @@ move                          migrate all keys to another cluster while clients 
     --to-cert file            client certificate for the target
     --to-key file             private key of that certificate
 
-    It copies, follows the changes, and waits for the switch: then stop the writers. It ends when
-    both sides are equal, with 0, or with 1 if some keys are not. Interrupted, it may be begun again.
+    kvctl copies the keys and replicates changes until the switchover, when you stop the writers.
+    It exits with 0 if both clusters match, or 1 if keys differ. It is safe to rerun if interrupted.
 completion <bash|zsh|fish>    print a completion script for a shell
 certificates [directory]      generate a CA and TLS certificates for members and clients
     --host host...            host name or IP address of a member, in addition to localhost; may be repeated
