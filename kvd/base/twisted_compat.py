@@ -192,7 +192,11 @@ _TLS_NAMES: Final = (
 
 
 def check_tls_transport() -> None:
-    """:raises ConfigError: :class:`TLSTransport` cannot work with this Twisted."""
+    """
+    Check at startup that the installed Twisted has the expected TLS internals.
+
+    :raises ConfigError: :class:`TLSTransport` cannot work with this Twisted.
+    """
     _require(BufferingTLSTransport, "TLS", *_TLS_NAMES)
 
 

@@ -147,7 +147,7 @@ class ClientPort(HttpPort):
         return self.authorization.protects_writes
 
     def http2_connection(self, client: Client) -> PortConnection:
-        """See ``HttpPort.http2_connection``."""
+        """Create the HTTP/2 connection that serves a client's gRPC and HTTP calls."""
         return Http2Connection(self, client, self.services.receiver_for)
 
     def route(self, line: RequestLine, fields: HeaderBlock) -> tuple[str, Handler, int]:

@@ -179,7 +179,8 @@ class Components:
         """
         Create all components now, so that errors surface at startup, not shutdown.
         """
-        _ = self.threads, self.metrics  # these depend on all the others
+        # Creating these two components also creates all the others.
+        _ = self.threads, self.metrics
 
     @cached_property
     def admission(self) -> AdmissionControl:

@@ -47,7 +47,7 @@ from kvd.server.discovery.failures import ClusterIsFull
 from kvd.server.options.schemes import unauthenticated_peer_urls
 from kvd.store.v2.expiry import EARLIEST_NS, SECOND_NS
 
-_DRAIN_SECONDS: Final = 5.0  # for in-flight responses at shutdown
+_DRAIN_SECONDS: Final = 5.0  # How long shutdown waits for in-flight responses.
 _CORRUPTION_ADVICE: Final = (
     "; leave the data directory unchanged and replace this member, or restore the "
     "cluster from a backup if the other members have no quorum; without a recent "

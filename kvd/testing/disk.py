@@ -14,7 +14,8 @@ from kvd.testing.handles import SimulatedFile, SimulatedLock, SimulatedOpenFile
 
 _ZEROS_IN_8 = 1  # out of 8 torn writes, this many end in zeros
 _FREE_BYTES = 1 << 40
-_CALLS_IN_JOB = 4  # an append, its fsync, and a few more for snapshots
+# The typical number of disk calls in a job: an append, its fsync, and a few more.
+_CALLS_IN_JOB = 4
 
 
 def _split(path: str) -> tuple[str, str]:

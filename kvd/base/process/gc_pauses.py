@@ -73,7 +73,7 @@ class GcPauses:
             gc.collect(2 if is_oldest_due else 1)
             self._collected_at = now
 
-    # Any: gc's callback signature
+    # Any is required by the signature of gc's callbacks.
     def _observe(self, phase: str, info: Mapping[str, Any]) -> None:
         if phase == "start":
             self._started_at = self._clock()

@@ -246,7 +246,7 @@ class Logs:
         self._outputs = tuple(outputs) or (_DEFAULT,)
         self._available = available if available is not None else Outputs()
         self._publisher = publisher
-        self._files: dict[str, IO[str]] = {}  # keyed by path
+        self._files: dict[str, IO[str]] = {}  # open log files, keyed by path
         self._levels = _ComponentLevels()
         self.set_level(level)
         for package, word in package_levels:

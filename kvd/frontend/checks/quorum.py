@@ -9,7 +9,8 @@ from typing import Final
 from kvd.frontend.checks.findings import Finding, ok, problem, warning
 from kvd.frontend.checks.observations import Observation, format_bytes, replication_lag
 
-LAG_ENTRIES_MAX: Final = 5_000  # entries that a leader retains after a snapshot
+# A leader retains this many Raft entries after a snapshot.
+LAG_ENTRIES_MAX: Final = 5_000
 NOT_REACHED: Final = (
     "check that the member is running and that its client URLs are reachable from here"
 )

@@ -34,7 +34,8 @@ class Deadlines:
 
     def __init__(self, clock: IReactorTime) -> None:
         self._clock = clock
-        self._calls: dict[ExpiringCall, tuple[int, float]] = {}  # tick and deadline
+        # The timer tick and the exact deadline of each call.
+        self._calls: dict[ExpiringCall, tuple[int, float]] = {}
         self._due: dict[int, dict[ExpiringCall, None]] = {}  # calls by tick
         self._ticks: list[int] = []  # a heap of the keys of _due
         self._tick_call: IDelayedCall | None = None

@@ -18,7 +18,8 @@ operations and 128 comparisons has 2,000. A million fields take 0.2 s to parse.
 _SMALL_BYTES: Final = 16 << 10
 _VARINT_BYTES_MAX: Final = 10
 _TRANSACTION: Final = "TxnRequest"
-_PADDING_BYTES_MAX: Final = 512  # that a long-lived call may retain with its request
+# Maximum unused bytes that a long-lived call may retain with its request.
+_PADDING_BYTES_MAX: Final = 512
 
 
 class MessageShape:

@@ -28,7 +28,8 @@ from kvd.store.mvcc.rpc_errors import Rejection, Status
 if TYPE_CHECKING:
     from kvd.net.http.port import HttpPort
 
-_SHOWN_BYTES: Final = 256  # of client input that is quoted in an error
+# Maximum length of client input that is quoted in an error message.
+_SHOWN_BYTES: Final = 256
 _CROSS_ORIGIN: Final = Rejection(Status.PERMISSION_DENIED, CROSS_ORIGIN_MESSAGE)
 
 
@@ -124,5 +125,5 @@ class _RejectingReceiver(StreamReceiver):
         self._head = trailers_only_error(rejection)
 
     def opened(self, stream: Stream) -> None:
-        """See ``StreamReceiver``."""
+        """Send the error as soon as the request headers arrive."""
         stream.layer.send_headers(stream, self._head)

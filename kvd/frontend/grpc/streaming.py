@@ -62,7 +62,7 @@ class StreamingMethod(StreamReceiver):
         self.is_client_streaming = counts.method.client_streams
 
     def opened(self, stream: Stream) -> None:
-        """See ``StreamReceiver``; each call has a receiver of its own."""
+        """Start a new streaming call, which receives the stream's further events."""
         call = StreamingCall(self, stream)
         stream.receiver = call
         call.begin()
@@ -77,7 +77,7 @@ class StreamingCall(StreamReceiver):
         requests    reading --> half closed       the client has finished sending
                      |    ^
                      v    |
-                    waiting                       for the service, or for a time slice
+                    waiting                       for the service or the scheduler
 
         responses   none --> started --> ended    ends both directions; the service is
                       `-------------------^       stopped, or has ended the call itself
@@ -99,7 +99,7 @@ class StreamingCall(StreamReceiver):
 
     @property
     def is_idle(self) -> bool:
-        """See ``StreamReceiver``."""
+        """Whether the call has no unsent responses and no request in progress."""
         return not (self._stream.unsent_bytes or self._is_waiting)
 
     def begin(self) -> None:
@@ -122,7 +122,7 @@ class StreamingCall(StreamReceiver):
     # -- StreamReceiver ----------------------------------------------------------------
 
     def received(self, stream: Stream, data: bytes, ended: bool) -> None:
-        """See ``StreamReceiver``."""
+        """Buffer request data, and pass each complete message to the service."""
         self._reader.feed(data)
         self._input_ended = ended
         self._read()
@@ -134,29 +134,29 @@ class StreamingCall(StreamReceiver):
 
     def time_out(self, stream: Stream) -> None:  # noqa: ARG002
         """
-        See ``StreamReceiver``. Only a stalled client times out, not a slow service.
+        Abort the call if the client has stalled, but not if the service is slow.
         """
         if not self._is_waiting:
             self.expire()
 
     def shed(self, stream: Stream) -> None:  # noqa: ARG002
-        """See ``StreamReceiver``."""
+        """Abort the call to free its memory."""
         self._abort(SHED_ERROR)
 
     def drain(self, stream: Stream) -> None:  # noqa: ARG002
         """
-        See ``StreamReceiver``. The call ends so that the client fails over to another
+        End the call at shutdown, so that the client fails over to another
         member.
         """
         self._abort(rpc_errors.STOPPED)
 
     def resumed(self, stream: Stream) -> None:  # noqa: ARG002
-        """See ``StreamReceiver``."""
+        """Notify the service that the client accepts responses again."""
         if self._requests is not None:
             self._requests.resume()
 
     def closed(self, stream: Stream) -> None:  # noqa: ARG002
-        """See ``StreamReceiver``."""
+        """Cancel the call, because its HTTP/2 stream was reset or lost."""
         if not self._has_ended:
             self._has_ended = True
             self._method.counts.count_failed(Status.CANCELLED)
@@ -164,7 +164,7 @@ class StreamingCall(StreamReceiver):
             self._stop()
 
     def expire(self) -> None:
-        """See ``Expiring``."""
+        """Abort the call with ``DEADLINE_EXCEEDED``."""
         self._abort(rpc_errors.DEADLINE_EXCEEDED)
 
     def _read(self) -> None:
@@ -248,11 +248,11 @@ class StreamingCall(StreamReceiver):
 
     @property
     def blocked(self) -> bool:
-        """See ``ResponseOutlet``."""
+        """Whether the service should wait for the client to read earlier responses."""
         return self._stream.blocked
 
     def send(self, response: Encoded) -> None:
-        """See ``ResponseOutlet``."""
+        """Send one response message, unless the call has ended."""
         if self._has_ended:
             return
         stream = self._stream
@@ -271,7 +271,7 @@ class StreamingCall(StreamReceiver):
         self._method.counts.sent_bytes += size
 
     def end(self, rejection: Rejection | None = None) -> None:
-        """See ``ResponseOutlet``."""
+        """Finish the call with status OK, or with the given error."""
         if self._has_ended:
             return
         self._has_ended = True

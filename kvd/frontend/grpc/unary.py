@@ -66,11 +66,11 @@ class UnaryMethod(StreamReceiver):
 
     # The stream is not needed for counting.
     def opened(self, stream: Stream) -> None:  # noqa: ARG002
-        """See ``StreamReceiver``."""
+        """Count a new call."""
         self.counts.started += 1
 
     def received(self, stream: Stream, data: bytes, ended: bool) -> None:
-        """See ``StreamReceiver``. A request in a single frame takes a fast path."""
+        """Handle request data. A request in a single frame takes a fast path."""
         size = len(data) - PREFIX_BYTES
         if (
             ended
@@ -86,7 +86,7 @@ class UnaryMethod(StreamReceiver):
 
     # The stream is not needed for counting.
     def closed(self, stream: Stream) -> None:  # noqa: ARG002
-        """See ``StreamReceiver``."""
+        """Count a call that was canceled before its request was complete."""
         self.counts.count_failed(Status.CANCELLED)
 
     def call(self, stream: Stream, body: bytes) -> None:
@@ -171,7 +171,7 @@ class _MultiFrameRequest(StreamReceiver):
         self._body: bytes | None = None
 
     def received(self, stream: Stream, data: bytes, ended: bool) -> None:
-        """See ``StreamReceiver``."""
+        """Buffer request data, and start the call once the request is complete."""
         reader = self._reader
         reader.feed(data)
         try:
@@ -200,15 +200,15 @@ class _MultiFrameRequest(StreamReceiver):
             self._method.call(stream, self._body)
 
     def time_out(self, stream: Stream) -> None:
-        """See ``StreamReceiver``."""
+        """Reject the call, because its request did not arrive in time."""
         self._method.reject(stream, rpc_errors.DEADLINE_EXCEEDED)
 
     def shed(self, stream: Stream) -> None:
-        """See ``StreamReceiver``."""
+        """Reject the call to free the memory of its incomplete request."""
         self._method.reject(stream, SHED_ERROR)
 
     def closed(self, stream: Stream) -> None:
-        """See ``StreamReceiver``."""
+        """Count the call as canceled."""
         self._method.closed(stream)
 
 
@@ -260,23 +260,23 @@ class _PendingCall(StreamReceiver):
 
     @property
     def is_idle(self) -> bool:
-        """See ``StreamReceiver``."""
+        """Whether the method may wait indefinitely, as ``Lock`` does."""
         return "patient" in self._method.counts.method.traits
 
     def drain(self, stream: Stream) -> None:  # noqa: ARG002
-        """See ``StreamReceiver``."""
+        """Abort a call that may wait indefinitely, because the server is stopping."""
         if self.is_idle:
             self._abort(rpc_errors.STOPPED)
 
     def shed(self, stream: Stream) -> None:
-        """See ``StreamReceiver``. A write may already be in the Raft log."""
+        """Abort the call to free its memory. A write may still take effect."""
         if stream.head.is_read_only:
             self._abort(SHED_ERROR)
         else:
             super().shed(stream)
 
     def expire(self) -> None:
-        """See ``Expiring``."""
+        """Abort the call with ``DEADLINE_EXCEEDED``."""
         self._abort(rpc_errors.DEADLINE_EXCEEDED)
 
     def _abort(self, rejection: Rejection) -> None:
@@ -291,7 +291,7 @@ class _PendingCall(StreamReceiver):
         self._method.deadlines.remove(self)
 
     def closed(self, stream: Stream) -> None:
-        """See ``StreamReceiver``."""
+        """Stop waiting for the response, because the stream was reset or lost."""
         stream.receiver = self._method  # Break the reference cycle.
         response = self._response
         self._end()

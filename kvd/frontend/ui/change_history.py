@@ -53,7 +53,7 @@ DRAIN_CHANGES_MAX: Final = 2000
 TOP: Final = "/"
 _DIRECTORY_BYTES: Final = 1200  # memory overhead of an empty directory queue
 _EVICTION_BYTES_MAX: Final = 1 << 20  # maximum extra memory freed by one eviction
-_STEP_CHANGES: Final = 512  # changes that a query scans per time slice
+_STEP_CHANGES: Final = 512  # changes that a query scans per scheduler step
 _SHORT_QUEUE_LENGTH: Final = 64
 
 FeedItem: TypeAlias = HistoryEvent | RevisionSummary | MissedChanges

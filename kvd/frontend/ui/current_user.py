@@ -23,7 +23,8 @@ def describe_current_user(member: ServedMember, query: Query) -> EndpointResult:
         "ui": config.ui,
         "user": viewer.user,
         "by": viewer.auth_method,
-        "through": client.address if is_forwarded else None,  # the reverse proxy
+        # "through" is the address of the reverse proxy, if there is one.
+        "through": client.address if is_forwarded else None,
         "authentication": member.auth.enabled or member.v3.accounts.enabled,
         "root": viewer.is_root,
         "read": permissions.read,

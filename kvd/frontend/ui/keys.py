@@ -152,10 +152,9 @@ class KeysEndpoints:
                 result = change_json("v3", change, text_max=LONG_BYTES)
                 found[change[0]] = result | {"time": times.time_of(change[0])}
         newest = sorted(found, reverse=True)
-        description = count_names_that_fit(
-            (len(path) for _ in newest), HISTORY_MAX
-        )  # each repeats the path
-        return [found[index] for index in newest[:description]]
+        # Each change repeats the path, so a long path leaves space for fewer changes.
+        count = count_names_that_fit((len(path) for _ in newest), HISTORY_MAX)
+        return [found[index] for index in newest[:count]]
 
     def _v3_history_start(self, path: str) -> int | None:
         """

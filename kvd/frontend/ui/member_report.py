@@ -124,7 +124,8 @@ def _parse_finite_float(value: Any) -> float | None:  # noqa: ANN401 -- from JSO
 
 
 _BITS_MAX: Final = 64
-_READERS: Final[Mapping[Any, Callable[[Any], object]]] = {  # by field type
+# the parser for each field type
+_READERS: Final[Mapping[Any, Callable[[Any], object]]] = {
     "int": _parse_int,
     "str": str,
     "bool": bool,

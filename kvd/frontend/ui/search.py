@@ -50,7 +50,7 @@ One unit of work is the cost of scanning a typical name in a large directory.
 @attrs.frozen
 class SearchEndpoint:
     """
-    Searches the key names of one store in time slices, as the client reads results.
+    Searches the key names of one store in scheduler steps, as the client reads results.
     """
 
     v2: V2
@@ -76,7 +76,7 @@ class SearchEndpoint:
 
 
 def encode_search_events(found: SearchSteps, total: int | None) -> Iterator[bytes]:
-    """Encode search results as server-sent events, one chunk per time slice."""
+    """Encode search results as server-sent events, one chunk per scheduler step."""
     searched = count = reported = work = 0
     left = _PATHS_SIZE_MAX
     has_more = False

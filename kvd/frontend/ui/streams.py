@@ -304,7 +304,7 @@ class LiveUpdateStreams:
 
     def _catch_up(self, tab: TabStream, scope: Scope, after: int) -> None:
         """
-        Send a reconnecting tab its missed changes in time slices, then subscribe it.
+        Send a reconnecting tab its missed changes in steps, then subscribe it.
         """
         steps = self._send_history(tab, scope, after)
         caught_up = self._scheduler.run_later(steps)

@@ -89,7 +89,7 @@ class Authentication:
         self._find_hash = hash_of
         self._auth_index = auth_index
         self._checks = checks
-        self._cost = config.bcrypt_cost  # for hashing new passwords
+        self._cost = config.bcrypt_cost  # the cost of hashing new passwords
         self._unknown_user_hash = dummy_hash(self._cost)
         # The caches are keyed by the whole ``Authorization`` header rather than the
         # password, so that response times do not reveal which users exist.

@@ -73,7 +73,11 @@ class Imports:
         return Response(200, headers, event_json(event, now_ns=event.time_ns))
 
     def _command(self, request: Request, by: Principal) -> Command:
-        """:raises RequestError: the key or a form field is invalid."""
+        """
+        Build the store command for an import request.
+
+        :raises RequestError: the key or a form field is invalid.
+        """
         path = request.path.removeprefix(PREFIX).removesuffix("/") or "/"
         self._paths.check(path)
         params, fields = read_params(request), form_fields(request)

@@ -1,4 +1,4 @@
-"""Builds ``/v2/keys`` responses and errors. Large ones are rendered in time slices."""
+"""Builds ``/v2/keys`` responses and errors. Large ones are rendered in steps."""
 
 from __future__ import annotations
 

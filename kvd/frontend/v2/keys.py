@@ -373,7 +373,7 @@ class _PendingWrite:
         self._parsed: Final = parsed
 
     def applied(self, applied: AppliedResult) -> None:
-        """See ``ProposalListener``."""
+        """Respond to the client with the result of its applied write."""
         try:
             response = self._keys.applied(applied, self._parsed)
         except Exception:  # noqa: BLE001 -- a bug must not stop the member
@@ -397,7 +397,7 @@ class _PendingWrite:
         self.response.deliver(INTERNAL_ERROR)
 
     def failed(self, error: KvdError) -> None:
-        """See ``ProposalListener``."""
+        """Respond to the client with the error that its write failed with."""
         self.response.deliver(self._keys.failed(error, self._parsed.method))
 
 

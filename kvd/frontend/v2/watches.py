@@ -67,7 +67,7 @@ class Watches:
         # The most recently rendered event, whose bytes its other watchers reuse.
         self._event: Event | None = None
         self._rendered: Rendered = b""
-        # Whether a time slice is scheduled to clear the cached event.
+        # Whether a task is scheduled to clear the cached event.
         self._is_clear_scheduled = False
 
     def open(
@@ -139,7 +139,7 @@ class Watch:
 
         event --> sent immediately, if it is small and the backlog is empty
           |                                   ^
-          `-----> backlog --------------------+--> sent in time slices if large
+          `-----> backlog --------------------+--> sent in scheduler steps if large
     """
 
     watched: WatchResult
@@ -154,8 +154,9 @@ class Watch:
         self._backlog_bytes = 0
         # The unsent chunks of a large event.
         self._chunks: Iterator[bytes] | None = None
-        self._chunked_event_bytes = 0  # total size of that event
-        self._is_scheduled = False  # a write is queued for a time slice
+        # Total size of the event that is being sent in chunks.
+        self._chunked_event_bytes = 0
+        self._is_scheduled = False  # a write is queued in the scheduler
         self._is_ending = False  # end once the large event has been sent
 
     def begin(self, outlet: BodySink) -> Watch:
@@ -221,7 +222,7 @@ class Watch:
             backlog.append(None)
 
     def resume(self) -> None:
-        """See ``Stream.resume``. This also sends the backlog."""
+        """Send the backlog, now that the client is reading again."""
         # Bytes left in the batch that a client is sent each time it has drained its
         # buffer.
         left = 0
@@ -244,22 +245,22 @@ class Watch:
 
     @property
     def is_idle(self) -> bool:
-        """See ``Stream.is_idle``."""
+        """Whether all events so far have been sent."""
         return not self._backlog and self._chunks is None
 
     @property
     def held_bytes(self) -> int:
-        """See ``Stream.held_bytes``. The events may be shared with other watchers."""
+        """The size of the unsent events, which other watchers may share."""
         return self._backlog_bytes + self._chunked_event_bytes
 
     def stop(self) -> None:
-        """See ``Stream.stop``."""
+        """Release the watcher, because the client has disconnected."""
         if self._outlet is not None:
             self._outlet = None
             self._release()
 
     def finish(self) -> None:
-        """See ``Stream.finish``."""
+        """End the response after the event that is being sent."""
         if self._outlet is not None:
             self._end_after_event(self._outlet)
 
@@ -275,7 +276,7 @@ class Watch:
         return rendered
 
     def _write(self) -> None:
-        """Write one time slice's worth of a large event or of the backlog."""
+        """Write part of a large event or of the backlog, until the quantum ends."""
         self._is_scheduled = False
         outlet = self._outlet
         if outlet is None or outlet.blocked:

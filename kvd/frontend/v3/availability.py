@@ -83,6 +83,8 @@ class Availability:
 
     def _check(self, method: Method, caller: Caller, request: object = None) -> None:
         """
+        Check that this member can serve a call.
+
         :raises RequestRejected: this member is a learner, or the call requires a leader
             and there is none.
         """

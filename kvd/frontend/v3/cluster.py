@@ -110,6 +110,8 @@ class Cluster:
 
 def _peer_urls(given: Sequence[str]) -> tuple[str, ...]:
     """
+    Validate and normalize the peer URLs of a request.
+
     :raises RequestRejected: the list of peer URLs is empty or contains an invalid URL.
     """
     try:
@@ -120,6 +122,8 @@ def _peer_urls(given: Sequence[str]) -> tuple[str, ...]:
 
 def _raise_if_rejected(changed: MembershipResult) -> MemberRecord:
     """
+    Return the record of the member that a membership change affected.
+
     :raises RequestRejected: the membership change was rejected, so nothing changed.
     """
     if isinstance(changed, MemberRecord):

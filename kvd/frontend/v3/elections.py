@@ -93,7 +93,11 @@ class Elections:
 
 
 def _require_leader_key(request: pb.ProclaimRequest | pb.ResignRequest) -> pb.LeaderKey:
-    """:raises RequestRejected: the request has no leader key."""
+    """
+    Return the leader key of an election request.
+
+    :raises RequestRejected: the request has no leader key.
+    """
     if not request.HasField("leader"):
         raise RequestRejected(rpc_errors.ELECTION_NO_KEY)
     return request.leader

@@ -21,7 +21,7 @@ STALLED_WATCHER_POLLS: Final = 30
 @attrs.define(eq=False, slots=False)
 class GarbageCollector:
     """
-    Frees compacted history in time slices.
+    Frees compacted history in scheduler steps.
 
     The store frees some garbage with each write. A store that has reached its quota
     accepts no writes, however, and can regain space only through this collector.

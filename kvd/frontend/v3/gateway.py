@@ -168,7 +168,11 @@ class Gateway:
     def _call_unary(
         self, rpc: Rpc, caller: Caller, request: Request, seconds: float | None
     ) -> AnyResponse | Deferred[AnyResponse]:
-        """:raises RequestRejected: the JSON body is invalid."""
+        """
+        Parse a JSON request and invoke its unary RPC.
+
+        :raises RequestRejected: the JSON body is invalid.
+        """
         method = rpc.method
         body, request.body = request.body, b""
         scheduler, kind = self._port.scheduler, method.request
@@ -213,7 +217,11 @@ class Gateway:
     def _open_stream(
         self, rpc: Rpc, caller: Caller, request: Request, seconds: float | None
     ) -> Deferred[AnyResponse]:
-        """:raises RequestRejected: the first request of the stream cannot be parsed."""
+        """
+        Start a streaming RPC from a JSON request.
+
+        :raises RequestRejected: the first request of the stream cannot be parsed.
+        """
         body, method = JsonBody(request.body), rpc.method
         request.body = b""  # the connection keeps the request until the stream ends
         stream = GatewayStream(method, _HEADERS, self._port.admission)
@@ -274,7 +282,11 @@ def _decode_binary_header(name: str, value: bytes) -> bytes:
 
 
 def _timeout_seconds(request: Request) -> float | None:
-    """:raises RequestRejected: the ``grpc-timeout`` header is malformed."""
+    """
+    Return the timeout that the client requested for a call.
+
+    :raises RequestRejected: the ``grpc-timeout`` header is malformed.
+    """
     given = request.headers.get(b"grpc-timeout")
     seconds = parse_grpc_timeout(given)
     if given and seconds is None:
@@ -284,7 +296,11 @@ def _timeout_seconds(request: Request) -> float | None:
 
 
 def _check_body(request: Request) -> None:
-    """:raises RequestRejected: the request body was too large or malformed."""
+    """
+    Check that the HTTP request body was received intact.
+
+    :raises RequestRejected: the request body was too large or malformed.
+    """
     problem = request.form_problem
     if problem == TOO_LARGE:
         text = "the request body is too large"

@@ -44,7 +44,7 @@ Size above which a JSON line is split into several HTTP chunks, with backpressur
 event with the largest value and previous value is smaller than this.
 """
 
-_REQUESTS_MAX: Final = 100  # handled per reactor iteration
+_REQUESTS_MAX: Final = 100  # maximum requests handled per reactor iteration
 
 
 class GatewayStream:
@@ -55,7 +55,7 @@ class GatewayStream:
     clients parse chunk by chunk. The headers are sent with the first response, since an
     earlier error gets its own HTTP status. ::
 
-        service --send--> queue --> rendered, in time slices if large --> outlet
+        service --send--> queue --> rendered, in scheduler steps if large --> outlet
                                 `--> end of the body, or a final error line
 
     :ivar http_response: fires with the HTTP response once there is something to send.
@@ -79,7 +79,8 @@ class GatewayStream:
         self._waiting: deque[Encoded] = deque()
         # The unsent rest of a long response's line of JSON.
         self._line: Iterator[bytes] | None = None
-        self._rendering: Deferred[bytes] | None = None  # its next HTTP chunk
+        # Fires with the next HTTP chunk of the response that is being rendered.
+        self._rendering: Deferred[bytes] | None = None
         self._was_blocked = False  # the service waits for a call of ``resume``
         # The last bytes of the body; None until the call has ended.
         self._last: bytes | None = None
@@ -162,11 +163,11 @@ class GatewayStream:
 
     @property
     def blocked(self) -> bool:
-        """See ``ResponseOutlet.blocked``."""
+        """Whether the service should wait for earlier responses to be sent."""
         return not self.is_idle or (self._outlet is not None and self._outlet.blocked)
 
     def send(self, response: Encoded) -> None:
-        """See ``ResponseOutlet.send``."""
+        """Queue a response, to be sent as one line of JSON."""
         if self._last is not None or self._is_closed:
             return
         self._waiting.append(response)
@@ -174,7 +175,7 @@ class GatewayStream:
         self._was_blocked |= self.blocked
 
     def end(self, rejection: Rejection | None = None) -> None:
-        """See ``ResponseOutlet.end``."""
+        """End the stream after the queued responses, optionally with an error."""
         if self._last is not None or self._is_closed:
             return
         self._requests = None
@@ -193,7 +194,7 @@ class GatewayStream:
 
     @property
     def is_idle(self) -> bool:
-        """See ``Stream.is_idle``."""
+        """Whether no response is queued or being rendered."""
         return not self._waiting and self._line is None and self._rendering is None
 
     def begin(self, outlet: BodySink) -> GatewayStream:
@@ -203,17 +204,17 @@ class GatewayStream:
         return self
 
     def resume(self) -> None:
-        """See ``Stream.resume``."""
+        """Continue to write responses, now that the client is reading again."""
         self._was_blocked = True
         self._write()
 
     def stop(self) -> None:
-        """See ``Stream.stop``."""
+        """Stop the service and free the queue, because the client has disconnected."""
         self._stop_service()
         self._release()
 
     def finish(self) -> None:
-        """See ``Stream.finish``. Queued responses are sent first."""
+        """End the stream for shutdown, after sending the queued responses."""
         self._stop_service()
         self.end()
 
@@ -221,7 +222,7 @@ class GatewayStream:
 
     def _write(self) -> None:
         """
-        Write queued responses until the client blocks or the time slice is used up.
+        Write queued responses until the client blocks or the quantum is used up.
         """
         if not self.http_response.called and self._waiting:
             self.http_response.callback(

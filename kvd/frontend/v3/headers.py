@@ -22,7 +22,7 @@ class Headers:
         self._ids: Final = ResponseHeader(
             cluster_id=member.cluster_id, member_id=member.member_id
         ).SerializeToString()
-        self._revision = self._term = 0  # of the cached header
+        self._revision = self._term = 0  # the values in the cached header
         self._field = b""
 
     def field(self, revision: int) -> bytes:

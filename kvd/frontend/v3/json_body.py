@@ -34,15 +34,18 @@ DEPTH_MAX: Final = 60
 
 # Strings longer than this are extracted from a large body and decoded in steps.
 _EXTRACT_BYTES: Final = 1 << 10
-_REST_BYTES_MAX: Final = 2 << 20  # of a large body, after extracting long strings
-_STRINGS_MAX: Final = 100_000  # in a large body
-_VALUES_MAX: Final = 100_000  # in a large body, counted by commas and brackets
+# Maximum size of a large body after its long strings have been extracted.
+_REST_BYTES_MAX: Final = 2 << 20
+_STRINGS_MAX: Final = 100_000  # maximum number of strings in a large body
+# Maximum number of JSON values in a large body, counted by commas and brackets.
+_VALUES_MAX: Final = 100_000
 _BLANKS: Final = re.compile(r"[ \t\r\n]*")
 _INTEGER: Final = re.compile(r"-?(?:0|[1-9][0-9]{0,19})")
 _NO_CHARACTER: Final = re.compile("[\ud800-\udfff]")
 _NOT_BASE64: Final = re.compile(rb"[^A-Za-z0-9+/]")
 _ESCAPE_BYTES: Final = 6  # length of JSON's longest escape
-_BACKSLASHES_MAX: Final = 1000  # consecutive, before a quote in a large body
+# Maximum number of consecutive backslashes before a quote in a large body.
+_BACKSLASHES_MAX: Final = 1000
 _FROM_URL_SAFE: Final = bytes.maketrans(b"-_", b"+/")
 
 
@@ -195,7 +198,11 @@ def _string_end(data: bytes, start: int) -> int:
 
 
 def _from_base64(data: str | bytes) -> bytes:
-    """:raises BadBodyError: the data is neither standard nor URL-safe base64."""
+    """
+    Decode the base64 text of a bytes field.
+
+    :raises BadBodyError: the data is neither standard nor URL-safe base64.
+    """
     try:
         return a2b_base64(data, strict_mode=True)
     except ValueError:  # also raised for non-ASCII text
@@ -218,7 +225,7 @@ def _normalize_base64(data: bytes) -> bytes:
 
 
 def _decode_base64_in_steps(data: bytes) -> Generator[None, None, bytes]:
-    """Decode a long base64 string, one time slice at a time."""
+    """Decode a long base64 string, one scheduler step at a time."""
     values = []
     at, rest = 0, b""
     while at < len(data):

@@ -36,6 +36,8 @@ _UNKNOWN_COMPARE: Final = Rejection(
 
 def check_range(request: pb.RangeRequest) -> None:
     """
+    Validate a range request.
+
     :raises RequestRejected: the range request has an empty key or an invalid sort
         option.
     """
@@ -50,6 +52,8 @@ def check_range(request: pb.RangeRequest) -> None:
 
 def check_put(request: pb.PutRequest) -> None:
     """
+    Validate a put request.
+
     :raises RequestRejected: the put has an empty key, or a value or lease that it also
         ignores.
     """
@@ -62,7 +66,11 @@ def check_put(request: pb.PutRequest) -> None:
 
 
 def check_delete(request: pb.DeleteRangeRequest) -> None:
-    """:raises RequestRejected: the delete request has an empty key."""
+    """
+    Validate a delete request.
+
+    :raises RequestRejected: the delete request has an empty key.
+    """
     if not request.key:
         raise RequestRejected(rpc_errors.EMPTY_KEY)
 

@@ -201,7 +201,11 @@ class Keys:
     def _txn(
         self, size: int, caller: Caller, request: pb.TxnRequest
     ) -> _ResponseResult:
-        """:param size: the memory that the parsed request takes."""
+        """
+        Validate and execute a transaction.
+
+        :param size: the memory that the parsed request takes.
+        """
         ranges = _read_only_ranges(request)
         if ranges is None:
             return self._propose_txn(size, caller, request)
@@ -582,10 +586,11 @@ class _Proposal(PendingResponse):
         self._done: Final = done
         self._ticket: Final = ticket
         self._notes: Final = audit_record
-        self._rendering: Deferred[Encoded] | None = None  # of a large response
+        # Set while a large response is being encoded.
+        self._rendering: Deferred[Encoded] | None = None
 
     def applied(self, applied: AppliedResult) -> None:
-        """See ``ProposalListener``."""
+        """Build the response from the result of the applied proposal."""
         listener = self._release()
         if listener is None:
             return
@@ -607,7 +612,7 @@ class _Proposal(PendingResponse):
             response.addCallbacks(*listener)
 
     def failed(self, error: KvdError) -> None:
-        """See ``ProposalListener``."""
+        """Report the proposal's failure to the client as a v3 error."""
         listener = self._release()
         if listener is not None:
             self._fail(listener, _as_rpc_error(error))
@@ -628,7 +633,7 @@ class _Proposal(PendingResponse):
         listener[1](Failure(error))  # type: ignore[no-untyped-call]  # untyped
 
     def cancel(self) -> None:
-        """See ``PendingResponse``."""
+        """Stop waiting for the result. The proposal may still be applied."""
         super().cancel()
         if self._notes is not None:
             self._notes.failed(CancelledError())

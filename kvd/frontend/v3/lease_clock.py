@@ -106,14 +106,17 @@ class LeaseClock:
         self._makes_checkpoints = context.config.lease_checkpoints
         self._timers = Timers(context.clock, self._on_tick_failure)
         self.renewed = self.expired = 0
-        self._ticks = 0  # since the last checkpoint entry
+        self._ticks = 0  # ticks since the last checkpoint entry
         self._ticked_at = 0.0
         self._paused_seconds = 0.0
-        self._arrivals: list[float] = []  # of the renewals in flight, oldest first
+        # The arrival times of the renewals in flight, oldest first.
+        self._arrivals: list[float] = []
         self._is_checking = False
         self._freed: list[LeaseDeadlines] = []
-        self._final: FinalDeadlines | None = None  # for the next leader
-        self._former_leader = 0  # 0 if no deadlines can be fetched from it
+        # The lease deadlines at the end of the term, kept for the next leader.
+        self._final: FinalDeadlines | None = None
+        # The previous leader's ID, or 0 if no lease deadlines can be fetched from it.
+        self._former_leader = 0
         # Leases whose deadlines are being fetched, and that we have not renewed since.
         self._inheriting: set[int] = set()
         # The term that the deadlines belong to, or 0 if this member is not the leader.
@@ -237,7 +240,11 @@ class LeaseClock:
         return None
 
     def _renew(self, lease_id: int, *, index: int, arrived: float, now: float) -> int:
-        """:param index: the commit index that a quorum confirmed for this renewal."""
+        """
+        Renew a lease after leadership has been confirmed.
+
+        :param index: the commit index that a quorum confirmed for this renewal.
+        """
         is_undecided = self._unapplied.is_undecided(lease_id, index)
         lease = self._machine.leases.get(lease_id)
         if lease is None:

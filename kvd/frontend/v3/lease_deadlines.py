@@ -13,7 +13,8 @@ EXPIRIES_PER_SECOND_MAX: Final = 750
 _ID_BITS: Final = 64
 _ID_MASK: Final = (1 << _ID_BITS) - 1
 _NEGATIVE: Final = 1 << (_ID_BITS - 1)
-_RUNS_FREED: Final = 10  # in one step; each has about 700 leases
+# Sorted runs that are freed in one step. Each run holds about 700 leases.
+_RUNS_FREED: Final = 10
 # The deadlines are sharded, because resizing a dict with a million entries would block
 # the reactor for too long.
 _SHARDS: Final = 256

@@ -52,7 +52,11 @@ class FinalDeadlines:
         self.retain_until: Final = now() + RETAIN_SECONDS
 
     def respond(self, body: bytes) -> Deferred[bytes]:
-        """:raises PeerError: the request is malformed, or is for another term."""
+        """
+        Serve a new leader's request for the remaining lease TTLs.
+
+        :raises PeerError: the request is malformed, or is for another term.
+        """
         if decode_numbers(body[:_TERM_BYTES]) != [self._term]:
             raise PeerError("this member has no lease deadlines of that term")
         now, lease_ids = self._now(), decode_numbers(body[_TERM_BYTES:])

@@ -235,7 +235,7 @@ class KeepAliveStream:
         self._has_ended = False
 
     def received(self, request: pb.LeaseKeepAliveRequest) -> Deferred[None] | None:
-        """See ``RequestStream``."""
+        """Queue the renewal of a lease."""
         pending = _KeepAlive(
             request.ID,
             revision=self._service.machine.revision,
@@ -249,16 +249,16 @@ class KeepAliveStream:
         return self._ready
 
     def half_closed(self) -> None:
-        """See ``RequestStream``."""
+        """End the call once all pending renewals have been acknowledged."""
         self._is_half_closed = True
         self._flush_responses()
 
     def resume(self) -> None:
-        """See ``RequestStream``."""
+        """Send the waiting responses, now that the client is reading again."""
         self._flush_responses()
 
     def stop(self) -> None:
-        """See ``RequestStream``."""
+        """Discard the pending renewals, because the call has ended."""
         self._has_ended = True
         self._pending.clear()
 

@@ -159,7 +159,11 @@ class Maintenance:
         address = caller.client.address
 
         def begin() -> BoltFile:
-            """:raises RequestRejected: too many snapshots are in progress."""
+            """
+            Start exporting the database for a snapshot call.
+
+            :raises RequestRejected: too many snapshots are in progress.
+            """
             if not self._snapshots.acquire(address, 1):
                 raise RequestRejected(rpc_errors.TOO_MANY_REQUESTS)
             return self._database()

@@ -19,7 +19,8 @@ from kvd.net.admission.scheduler import STEP_BYTES
 from kvd.net.http.json_text import encode, escape_in_chunks, join_into_chunks, quoted
 from kvd.store.mvcc.messages import Message
 
-_BASE64_BYTES: Final = STEP_BYTES // 4 * 3  # of a large value, encoded per step
+# The number of bytes of a large value that are base64-encoded in one step.
+_BASE64_BYTES: Final = STEP_BYTES // 4 * 3
 
 _Write: TypeAlias = Callable[[Any], str]  # renders a field value of any type
 

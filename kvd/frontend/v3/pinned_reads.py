@@ -22,7 +22,7 @@ CHECK_SECONDS: Final = 0.1
 GRACE_SECONDS: Final = 10.0
 """Time that a read may continue after its revision was compacted."""
 
-_ABORTS_MAX: Final = 200  # per check
+_ABORTS_MAX: Final = 200  # maximum number of reads aborted per check
 
 
 @attrs.define

@@ -51,12 +51,17 @@ class Quota:
         self._is_raising = False
 
     def check(self, cost: int) -> None:
-        """:raises RequestRejected: another ``cost`` bytes would exceed the quota."""
+        """
+        Check that a write fits in the storage quota.
+
+        :raises RequestRejected: another ``cost`` bytes would exceed the quota.
+        """
         if not cost or self.bytes_max < 0:
             return
         if self._store.size + self._reserved + cost >= self.bytes_max:
             if self._store.size + cost >= self.bytes_max:
-                self._raise_alarm()  # not for reservations, which may yet be released
+                # Reservations may be released, so only applied data raises the alarm.
+                self._raise_alarm()
             raise RequestRejected(rpc_errors.NO_SPACE)
 
     def reserve(self, cost: int) -> None:

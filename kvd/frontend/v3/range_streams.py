@@ -27,6 +27,8 @@ the target size.
 
 def check_stream(request: RangeRequest) -> None:
     """
+    Validate a streaming range request.
+
     :raises RequestRejected: the range is invalid, or has a sort order or filters, which
         etcd does not stream. A sort target alone is accepted.
     """
@@ -53,7 +55,7 @@ class RangeStream(StepStream):
     _chunk_bytes: int
 
     def prepare(self, request: RangeRequest) -> Deferred[Iterator[None]]:
-        """See ``StepStream``."""
+        """Validate the range request, and return the steps that stream its result."""
         check_stream(request)
         return self._find(request).addCallback(partial(self._send_chunks, request))
 

@@ -122,11 +122,11 @@ class WatchEvents:
 
     @property
     def blocked(self) -> bool:
-        """See ``ResponseOutlet.blocked``."""
+        """Whether received events are still waiting to be consumed."""
         return bool(self._events)
 
     def send(self, response: Encoded) -> None:
-        """See ``ResponseOutlet.send``."""
+        """Receive a watch response, and queue its events for the consumer."""
         message = pb.WatchResponse.FromString(join_chunks(response))
         self._events += message.events
         if message.compact_revision:
@@ -136,7 +136,7 @@ class WatchEvents:
         self._wake()
 
     def end(self, rejection: Rejection | None = None) -> None:
-        """See ``ResponseOutlet.end``."""
+        """Record why the watch ended, and wake the consumer."""
         self._requests = None
         self._rejection = rejection or STOPPED
         self._wake()

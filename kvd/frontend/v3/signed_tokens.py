@@ -58,7 +58,11 @@ class SignedTokens:
             self._check_keys()
 
     def _check_keys(self) -> None:
-        """:raises ConfigError: the keys cannot sign a token and then verify it."""
+        """
+        Check at startup that the JWT signing keys work.
+
+        :raises ConfigError: the keys cannot sign a token and then verify it.
+        """
         settings = self._settings
         try:
             token = self._sign(Principal("", 0))
@@ -72,7 +76,7 @@ class SignedTokens:
             )
 
     async def issue(self, principal: Principal) -> str:
-        """See ``Tokens``."""
+        """Return a signed JWT for a user. This requires the private key."""
         if self._private is None:
             raise RequestRejected(_VERIFY_ONLY)
         return self._sign(principal)
@@ -87,7 +91,7 @@ class SignedTokens:
         return self._jwt.encode(claims, self._private, self._settings.method)
 
     def find(self, token: str) -> Principal | None:
-        """See ``Tokens``."""
+        """Return the user of a JWT, or None if it is invalid or has expired."""
         try:
             claims = self._jwt.decode(
                 token,

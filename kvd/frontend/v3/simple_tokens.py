@@ -57,7 +57,7 @@ class SimpleTokens:
         self._context.store.token_issued = self._add
 
     async def issue(self, principal: Principal) -> str:
-        """See ``Tokens``."""
+        """Create a random token for a user, and replicate it through the Raft log."""
         numbers = map(self._context.randbelow, [len(_LETTERS)] * _SECRET_LETTERS)
         secret = "".join([_LETTERS[number] for number in numbers])
         issue = IssueTokenRequest(user=principal.user, secret=secret)
@@ -67,7 +67,7 @@ class SimpleTokens:
         return cast(str, done.value)
 
     def find(self, token: str) -> Principal | None:
-        """See ``Tokens``."""
+        """Return the user of a token, or None if it is unknown or has expired."""
         now = self._context.clock.seconds()
         if now - self._requested_at > self._ttl_seconds / _FRESHNESS_CHECKS_PER_TTL:
             self._check_freshness(now)

@@ -44,7 +44,7 @@ class SnapshotStream(StepStream):
 
     # The request has no fields.
     def prepare(self, request: SnapshotRequest) -> Deferred[Iterator[None]]:  # noqa: ARG002
-        """See ``StepStream``."""
+        """Start the export and its timeout, and return the steps that send it."""
         file = self._database()
         self._time_limit = self._clock.callLater(SECONDS_MAX, self.end, _TOO_SLOW)
         self._track(self._finished).addErrback(self._failed)
@@ -52,7 +52,7 @@ class SnapshotStream(StepStream):
         return measured.addCallback(lambda _: self._send_file(file))
 
     def stop(self) -> None:
-        """See ``RequestStream``."""
+        """Stop the export and cancel its timeout, because the call has ended."""
         super().stop()
         limit, self._time_limit = self._time_limit, None
         if limit is not None:

@@ -27,7 +27,7 @@ class StepStream:
 
         received --> prepare() --> step --> step --> ... --> end of the call
 
-    Each step runs in a time slice, and only while the outlet is not blocked.
+    The scheduler runs each step, and only while the outlet is not blocked.
     """
 
     _outlet: ResponseOutlet
@@ -36,7 +36,7 @@ class StepStream:
     def __attrs_post_init__(self) -> None:
         self._preparing: Deferred[None] | None = None
         self._steps: Iterator[None] | None = None
-        self._is_scheduled = False  # a step is queued for a time slice
+        self._is_scheduled = False  # a step is queued in the scheduler
         self._is_closed = False
 
     # The request type depends on the method.
@@ -51,16 +51,16 @@ class StepStream:
 
     # The type depends on the method.
     def received(self, request: Any) -> None:  # noqa: ANN401
-        """See ``RequestStream``; there is one request."""
+        """Start serving the call's only request."""
         self._preparing = self.prepare(request).addCallbacks(
             self._start_steps, self._failed
         )
 
     def half_closed(self) -> None:
-        """See ``RequestStream``. The client continues to read responses."""
+        """Do nothing, because the client continues to read responses."""
 
     def resume(self) -> None:
-        """See ``RequestStream``."""
+        """Schedule the next step, now that the client is reading again."""
         if (
             self._steps is not None
             and not self._is_scheduled
@@ -70,7 +70,7 @@ class StepStream:
             self._scheduler.later(self._run_step)
 
     def stop(self) -> None:
-        """See ``RequestStream``."""
+        """Abandon the remaining steps, because the call has ended."""
         self._is_closed = True
         self._steps = None
         if self._preparing is not None:

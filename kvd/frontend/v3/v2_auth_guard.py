@@ -89,6 +89,8 @@ class V2AuthGuard:
         self, caller: Caller, request: object, handler: UnaryHandler
     ) -> Deferred[Encoded]:
         """
+        Run a v3 call after authenticating its caller as a v2 root user.
+
         :raises RequestRejected: via the Deferred, if the caller is not a v2 root user.
         """
         metadata = caller.metadata
@@ -115,7 +117,8 @@ class V2AuthGuard:
 
         def on_authenticated(root: Principal | None) -> Encoded | Deferred[Encoded]:
             if root is None:
-                return chainable(handler(caller, request))  # fails: v3 auth is disabled
+                # The handler rejects this call, because v3 authentication is disabled.
+                return chainable(handler(caller, request))
             response = AuthenticateResponse(token=credentials.decode("ascii"))
             return self._context.respond(response)
 

@@ -97,7 +97,7 @@ class Watches:
         self._progress_seconds = config.watch_progress_seconds
         self.watcher_limit = SharedLimit(config.watchers_max)
         self.ledger = context.admission.ledger
-        # True if a slice is scheduled for the watchers that are behind.
+        # True if a step is scheduled for the watchers that are behind.
         self._is_catching_up = False
         # Calls that have a pending progress request.
         self._progress_requests: dict[WatchCall, None] = {}
@@ -127,7 +127,7 @@ class Watches:
         self._last_sent.pop(watcher, None)
 
     def notify_unsynced(self) -> None:
-        """Schedule unsynced watchers to catch up from the history, in time slices."""
+        """Schedule unsynced watchers to catch up from the history incrementally."""
         if not self._is_catching_up:
             self._is_catching_up = True
             self.scheduler.later(self._catch_up, self.scheduler.background)
@@ -277,7 +277,7 @@ class WatchCall:
 
     def received(self, request: WatchRequest) -> Deferred[None] | None:
         """
-        See ``RequestStream``. No further request is read while the outlet is blocked.
+        Handle a watch request. No more are read while the client is not reading.
         """
         kind = request.WhichOneof("request_union")
         if kind == "create_request":
@@ -299,10 +299,10 @@ class WatchCall:
         return self._next_request
 
     def half_closed(self) -> None:
-        """See ``RequestStream``. The watchers keep running."""
+        """Keep the watchers running, although the client sends no more requests."""
 
     def resume(self) -> None:
-        """See ``RequestStream``."""
+        """Resume the paused watchers, now that the client is reading again."""
         waiting, self.waiting = list(self.waiting), {}
         self._resume(waiting)
         if self._owes_progress:
@@ -313,7 +313,7 @@ class WatchCall:
             next_request.callback(None)
 
     def _resume(self, waiting: list[_OpenWatcher]) -> None:
-        """Resume one batch of watchers, and schedule the rest for later time slices."""
+        """Resume one batch of watchers, and schedule the rest for later."""
         batch = waiting[-WATCHER_BATCH_MAX:]
         del waiting[-WATCHER_BATCH_MAX:]
         for watcher in batch:
@@ -322,7 +322,7 @@ class WatchCall:
             self.service.scheduler.later(partial(self._resume, waiting), self.flow)
 
     def stop(self) -> None:
-        """See ``RequestStream``. Watchers are canceled in batches."""
+        """Cancel all of the call's watchers, in batches."""
         self.service.forget(self)
         for watcher in list(islice(self._watchers.values(), WATCHER_BATCH_MAX)):
             watcher.end()
@@ -466,7 +466,7 @@ class _OpenWatcher:
 
     ::
 
-        streaming --> encoding a large revision in time slices --> streaming
+        streaming --> encoding a large revision in scheduler steps --> streaming
            |  ^                  |
            v  |                  v
           paused until the client reads; then it catches up from the history
@@ -632,7 +632,8 @@ class _OpenWatcher:
             return
         self._call.fell_behind()
         encoding = self._encode(changes, revision)
-        if self._previous:  # a compaction may come before its first step
+        # Pin previous values now: a compaction may precede the first encoding step.
+        if self._previous:
             encoding = _with_pin(service.store.pin_before(changes[0]), encoding)
         self._encoding = service.scheduler.run_later(encoding, self._call.flow)
         self._encoding.addCallbacks(self._on_encoded, self._on_encode_failed)

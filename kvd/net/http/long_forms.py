@@ -18,7 +18,7 @@ LONG_BYTES: Final = 4 * STEP_BYTES
 
 def read_long_form(scheduler: Scheduler, request: Request) -> Deferred[Request]:
     """
-    Parse a request's form body in time slices.
+    Parse a request's form body in scheduler steps.
 
     :returns: a Deferred that fires with the request, whose body has been replaced by
         ``form`` or ``form_problem``. Canceling it stops the parsing.

@@ -20,7 +20,7 @@ _CONTROL = bytes((*range(0x21), 0x7F))
 _ABSOLUTE = re.compile(rb"[A-Za-z][A-Za-z0-9+.\-]*:")
 _PORT = re.compile(rb"(?::[0-9]*)?")
 _IN_HEADER = [chr(byte) if byte < 0x80 else f"%{byte:02x}" for byte in range(256)]
-_REDIRECTED_BYTES_MAX = 64 << 10  # path and query together
+_REDIRECTED_BYTES_MAX = 64 << 10  # maximum size of the path and query together
 
 # The common methods. Any other method takes the fully validating slow path.
 _METHODS: Final = {

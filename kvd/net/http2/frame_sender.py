@@ -66,8 +66,10 @@ class FrameSender:
         self._output: list[bytes] = []
         # The last DATA frame in the output can still grow, so its header is written
         # last.
-        self._growing_id = 0  # its stream ID, or 0 if there is no such frame
-        self._growing_from = self._growing_to = 0  # its index range in _output
+        # The stream ID of the DATA frame that is still being extended, or 0 if none.
+        self._growing_id = 0
+        # The index range of that DATA frame in _output.
+        self._growing_from = self._growing_to = 0
         self._growing_bytes = 0
         self._burst_bytes = _BURST_BYTES
         self._scheduled: deque[Stream] = deque()  # streams with data, in send order

@@ -25,7 +25,8 @@ class RequestBodies:
     def __init__(self, ledger: Ledger, flow: Flow) -> None:
         self._ledger: Final = ledger
         self._flow: Final = flow
-        self.incomplete: Final[dict[Stream, int]] = {}  # with the bytes still missing
+        # The number of body bytes that each incomplete request still has to send.
+        self.incomplete: Final[dict[Stream, int]] = {}
 
     def received(
         self, stream: Stream, *, size: int, buffered: int, missing: int

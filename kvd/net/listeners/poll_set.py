@@ -27,7 +27,7 @@ Time limit for reading per reactor iteration.
 """
 
 _BATCHED_RESPONSES_MAX: Final = 16
-_READABLE: Final = 1  # EPOLLIN
+_READABLE: Final = 1  # the value of select.EPOLLIN
 
 
 class PollSet:
@@ -61,7 +61,8 @@ class PollSet:
         self._after_reading = after_reading
         self._poller = poller
         self._read_seconds = read_seconds
-        self._read: dict[int, PolledServer] = {}  # by file descriptor
+        # The connections that are polled for reading, by file descriptor.
+        self._read: dict[int, PolledServer] = {}
         self._unwritten: list[PolledServer] = []
         self._readable: list[tuple[int, int]] = []  # pending events, next one last
         self._batched: list[PolledServer] = []  # connections with a batched response

@@ -22,7 +22,8 @@ from kvd.config import Config
 from kvd.errors import ConfigError
 from kvd.net.listeners.tls import PortTls
 
-_WATCH_INTERVAL_SECONDS: Final = 0.1  # no more often than other timers wake the process
+# The stall check runs no more often than other timers wake the process.
+_WATCH_INTERVAL_SECONDS: Final = 0.1
 
 
 class PortService(MultiService):

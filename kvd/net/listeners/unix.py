@@ -10,7 +10,7 @@ from contextlib import suppress
 from typing import Final
 
 PREFIX: Final = "unix://"
-PATH_BYTES_MAX: Final = 107  # the limit on Linux
+PATH_BYTES_MAX: Final = 107  # the maximum length of a socket path on Linux
 MODE: Final = 0o600  # only the owner can connect, as with etcd and a typical umask
 
 

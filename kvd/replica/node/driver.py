@@ -144,7 +144,8 @@ class Driver:
         self._apply_until = 0.0
         # The entry in progress, if applying it takes several iterations.
         self._unfinished: ApplyResult | None = None
-        self._unfinished_seconds = 0.0  # spent on it so far
+        # Time spent so far on the entry that is being applied incrementally.
+        self._unfinished_seconds = 0.0
         self._is_publishing = False
         # Watchers have received all events up to this Raft index.
         self._published_index = 0

@@ -90,7 +90,8 @@ class ProposalTracker:
         # Maps a sequence number to the request's arrival time and data, oldest first.
         self._outbox: dict[int, tuple[float, bytes]] = {}
         self._outbox_bytes = 0
-        self._reservations: dict[int, Reservation] = {}  # of large requests in it
+        # The memory reservations of the large requests in the outbox.
+        self._reservations: dict[int, Reservation] = {}
         self.expired = 0
 
     def __len__(self) -> int:

@@ -23,7 +23,7 @@ ResolvedUrls: TypeAlias = Mapping[str, AbstractSet[UrlAddress]]
 """Maps each URL to the addresses that it resolves to."""
 _ELECTION_TIMEOUT_MAX_MS: Final = 50_000  # as in etcd
 _HANG_TIMEOUT_MIN_MS: Final = 1_000  # a shorter stall may be ordinary work
-_HEARTBEATS_MIN: Final = 5  # per election timeout, as in etcd
+_HEARTBEATS_MIN: Final = 5  # minimum heartbeats per election timeout, as in etcd
 _NONE: Final[frozenset[str]] = frozenset()
 _BOOTSTRAP_OPTIONS: Final = ("initial-cluster", "discovery", "discovery-srv")
 

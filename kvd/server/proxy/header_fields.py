@@ -37,7 +37,7 @@ _CORS_FIELDS: Final = frozenset(
         b"access-control-allow-origin",
     }
 )
-_NAME_CACHE_SIZE: Final = 1024  # for _canonical_name
+_NAME_CACHE_SIZE: Final = 1024  # header names that _canonical_name caches
 _FORWARDED: Final = b"X-Forwarded-For"
 
 

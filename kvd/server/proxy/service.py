@@ -36,7 +36,7 @@ from kvd.server.proxy.member_query import MemberQuery
 from kvd.server.proxy.metrics import ProxyCollector
 from kvd.server.proxy.port import ProxyPort
 
-_DRAIN_SECONDS: Final = 5.0  # for in-flight responses at shutdown
+_DRAIN_SECONDS: Final = 5.0  # How long shutdown waits for in-flight responses.
 
 
 class ProxyService(PortService):

@@ -46,7 +46,8 @@ RECORD_BYTES: Final = 512
 ITEM_BYTES: Final = 16
 """Memory per record for its slots in the result list and the response list."""
 
-_STEP_CHANGES: Final = 8192  # Maximum number of changes copied per step.
+# Maximum number of changes that a historical range query copies per step.
+_STEP_CHANGES: Final = 8192
 _UNCHANGED: Final = ChangeMap()
 # Roughly the largest value that max-request-bytes allows.
 _VALUE_BYTES_MAX: Final = 2 << 20

@@ -15,7 +15,7 @@ from kvd.store.v2.tree import File, decode_file
 BYTES_MAX: Final = 32 << 20
 """Size limit of the event history, unless ``events_max`` is very large."""
 
-# The allowance per event if ``events_max`` is very large.
+# The history's size limit grows by this much per event if ``events_max`` is very large.
 _EVENT_BYTES: Final = 1 << 10
 _REMOVALS = frozenset({"delete", "compareAndDelete", "expire"})
 

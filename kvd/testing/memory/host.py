@@ -31,8 +31,9 @@ EPOCH_NS = 1_700_000_000 * 1_000_000_000
 _CLIENT_PORT = 2379
 _PEER_PORT = 2380
 _HOUR = 3600.0
-_BCRYPT_COST = 4  # the minimum cost
-_HEARTBEAT_MS = 200  # the maximum for the default election timeout
+_BCRYPT_COST = 4  # the lowest cost that bcrypt accepts
+# The longest heartbeat interval that the default election timeout allows.
+_HEARTBEAT_MS = 200
 
 
 class _InlineThreads(LowPriorityThreads):

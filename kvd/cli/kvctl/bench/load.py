@@ -20,7 +20,7 @@ from kvd.cli.kvctl.endpoint import Endpoint
 from kvd.cli.kvctl.transport import HttpTransport, Request, error_text
 
 ERRORS_MAX: Final = 100
-PAUSE_SECONDS: Final = 0.1  # after a failed request
+PAUSE_SECONDS: Final = 0.1  # how long a client pauses after a failed request
 _PROGRESS_INTERVAL_SECONDS: Final = 0.2
 _DRAIN_SECONDS: Final = 5.0
 _READ_BYTES: Final = 1 << 16

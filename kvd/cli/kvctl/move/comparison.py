@@ -12,7 +12,7 @@ SUBTREES_MAX: Final = 50
 """Maximum number of key prefixes that a report lists separately."""
 NAMES_MAX: Final = 20
 """Maximum number of keys that a report lists by name."""
-_OPERATIONS_MAX: Final = 128  # per transaction (etcd's max-txn-ops)
+_OPERATIONS_MAX: Final = 128  # operations per transaction (etcd's max-txn-ops)
 _BATCH_BYTES: Final = 1 << 20  # 0.5 MiB below the default max-request-bytes
 
 
