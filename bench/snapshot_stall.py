@@ -107,7 +107,7 @@ def load(keys: int, collector: CollectorPauses) -> V2:
     print(f"  apply     {applied}")
     print(f"  collector {collector}")
     used = resident_bytes() - before - 8 * keys  # exclude the recorded timings
-    print(f"  memory    {used / keys:8.0f} bytes a key, {used >> 20} MiB")
+    print(f"  memory    {used / keys:8.0f} bytes per key, {used >> 20} MiB")
     return store
 
 
@@ -127,7 +127,6 @@ def snapshot(store: V2, keys: int, collector: CollectorPauses) -> list[bytes]:
             number = (number + 7919) % keys
             body = set_body(number, 1)
             writes.run(lambda body=body: store.apply(index=1, time_ns=0, body=body))
-    slices.run(section.chunks.close)
     took = time.thread_time() - begin
     size = sum(map(len, chunks))
     print(f"snapshot  {took:8.2f} s with the writes, {size >> 20} MiB")
@@ -171,8 +170,8 @@ def collect(name: str) -> None:
 def timed(name: str, work: Iterator[object]) -> None:
     begin = time.thread_time()
     count = sum(1 for _ in work)
-    durations = (time.thread_time() - begin) / count
-    print(f"  {name:38} {durations * 1e6:7.2f} us")
+    mean = (time.thread_time() - begin) / count
+    print(f"  {name:38} {mean * 1e6:7.2f} us")
 
 
 def compare(keys: int) -> None:
@@ -192,7 +191,9 @@ def compare(keys: int) -> None:
     begin = time.thread_time()
     trie = immutables.Map({f"key-{number:07d}": node for number in range(keys)})
     print(f"immutables.Map: built in {time.thread_time() - begin:.2f} s")
-    print(f"  memory {(resident_bytes() - before) / keys:.0f} bytes a key (no values)")
+    print(
+        f"  memory {(resident_bytes() - before) / keys:.0f} bytes per key (no values)"
+    )
     collect("with the persistent map as well")
 
     def set_all(trie: object) -> Iterator[object]:
@@ -214,13 +215,13 @@ def compare(keys: int) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[1])
     parser.add_argument("--keys", type=int, default=1_000_000)
-    parser.add_argument("--check", action="store_true", help="compare digests (slow)")
+    parser.add_argument("--check", action="store_true", help="compare checksums (slow)")
     keys = parser.parse_args().keys
     if not 1000 <= keys <= KEYS_MAX:
         parser.error(f"--keys must be from 1000 to {KEYS_MAX}")
     collector = CollectorPauses()
     store = load(keys, collector)
-    collect("everything looked at")
+    collect("full collection")
     gc.freeze()
     gc.collect()
     collect("after gc.freeze()")
@@ -235,7 +236,10 @@ def main() -> None:
         run_to_completion(
             again.prepare_restore(version=section.version, chunks=section.chunks)
         )()
-        print(f"equal     {again.digest() == store.digest()}")
+        original, restored = (
+            run_to_completion(machine.compute_checksum()) for machine in (store, again)
+        )
+        print(f"equal     {original == restored}")
     del copy, chunks
     del store
     gc.unfreeze()
