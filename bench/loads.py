@@ -184,7 +184,7 @@ class Clients:
         while True:
             ready = self._selector.select(TIMEOUT_SECONDS)
             if not ready:
-                raise BenchFailed("no answer came")
+                raise BenchFailed("no response was received")
             for key, _ in ready:
                 data = key.fileobj.recv(65536)
                 if not data:

@@ -179,7 +179,7 @@ class Soak:
             for server in servers:
                 with suppress(ServerFailed):  # it was killed
                     if server.pid and not server.running:
-                        raise Violation(f"{server.name} ended:\n{server.log_tail()}")
+                        raise Violation(f"{server.name} exited:\n{server.log_tail()}")
                 _, _, metrics = await asyncio.to_thread(server.fetch, "/metrics")
                 self._check_iteration_time(server, metrics)
             await asyncio.sleep(SAMPLE_SECONDS)

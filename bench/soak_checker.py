@@ -63,7 +63,7 @@ class GuardedKey:
         """
         self.unacknowledged.remove(write)
         if record == self.known:
-            raise Violation(f"a write was held off, but {self.name!r} is as it was")
+            raise Violation(f"a compare failed, but {self.name!r} is unchanged")
         self.record_read(record)
 
     def record_read(self, record: Record) -> None:
@@ -78,7 +78,7 @@ class GuardedKey:
             raise Violation(
                 f"{self.name!r} is {_format_record(record)}, but "
                 f"{_format_record(self.known)} was "
-                f"acknowledged; {len(self.unacknowledged)} writes have no answer"
+                f"acknowledged; {len(self.unacknowledged)} writes are unacknowledged"
             )
         self._set_known_state(record)
 
@@ -140,8 +140,8 @@ class WatchChecker:
         now = event.kv
         if now.mod_revision < self.next_revision:
             raise Violation(
-                f"{self.name} hears revision {now.mod_revision} of {now.key!r} after "
-                f"it has heard everything before {self.next_revision}"
+                f"{self.name} received revision {now.mod_revision} of {now.key!r} "
+                f"after it had received all revisions before {self.next_revision}"
             )
         before = event.prev_kv
         previous = Record(before.mod_revision, before.value)
@@ -149,9 +149,9 @@ class WatchChecker:
         is_forgotten = previous == ABSENT and now.mod_revision <= compacted
         if previous != last and not is_forgotten:
             raise Violation(
-                f"{self.name} hears at revision {now.mod_revision} that {now.key!r} "
+                f"{self.name} received at revision {now.mod_revision} that {now.key!r} "
                 f"was {_format_record(previous)} before, but "
-                f"it has heard of {_format_record(last)}"
+                f"it last received {_format_record(last)}"
             )
         is_deletion = event.type == pb.Event.DELETE
         self._keys[now.key] = (
@@ -184,7 +184,7 @@ class WatchChecker:
             heard = self._changes.get(revision)
             if heard != hash(write) and revision >= self._complete_from:
                 raise Violation(
-                    f"{self.name} has heard everything before {self.next_revision}, "
+                    f"{self.name} received all revisions before {self.next_revision}, "
                     f"but not the write of {write[0]!r} at revision {revision}"
                 )
         self._changes.clear()
@@ -194,4 +194,4 @@ class WatchChecker:
 def _format_record(record: Record) -> str:
     if record == ABSENT:
         return "absent"
-    return f"{record.value[:40]!r} of revision {record.mod_revision}"
+    return f"{record.value[:40]!r} at revision {record.mod_revision}"

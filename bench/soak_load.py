@@ -99,7 +99,7 @@ class ControlPlane:
         self._members = [channel_to([server]) for server in servers]
         self._is_kvd = servers[0].implementation is Implementation.KVD
         # etcd 3.4.23 returns UNKNOWN when it times out waiting for a leader or disk.
-        self._unanswered = _UNKNOWN_OUTCOME_CODES | (
+        self._tolerated_codes = _UNKNOWN_OUTCOME_CODES | (
             set() if self._is_kvd else {grpc.StatusCode.UNKNOWN}
         )
         self.disturbed = False
@@ -117,7 +117,7 @@ class ControlPlane:
 
     def __str__(self) -> str:
         counts = (f"{count} {name}" for name, count in sorted(self._counts.items()))
-        return f"{sum(map(len, self.seconds.values()))} answers, {', '.join(counts)}"
+        return f"{sum(map(len, self.seconds.values()))} responses, {', '.join(counts)}"
 
     async def _call(self, client: grpc.aio.Channel, path: str, **fields: object) -> Any:
         """Make one unary call. Return None if its outcome is unknown."""
@@ -132,9 +132,11 @@ class ControlPlane:
             is_passed = path == "KV/Compact" and fields["revision"] != self._compacted
             if is_passed and error.code() is grpc.StatusCode.OUT_OF_RANGE:
                 return None
-            if error.code() not in self._unanswered:
+            if error.code() not in self._tolerated_codes:
                 raise Violation(f"{path}: {error.code()} {error.details()}") from error
-            self._counts[f"unanswered{'' if self.disturbed else ' while calm'}"] += 1
+            self._counts[
+                f"unknown outcomes{'' if self.disturbed else ' without faults'}"
+            ] += 1
             return None
         response = method.response.FromString(answer)
         self._newest = max(self._newest, response.header.revision)
@@ -149,7 +151,7 @@ class ControlPlane:
         end = time.monotonic() + SETTLE_SECONDS
         while (response := await self._call(client, path, **fields)) is None:
             if time.monotonic() > end:
-                raise Violation(f"{path}: no answer in {SETTLE_SECONDS} s")
+                raise Violation(f"{path}: no response in {SETTLE_SECONDS} s")
         return response
 
     async def _timed_call(
@@ -246,7 +248,7 @@ class ControlPlane:
             "renew a lease", kind, "Lease/LeaseKeepAlive", ID=lease
         )
         if kept is not None and kept.TTL <= 0:
-            raise Violation(f"lease {lease} has ended, although it was kept alive")
+            raise Violation(f"lease {lease} expired, although it was kept alive")
 
     # -- watchers ---------------------------------------------------------------------
 
@@ -266,8 +268,8 @@ class ControlPlane:
             except grpc.aio.AioRpcError as error:
                 # grpcio reports this for a progress request on a broken connection.
                 is_unsent = error.details() == "Internal error from Core"
-                if not is_unsent and error.code() not in self._unanswered:
-                    raise Violation(f"{watcher.name} was ended: {error}") from error
+                if not is_unsent and error.code() not in self._tolerated_codes:
+                    raise Violation(f"{watcher.name} was canceled: {error}") from error
                 await asyncio.sleep(0.1)
             stream.cancel()
             self._counts["streams continued"] += 1
@@ -287,7 +289,7 @@ class ControlPlane:
                 compacted = response.compact_revision
                 expected = watcher.next_revision <= compacted <= self._compacted
                 if is_up_to_date or not expected:
-                    raise Violation(f"{watcher.name} was ended: {response}")
+                    raise Violation(f"{watcher.name} was canceled: {response}")
                 watcher.compacted(compacted)
                 self._counts["streams begun behind a compaction"] += 1
                 return
@@ -418,7 +420,7 @@ class ControlPlane:
             each.name for each in kind.watchers if each.next_revision <= last
         ]:
             if time.monotonic() > end:
-                raise Violation(f"not told of revision {last}: {', '.join(late)}")
+                raise Violation(f"watchers missed revision {last}: {', '.join(late)}")
             await asyncio.sleep(0.05)
         for watcher in kind.watchers:
             watcher.check_complete(kind.acknowledged)

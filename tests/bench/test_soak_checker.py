@@ -90,7 +90,7 @@ def test_unacknowledged_create_may_apply_after_a_later_delete():
 
 
 def test_wrongly_failed_compare_is_detected(key):
-    with pytest.raises(Violation, match="held off"):
+    with pytest.raises(Violation, match="compare failed"):
         key.record_compare_failed(key.record_sent(b"b"), Record(5, b"a"))
 
 
@@ -142,7 +142,7 @@ def test_complete_ordered_event_stream_is_accepted():
 
 @pytest.mark.parametrize("again", [CREATED, UPDATED, DELETED])
 def test_duplicate_event_is_detected(again):
-    with pytest.raises(Violation, match="after it has heard"):
+    with pytest.raises(Violation, match="after it had received"):
         checker_with_events(*ALL[: ALL.index(again) + 1], again)
 
 
@@ -167,7 +167,7 @@ def test_event_with_the_wrong_value_is_detected():
 def test_event_older_than_a_progress_notification_is_detected():
     checker = checker_with_events(CREATED)
     checker.record_progress(7)
-    with pytest.raises(Violation, match="everything before 8"):
+    with pytest.raises(Violation, match="all revisions before 8"):
         checker.record_event(UPDATED)
 
 
