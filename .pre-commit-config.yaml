@@ -9,6 +9,11 @@ repos:
         language: system
         types_or: [python, pyi]
         pass_filenames: false
+      - id: spelling
+        name: check the spelling
+        entry: make spelling
+        language: system
+        pass_filenames: false
       - id: imports
         name: check the package layers
         entry: make imports

@@ -32,7 +32,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help run compiled native quick test tools format lint types imports unit simulation conformance \
 	integration browser on-native fresh docs deb release picture tables proto news bench bench-check \
-	soak constraints clean
+	soak spelling constraints clean
 
 help: ## show this list of targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
@@ -74,7 +74,7 @@ native: $(TESTS)
 	@mkdir -p $(NATIVE)
 	@touch $(NATIVE)/begun
 	@echo "compiling; this takes a few minutes ..."
-	@KVD_COMPILE=1 KVD_OPTIMISE=$(if $(CI),0,2) $(BIN)/python -m pip wheel -q --no-build-isolation --no-deps \
+	@KVD_COMPILE=1 KVD_OPTIMIZE=$(if $(CI),0,2) $(BIN)/python -m pip wheel -q --no-build-isolation --no-deps \
 		-w $(NATIVE)/wheel . > $(VENV)/compiled.log 2>&1 || { \
 		grep -m 5 error $(VENV)/compiled.log; \
 		echo "compilation failed (it needs gcc and python3-dev); see $(VENV)/compiled.log"; exit 1; }
@@ -112,10 +112,14 @@ format: $(TESTS) ## format the code and apply ruff's automatic fixes
 	@$(BIN)/ruff format -q .
 	@$(BIN)/ruff check -q .
 
-lint: $(TESTS) ## check formatting and lint rules with ruff
+lint: $(TESTS) spelling ## check formatting, lint rules and spelling
 	@$(BIN)/ruff format --check -q . || \
 		{ $(BIN)/ruff format --check . ; exit 1; }
 	@$(BIN)/ruff check -q .
+
+spelling: $(TESTS) ## check for typos and British spellings with codespell
+	@$(BIN)/codespell -q 3 *.rst *.py Makefile .github bench conf deploy docs kvd newsfragments \
+		proto tests tools twisted
 
 types: $(TESTS) ## check types with mypy in strict mode
 	@$(BIN)/mypy --no-error-summary kvd

@@ -92,14 +92,14 @@ def native_extensions() -> list[object]:
         for module in (HERE / "kvd" / package).glob(f"{name}.py")
         if module.name != "__init__.py"
     }
-    optimise = os.environ.get("KVD_OPTIMISE", "2")
+    optimize = os.environ.get("KVD_OPTIMIZE", "2")
     library, *modules = mypycify(
         [
             "--config-file=pyproject.toml",
             "--no-warn-unused-ignores",
             *sorted(sources.difference(INTERPRETED)),
         ],
-        opt_level=optimise,
+        opt_level=optimize,
         debug_level="0",  # debug info would take a fifth of the compile time
         multi_file=True,
         group_name="kvd",
@@ -107,7 +107,7 @@ def native_extensions() -> list[object]:
     if sys.platform == "linux":
         # Avoid the dynamic linker's indirection for calls between modules.
         library.extra_compile_args += ["-fvisibility=hidden", "-fno-plt"]
-    if optimise == "0":
+    if optimize == "0":
         library.sources = merge_c_files(library.sources)
     return [library, *modules]
 

@@ -30,7 +30,7 @@ found = find_spec("kvd.base.value_class")
 options = sysconfig.get_config_var("CONFIG_ARGS") or ""
 print(json.dumps({
     "python": f"{platform.python_implementation()} {platform.python_version()}",
-    "optimised": "--enable-optimizations" in options or sys.base_prefix == "/usr",
+    "optimized": "--enable-optimizations" in options or sys.base_prefix == "/usr",
     "twisted": twisted.__version__,
     "compiled": found is not None and not str(found.origin).endswith(".py"),
 }))
@@ -42,12 +42,12 @@ class Build:
     """
     The build of kvd that is measured.
 
-    :ivar optimised: the interpreter was built with profile-guided optimization.
+    :ivar optimized: the interpreter was built with profile-guided optimization.
     :ivar compiled: the hot paths are compiled to native code.
     """
 
     python: str
-    optimised: bool
+    optimized: bool
     twisted: str
     compiled: bool
 
@@ -55,7 +55,7 @@ class Build:
         return ", ".join(
             (
                 "native build" if self.compiled else "pure-Python build",
-                self.python + ("" if self.optimised else " (not optimized)"),
+                self.python + ("" if self.optimized else " (not optimized)"),
                 f"Twisted {self.twisted}",
             )
         )

@@ -111,7 +111,7 @@ def options_table() -> str:
     )
 
 
-def unhonoured_table() -> str:
+def unhonored_table() -> str:
     return list_table(
         "20 22 22 12 10 24",
         ("Option", "Variable", "File key", "Default in etcd", "If changed", "Reason"),
@@ -211,7 +211,7 @@ def test_the_configuration_page_lists_every_option_and_every_limit():
     page = ROOT / "docs" / "configuration.rst"
     tables = {
         "options": options_table(),
-        "options not honoured": unhonoured_table(),
+        "options not honored": unhonored_table(),
         "limits": limits_table(),
         "deprecated names": deprecated_table(),
     }

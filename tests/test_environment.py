@@ -17,12 +17,12 @@ from tools import environment
 ROOT = Path(__file__).parent.parent
 
 
-def interpreter(directory, name, version, *, complete=True, optimised=False):
+def interpreter(directory, name, version, *, complete=True, optimized=False):
     """Create a script that reports its version and features like a real interpreter."""
     program = directory / name
     said = (
         f'{{"path": "{program}", "version": [{version.replace(".", ",")}],'
-        f' "complete": {str(complete).lower()}, "optimised": {str(optimised).lower()}}}'
+        f' "complete": {str(complete).lower()}, "optimized": {str(optimized).lower()}}}'
     )
     program.write_text(f"#!/bin/sh\necho '{said}'\n")
     program.chmod(0o755)
@@ -38,10 +38,10 @@ def installed(tmp_path, monkeypatch):
     return tmp_path
 
 
-def test_an_optimised_interpreter_is_preferred(installed):
+def test_an_optimized_interpreter_is_preferred(installed):
     interpreter(installed, "first", "3.12")
-    best = interpreter(installed, "second", "3.11", optimised=True)
-    interpreter(installed, "third", "3.10", optimised=True)
+    best = interpreter(installed, "second", "3.11", optimized=True)
+    interpreter(installed, "third", "3.10", optimized=True)
     assert environment.choose_interpreter("") == best
 
 
@@ -52,7 +52,7 @@ def test_first_of_equally_good_interpreters_is_chosen(installed):
 
 
 def test_explicitly_named_interpreter_is_used(installed):
-    interpreter(installed, "first", "3.11", optimised=True)
+    interpreter(installed, "first", "3.11", optimized=True)
     wanted = interpreter(installed, "mine", "3.12")
     assert environment.choose_interpreter(wanted) == wanted
 
@@ -66,7 +66,7 @@ def test_error_names_the_missing_venv_package(installed):
 
 
 def test_interpreter_with_venv_support_is_preferred(installed):
-    interpreter(installed, "first", "3.12", complete=False, optimised=True)
+    interpreter(installed, "first", "3.12", complete=False, optimized=True)
     whole = interpreter(installed, "second", "3.11")
     assert environment.choose_interpreter("") == whole
 

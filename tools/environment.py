@@ -48,7 +48,7 @@ print(json.dumps({
     "path": sys.executable,
     "version": sys.version_info[:2],
     "complete": complete,
-    "optimised": "--enable-optimizations" in options or sys.prefix == "/usr",
+    "optimized": "--enable-optimizations" in options or sys.prefix == "/usr",
 }))
 """
 
@@ -89,7 +89,7 @@ def choose_interpreter(wanted: str) -> str:
     complete = [candidate for candidate in recent if candidate["complete"]]
     if complete:
         return str(
-            max(complete, key=lambda candidate: bool(candidate["optimised"]))["path"]
+            max(complete, key=lambda candidate: bool(candidate["optimized"]))["path"]
         )
     if recent:
         major, minor = recent[0]["version"]

@@ -118,7 +118,7 @@ class Retries:
         Wait for a release, but no longer than ``release_seconds``.
 
         The release continues in the background after the deadline, and if the wait is
-        cancelled. Once a deadline is missed, later releases do not wait at all while
+        canceled. Once a deadline is missed, later releases do not wait at all while
         the cluster stays unreachable, so an application that releases many keys in
         sequence waits for one deadline in total.
 

@@ -46,7 +46,7 @@ def test_machine_is_quiet_if_other_processes_use_little_cpu(others, verdict) -> 
 
 
 def test_build_description_includes_the_interpreter() -> None:
-    build = Build("CPython 3.11.2", optimised=False, twisted="26.10.0", compiled=False)
+    build = Build("CPython 3.11.2", optimized=False, twisted="26.10.0", compiled=False)
     assert str(build) == (
         "pure-Python build, CPython 3.11.2 (not optimized), Twisted 26.10.0"
     )

@@ -166,7 +166,7 @@ class ComparedServer:
         length = self.fetch("GET", target).header("Content-Length")
         return answer._replace(
             headers=tuple(
-                (name, "<as the GET's>" if name == "Content-Length" else value)
+                (name, "<same as for GET>" if name == "Content-Length" else value)
                 if value == length
                 else (name, value)
                 for name, value in answer.headers

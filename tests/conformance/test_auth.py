@@ -583,7 +583,9 @@ def test_key_permissions_are_enforced_as_in_etcd(guarded_pair, each):
 # -- random sequences --
 
 NAMES = st.sampled_from(["ann", "bob"])
-WHOS = st.sampled_from(["", "as ann:pw ", "as bob:pw ", "as ann:no ", "as root:pw "])
+CREDENTIALS = st.sampled_from(
+    ["", "as ann:pw ", "as bob:pw ", "as ann:no ", "as root:pw "]
+)
 PATTERNS = st.lists(
     st.sampled_from(["/p/a", "/p/a*", "/p/*", "/p/b/"]), max_size=2
 ).map(json.dumps)
@@ -607,8 +609,12 @@ ROLE_FIELDS = st.fixed_dictionaries(
 )
 STEPS = st.lists(
     st.one_of(
-        st.builds(lambda who, name, f: who + user(name, **f), WHOS, NAMES, USER_FIELDS),
-        st.builds(lambda who, name, f: who + role(name, **f), WHOS, NAMES, ROLE_FIELDS),
+        st.builds(
+            lambda who, name, f: who + user(name, **f), CREDENTIALS, NAMES, USER_FIELDS
+        ),
+        st.builds(
+            lambda who, name, f: who + role(name, **f), CREDENTIALS, NAMES, ROLE_FIELDS
+        ),
         st.builds(
             "{}{} {}/{}".format,
             AS_ROOT,
@@ -617,10 +623,10 @@ STEPS = st.lists(
             NAMES,
         ),
         st.builds("{}GET {}".format, AS_ROOT, st.sampled_from([USERS, ROLES])),
-        st.builds("{}PUT /v2/keys{} value=1".format, WHOS, KEYS),
+        st.builds("{}PUT /v2/keys{} value=1".format, CREDENTIALS, KEYS),
         st.builds(
             "{}GET /v2/keys{}{}".format,
-            WHOS,
+            CREDENTIALS,
             KEYS,
             st.sampled_from(["", "?recursive=true", "?quorum=true"]),
         ),

@@ -171,7 +171,7 @@ SOURCES = [
         )
     ),
     row(
-        "a get's type is not looked at",
+        "the content type of a GET is ignored",
         RawStep(b"GET $/a HTTP/1.1\r\nHost: s\r\nContent-Type: ;\r\n\r\n"),
         RawStep(b"DELETE $/a HTTP/1.1\r\nHost: s\r\nContent-Type: ;\r\n\r\n"),
     ),

@@ -216,7 +216,7 @@ ROWS = [
         "nothing after a cancel",
         [watch("a"), ONE, cancel(0), ONE, put("a"), NOTHING, cancel(0), NOTHING],
     ),
-    row("an unknown id is cancelled in silence", [cancel(5), NOTHING]),
+    row("an unknown id is canceled in silence", [cancel(5), NOTHING]),
     row(
         "an empty request", [WatchSend((pb.WatchRequest(),)), NOTHING, watch("a"), ONE]
     ),

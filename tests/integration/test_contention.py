@@ -174,10 +174,10 @@ def checked_run(members, tmp_path_factory):
     """The checked result of one fault-injection run."""
     print(REPRODUCE)
     folder = tmp_path_factory.mktemp("storm")
-    judgement = CheckedRun(members, folder)
+    checked = CheckedRun(members, folder)
     if SECONDS >= 12:
-        assert set(FAULTS) <= set(judgement.storm.faults), f"no storm; {REPRODUCE}"
-    return judgement
+        assert set(FAULTS) <= set(checked.storm.faults), f"no storm; {REPRODUCE}"
+    return checked
 
 
 @pytest.mark.parametrize("checker", CHECKERS)

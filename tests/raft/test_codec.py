@@ -34,8 +34,8 @@ modest = settings(max_examples=60, deadline=None)
 ids = st.integers(1, (1 << 64) - 1)
 numbers = st.integers(0, (1 << 63) - 1)
 flags = st.booleans()
-datas = st.binary(max_size=40)
-changes = st.builds(ConfigChange, st.sampled_from(ChangeKind), ids, datas)
+payloads = st.binary(max_size=40)
+changes = st.builds(ConfigChange, st.sampled_from(ChangeKind), ids, payloads)
 
 
 @st.composite
@@ -60,7 +60,7 @@ def appends(draw):
     prev_index = draw(st.integers(0, 1 << 62))
     terms = sorted(draw(st.lists(numbers, min_size=2, max_size=12)))
     entries = tuple(
-        Entry(index, term, draw(st.sampled_from(EntryKind)), draw(datas))
+        Entry(index, term, draw(st.sampled_from(EntryKind)), draw(payloads))
         for index, term in enumerate(terms[1:-1], prev_index + 1)
     )
     return AppendEntries(
@@ -69,7 +69,7 @@ def appends(draw):
 
 
 proposals = st.lists(
-    st.tuples(st.just(EntryKind.NORMAL), datas)
+    st.tuples(st.just(EntryKind.NORMAL), payloads)
     | st.tuples(st.just(EntryKind.CHANGE), changes.map(codec.encode_change)),
     min_size=1,
     max_size=5,

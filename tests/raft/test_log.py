@@ -101,15 +101,15 @@ def test_last_at_or_before_matches_a_linear_search(terms, compacted, index, term
     st.integers(0, 300),
     st.data(),
 )
-def test_slice_is_the_longest_that_fits_the_byte_limit(datas, limit, data):
+def test_slice_is_the_longest_that_fits_the_byte_limit(payloads, limit, data):
     log = Log(0, 0)
-    log.append(make_entries(1, 1, EntryKind.NORMAL, datas))
-    sizes = [len(d) + ENTRY_OVERHEAD_BYTES for d in datas]
-    compacted = data.draw(st.integers(0, len(datas) - 1))
+    log.append(make_entries(1, 1, EntryKind.NORMAL, payloads))
+    sizes = [len(d) + ENTRY_OVERHEAD_BYTES for d in payloads]
+    compacted = data.draw(st.integers(0, len(payloads) - 1))
     log.stable = log.last
     log.compact(compacted)
-    first = data.draw(st.integers(compacted + 1, len(datas)))
-    last = data.draw(st.integers(first, len(datas)))
+    first = data.draw(st.integers(compacted + 1, len(payloads)))
+    last = data.draw(st.integers(first, len(payloads)))
     fitting = log.last_index_within(first, last, limit)
     assert first <= fitting <= last
     size = sum(sizes[first - 1 : fitting])
@@ -125,12 +125,12 @@ def test_slice_is_the_longest_that_fits_the_byte_limit(datas, limit, data):
     st.integers(0, 300),
     st.data(),
 )
-def test_tail_is_the_longest_that_fits_the_byte_limit(datas, limit, data):
+def test_tail_is_the_longest_that_fits_the_byte_limit(payloads, limit, data):
     log = Log(0, 0)
-    log.append(make_entries(1, 1, EntryKind.NORMAL, datas))
+    log.append(make_entries(1, 1, EntryKind.NORMAL, payloads))
     log.stable = log.last
-    log.compact(data.draw(st.integers(0, len(datas) - 1)))
-    last = data.draw(st.integers(log.offset, len(datas)))
+    log.compact(data.draw(st.integers(0, len(payloads) - 1)))
+    last = data.draw(st.integers(log.offset, len(payloads)))
     start = log.tail(last, limit)
     assert log.offset <= start <= last
     assert log.bytes_between(start, last) <= limit

@@ -90,8 +90,8 @@ def append_is_acknowledged_before_it_is_durable(patch):
 def leader_counts_unpersisted_entries(patch):
     original = replication.append_as_leader
 
-    def eager(state, kind, datas):
-        original(state, kind, datas)
+    def eager(state, kind, payloads):
+        original(state, kind, payloads)
         state.progress[state.me].match = state.log.last
 
     patch.setattr(replication, "append_as_leader", eager)

@@ -418,8 +418,8 @@ def test_r04_finds_append_acknowledged_before_it_is_durable(monkeypatch):
 def test_r05_finds_leader_that_counts_its_own_unsynced_entries(monkeypatch):
     original = replication.append_as_leader
 
-    def append_own(state, kind, datas):
-        original(state, kind, datas)
+    def append_own(state, kind, payloads):
+        original(state, kind, payloads)
         progress = state.progress[state.me]
         if progress.record_ack(state.log.last, state.log.last):
             replication.maybe_commit(state)

@@ -34,8 +34,8 @@ def parse_descriptions(text: str) -> tuple[MetricDescription, ...]:
     for line in text.strip().splitlines():
         kind, name, meaning = line.split(maxsplit=2)
         name, _, labels = name.partition("{")
-        labelled = tuple(labels.removesuffix("}").split(",")) if labels else ()
-        found.append(MetricDescription(name, kind, meaning, labelled))
+        labeled = tuple(labels.removesuffix("}").split(",")) if labels else ()
+        found.append(MetricDescription(name, kind, meaning, labeled))
     return tuple(found)
 
 

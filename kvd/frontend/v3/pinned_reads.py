@@ -68,7 +68,7 @@ class PinnedReads:
         """
         Track a read until its result fires.
 
-        :param result: cancelling it must release the revision.
+        :param result: canceling it must release the revision.
         :param revision: the oldest revision that the read needs.
         :param error: what the result fails with if the read is aborted.
         """

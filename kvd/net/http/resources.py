@@ -65,7 +65,7 @@ class _Exchange:
     """
     The link between a ``twisted.web`` request and the port that admitted it.
 
-    :ivar running: the result of the route. Cancelling ``response`` cancels it.
+    :ivar running: the result of the route. Canceling ``response`` cancels it.
     """
 
     def __init__(self, parsed: exchange.Request) -> None:

@@ -280,7 +280,7 @@ def encode_save(save: SaveRecord) -> bytes:
     parts[0] = flags.to_bytes(1, "big")
     expected = entries[0].index if entries else save.next_index
     parts.append(_ENTRIES.pack(expected, len(entries)))
-    pack, datas = _ENTRY.pack, []
+    pack, payloads = _ENTRY.pack, []
     for index, term, kind, data in entries:
         # Checked inline because calling invariant() is too slow on this hot path.
         if index != expected:
@@ -289,8 +289,8 @@ def encode_save(save: SaveRecord) -> bytes:
             )
         expected += 1
         parts.append(pack(term, kind, len(data)))
-        datas.append(data)
-    return b"".join(parts + datas)
+        payloads.append(data)
+    return b"".join(parts + payloads)
 
 
 def decode_save(body: bytes) -> SaveRecord:

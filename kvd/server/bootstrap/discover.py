@@ -47,7 +47,7 @@ class InitialMemberDiscovery:
         """
         Return the configuration with ``initial_cluster`` filled in by discovery.
 
-        Cancelling stops the discovery.
+        Canceling stops the discovery.
 
         :param registrations: records on disk that this member is about to register.
         :param is_retry: True if an earlier bootstrap of this member was interrupted,

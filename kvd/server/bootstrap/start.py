@@ -86,7 +86,7 @@ class Bootstrap:
     _member_id_of: Callable[[Iterable[str], str], int] = member_id_of
     _feature_level_max: int = NEWEST
     _on_waiting: Callable[[str], None] = lambda _: None
-    # The bootstrap step in progress, kept so that it can be cancelled.
+    # The bootstrap step in progress, kept so that it can be canceled.
     _pending_step: Deferred[Any] | None = attrs.field(default=None, init=False)
     _bootstrap_transport: BootstrapTransport | None = attrs.field(
         default=None, init=False

@@ -84,7 +84,7 @@ class Fetch(Protocol):
         """
         Send a request, and return the response regardless of its status.
 
-        Cancelling aborts the request immediately.
+        Canceling aborts the request immediately.
 
         :raises TimedOut: there was no response within ``seconds``.
         :raises Unreachable: the connection failed or was lost.

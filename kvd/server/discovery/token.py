@@ -75,7 +75,7 @@ class TokenDiscovery:
         """
         Register this member, and return the initial members once all have registered.
 
-        Cancelling does not remove the registration.
+        Canceling does not remove the registration.
 
         :raises ClusterIsFull: enough other members registered first.
         :raises DiscoveryFailed: the ID is already registered, or a registration is

@@ -107,7 +107,7 @@ class MemberClient:
         Send a request. The Deferred fires when the response headers have arrived.
 
         It fails with :class:`kvd.net.http_client.NotSent` or
-        :class:`kvd.net.http_client.Lost`. Cancelling closes the connection.
+        :class:`kvd.net.http_client.Lost`. Canceling closes the connection.
         """
         headers = Headers()
         for name, value in upstream_request.fields:

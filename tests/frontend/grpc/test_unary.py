@@ -147,26 +147,26 @@ def test_pending_response_behaves_like_a_deferred(client, port, end):
 
 
 def test_stream_reset_cancels_the_pending_response(client, port):
-    cancelled = []
-    port.put_result = Deferred(cancelled.append)
+    canceled = []
+    port.put_result = Deferred(canceled.append)
     client.call(PUT, pb.PutRequest())
     client.h2.reset_stream(1, 8)
     client.iterate()
-    assert len(cancelled) == 1
+    assert len(canceled) == 1
 
 
 def test_lost_connection_cancels_the_pending_response(client, port):
-    cancelled = []
-    port.put_result = Deferred(cancelled.append)
+    canceled = []
+    port.put_result = Deferred(canceled.append)
     client.call(PUT, pb.PutRequest())
     client.client.lose()
-    assert len(cancelled) == 1
+    assert len(canceled) == 1
     assert not port.site.connections
 
 
 def test_a_deadline_ends_the_call(client, port):
-    cancelled = []
-    port.put_result = Deferred(cancelled.append)
+    canceled = []
+    port.put_result = Deferred(canceled.append)
     response = client.call(PUT, pb.PutRequest(), ("grpc-timeout", "500m"))
     port.clock.advance(0.4)
     client.iterate()
@@ -174,15 +174,15 @@ def test_a_deadline_ends_the_call(client, port):
     port.clock.advance(0.2)
     client.iterate()
     assert grpc_status(response)[0] == 4
-    assert len(cancelled) == 1
+    assert len(canceled) == 1
 
 
 def test_calls_with_otherwise_equal_headers_keep_their_own_deadlines(client, port):
-    cancelled = []
-    port.put_result = Deferred(cancelled.append)
-    port.range_result = Deferred(cancelled.append)
+    canceled = []
+    port.put_result = Deferred(canceled.append)
+    port.range_result = Deferred(canceled.append)
     patient = client.call(PUT, pb.PutRequest(), ("a", "b"), ("grpc-timeout", "9S"))
-    port.put_result = Deferred(cancelled.append)
+    port.put_result = Deferred(canceled.append)
     hasty = client.call(PUT, pb.PutRequest(), ("a", "b"), ("grpc-timeout", "1S"))
     wrong = client.call(PUT, pb.PutRequest(), ("a", "b"), ("grpc-timeout", "1x"))
     assert grpc_status(wrong) == (13, "malformed grpc-timeout")
@@ -214,9 +214,9 @@ def test_cached_header_block_keeps_its_deadline(client, port, monkeypatch):
 
 
 def test_waiting_lock_call_does_not_delay_shutdown():
-    cancelled = []
+    canceled = []
     path = "/v3lockpb.Lock/Lock"
-    rpcs = {path: Rpc(path, unary=lambda *_: Deferred(cancelled.append))}
+    rpcs = {path: Rpc(path, unary=lambda *_: Deferred(canceled.append))}
     port = Port(rpcs=rpcs)
     client = GrpcClient(port)
     stream = client.open(path)
@@ -224,7 +224,7 @@ def test_waiting_lock_call_does_not_delay_shutdown():
     port.site.drain(5)
     output = read_frames(client.client.output)
     assert any(b"etcdserver: server stopped" in item.content for item in output)
-    assert len(cancelled) == 1
+    assert len(canceled) == 1
 
 
 def test_chunked_response_is_generated_as_the_client_reads(port):

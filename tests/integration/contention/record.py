@@ -75,14 +75,14 @@ class RunLog:
                 notes.append(LogEntry(*json.loads(line)))
         return cls(notes, killed)
 
-    def of(self, *whats: str, **facts: object) -> Iterator[LogEntry]:
+    def of(self, *kinds: str, **facts: object) -> Iterator[LogEntry]:
         """Yield the entries that have one of these event names and matching details."""
         for note in self.notes:
-            if note.what in whats and facts.items() <= note.facts.items():
+            if note.what in kinds and facts.items() <= note.facts.items():
                 yield note
 
-    def count(self, *whats: str, **facts: object) -> int:
-        return sum(1 for _ in self.of(*whats, **facts))
+    def count(self, *kinds: str, **facts: object) -> int:
+        return sum(1 for _ in self.of(*kinds, **facts))
 
     def holders(self) -> set[str]:
         """Return the processes that have logged the start of a hold but not its end."""

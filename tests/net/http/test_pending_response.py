@@ -9,28 +9,28 @@ ANSWER = Response(200, b"", b"x")
 
 @pytest.fixture
 def pending():
-    cancelled = []
-    return PendingResponse(lambda: cancelled.append(True)), cancelled
+    canceled = []
+    return PendingResponse(lambda: canceled.append(True)), canceled
 
 
 def test_listener_receives_the_response_once(pending):
-    pending, cancelled = pending
+    pending, canceled = pending
     heard = []
     pending.listen(heard.append)
     pending.deliver(ANSWER)
     pending.deliver(ANSWER)
     pending.cancel()
     assert heard == [ANSWER]
-    assert cancelled == [], "it was answered before"
+    assert canceled == [], "it was answered before"
 
 
 def test_listener_receives_nothing_after_cancel(pending):
-    pending, cancelled = pending
+    pending, canceled = pending
     heard = []
     pending.listen(heard.append)
     pending.cancel()
     pending.deliver(ANSWER)
-    assert (heard, cancelled) == ([], [True])
+    assert (heard, canceled) == ([], [True])
 
 
 def test_as_chainable_converts_a_pending_response_to_a_deferred(pending):
@@ -42,11 +42,11 @@ def test_as_chainable_converts_a_pending_response_to_a_deferred(pending):
 
 
 def test_canceling_the_deferred_cancels_the_pending_response(pending):
-    pending, cancelled = pending
+    pending, canceled = pending
     deferred = as_chainable(pending)
     deferred.addErrback(lambda _: None)
     deferred.cancel()
-    assert cancelled == [True]
+    assert canceled == [True]
 
 
 def test_error_rendering_a_write_response_affects_only_its_client(

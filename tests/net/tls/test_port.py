@@ -339,7 +339,7 @@ def test_versions_older_than_tls_1_2_are_rejected(certificates):
     assert handshake_error(tls_session)
 
 
-def test_cipher_suites_are_honoured_with_tls_1_2(certificates):
+def test_cipher_suites_are_honored_with_tls_1_2(certificates):
     name = "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384"
     server_port = certificates.port(
         attrs.evolve(certificates.settings("server"), cipher_suites=(name,)), Clock()

@@ -43,8 +43,8 @@ def snap(index, suffix="snap"):
 def check_directory_syncs():
     machine = StorageFixture(segment_bytes=1, snapshots_keep=1)
     first, second, third = segment(0, 1), segment(1, 4), segment(2, 5)
-    initialise = calls(machine, machine.open)
-    assert initialise == [
+    initialize = calls(machine, machine.open)
+    assert initialize == [
         ("sync_directory", DATA_DIR),
         ("create", first + ".tmp"),
         ("append", first + ".tmp"),

@@ -259,7 +259,7 @@ def test_connection_attempt_can_be_cancelled(proxy):
 
 
 def test_name_resolution_can_be_cancelled():
-    # When cancelled, Twisted's endpoint reports that the name has no address.
+    # When canceled, Twisted's endpoint reports that the name has no address.
     class Agent:
         def request(self, *_):
             return Deferred(lambda looking: looking.errback(DNSLookupError("unknown")))

@@ -361,7 +361,7 @@ def test_exception_during_delivery_cancels_only_that_watcher_group(subject, posi
     with pytest.raises(WatchersFailed) as raised:
         deliver_all(subject)
     assert isinstance(raised.value.__cause__, ZeroDivisionError)
-    assert ended == [watchers.FAILED] * 2, "the others were cancelled meanwhile"
+    assert ended == [watchers.FAILED] * 2, "the others were canceled meanwhile"
     deliver_all(subject)
     later = RecordingWatcher(subject, b"a")
     subject.put(b"a")
