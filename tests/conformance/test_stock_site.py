@@ -118,7 +118,7 @@ def test_gateway_matches_etcd(servers, entrance, row):
     members = [
         test_gateway.Member(port) for port in (etcd.port, getattr(kvd, entrance))
     ]
-    test_gateway.test_the_gateway_answers_as_etcd_does(members, row)
+    test_gateway.test_gateway_responses_match_etcd(members, row)
 
 
 def test_client_certificate_names_the_user(servers):
