@@ -1036,7 +1036,7 @@ def test_r24_finds_read_that_does_not_wait_for_apply(monkeypatch):
 
     def confirm(self, context, index):
         original(self, context, index)
-        self.release(1 << 62, has_time=lambda: True)
+        self.release(1 << 62)
 
     monkeypatch.setattr(LinearizableReads, "confirm", confirm)
     expect(

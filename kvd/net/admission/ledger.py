@@ -286,8 +286,11 @@ class Ledger:
         self._watched.pop(reservation, None)
         self._watched[reservation] = None
         reservation.progress_at = self._clock.seconds()
-        if self._sweep_call is None:
-            self._sweep_call = self._clock.callLater(_SWEEP_SECONDS, self._sweep)
+        self._schedule_sweep(_SWEEP_SECONDS)
+
+    def _schedule_sweep(self, seconds: float) -> None:
+        if self._watched and self._sweep_call is None:
+            self._sweep_call = self._clock.callLater(seconds, self._sweep)
 
     def unwatch(self, reservation: Reservation) -> None:
         """Stop the progress deadline of a reservation."""
@@ -310,8 +313,7 @@ class Ledger:
             if self._clock.seconds() >= until:
                 pause = 0.0
                 break
-        if self._watched and self._sweep_call is None:
-            self._sweep_call = self._clock.callLater(pause, self._sweep)
+        self._schedule_sweep(pause)
 
     def stop(self) -> None:
         """Cancel the timer, after all connections have closed."""

@@ -292,6 +292,10 @@ class Connection:
             self._buffer.flush()
             self._read_ahead()
 
+    def _must_yield(self) -> bool:
+        """Return whether a pipelined request could start, but the quantum has ended."""
+        return self._request is None and not self._scheduler.has_time()
+
     def _yield(self) -> None:
         self._yielded = True
         self._scheduler.later(self._on_scheduled, self._flow)
@@ -314,8 +318,7 @@ class Connection:
                 if parsed is None:
                     break
                 self._start_request(parsed.handler, parsed.request, unread=parsed.last)
-                is_pipelined = self._request is None and parser.unread
-                if is_pipelined and not self._scheduler.has_time():
+                if parser.unread and self._must_yield():
                     self._yield()
                     break
         except Http2PrefaceError as preface:
