@@ -138,6 +138,7 @@ def test_v3_store_size_and_quota_use_etcd_metric_names():
             for name in (
                 "etcd_mvcc_db_total_size_in_bytes",
                 "etcd_mvcc_db_total_size_in_use_in_bytes",
+                "kvd_mvcc_live_bytes",
                 "etcd_server_quota_backend_bytes",
             )
         ]
@@ -145,18 +146,19 @@ def test_v3_store_size_and_quota_use_etcd_metric_names():
     house = MemberHarness()
     house.start()
     house.run()
-    assert exported() == [0, 0, 2 << 30]
+    assert exported() == [20 << 10, 20 << 10, 0, 2 << 30]
     house.stop()
     house.start(attrs.evolve(house.config, quota_backend_bytes=1 << 20))
     house.run()
     for _ in range(2):
         call(house, b"put", key=b"a", value=b"x" * 300_000)
-    size, in_use, quota = exported()
-    assert (600_000 < size < 601_000, 300_000 < in_use < 301_000) == (True, True)
+    size, in_use, live, quota = exported()
+    assert in_use == size
+    assert (600_000 < size < 601_000, 300_000 < live < 301_000) == (True, True)
     assert size / quota > 0.5
     call(house, b"compaction", revision=3)
     house.run()
-    assert exported() == [in_use, in_use, quota]
+    assert exported() == [live, live, live, quota]
     house.stop()
 
 
