@@ -17,6 +17,7 @@ LATE_MODULES: Final = (
     "klein",
     "encodings.idna",  # for werkzeug, which would import it during the first request
     "kvd.net.http.bridge",
+    "kvd.net.http.websocket",
     "kvd.server.http_api",
     "kvd.frontend.metrics.collector",
     "kvd.frontend.ui.findings",

@@ -33,7 +33,7 @@ from kvd.frontend.v3.calls import (
     parse_grpc_timeout,
 )
 from kvd.frontend.v3.gateway_errors import error_response, translate_gateway_failure
-from kvd.frontend.v3.gateway_stream import SHORT_BYTES, GatewayStream
+from kvd.frontend.v3.gateway_stream import SHORT_BYTES, GatewayStream, MoreInput
 from kvd.frontend.v3.json_body import LONG_BYTES, JsonBody, extract_long_strings
 from kvd.frontend.v3.message_json import response_json, response_json_chunks
 from kvd.net.http import common_responses
@@ -69,6 +69,12 @@ _HEADERS: Final = common_responses.JSON + (
 )
 _METADATA: Final = b"grpc-metadata-"
 _AUTHORIZATION: Final = b"authorization"
+_BEARER: Final = b"Bearer"
+_CROSS_ORIGIN: Final = common_responses.plain_error(
+    403,
+    "Cross-origin WebSockets are not allowed. To allow a site, add its origin to the "
+    "cors option.",
+)
 
 # Each service is followed by its paths; ``path=Method`` where the method has another
 # name.
@@ -143,15 +149,24 @@ class Gateway:
         method = _METHODS.get(_strip_prefix(request.path))
         if method is None:
             return common_responses.plain_error(404, "Not Found")
-        if request.method != "POST":
-            return common_responses.plain_error(405, "Method Not Allowed")
+        if request.method == "POST":
+            return self._call(method, request)
+        is_upgrade = request.headers.get(b"upgrade").lower() == b"websocket"
+        if request.method == "GET" and is_upgrade:
+            return self._upgrade(method, request)
+        return common_responses.plain_error(405, "Method Not Allowed")
+
+    def _call(
+        self, method: Method, request: Request, more: MoreInput | None = None
+    ) -> AnyResponse | Deferred[AnyResponse]:
         try:
             rpc = self._rpc(method)
             caller = Caller(_identify_client(request), _read_metadata(request))
             seconds = _timeout_seconds(request)
             _check_body(request)
-            call = self._call_unary if rpc.open is None else self._open_stream
-            return call(rpc, caller, request, seconds)
+            if rpc.open is None:
+                return self._call_unary(rpc, caller, request, seconds)
+            return self._open_stream(rpc, caller, request, seconds, more)
         except RequestRejected as error:
             return error_response(error.rejection)
 
@@ -162,6 +177,34 @@ class Gateway:
             text = f"unknown method {name} for service {service}"
             raise RequestRejected(Rejection(Status.UNIMPLEMENTED, text))
         return rpc
+
+    def _upgrade(self, method: Method, request: Request) -> AnyResponse:
+        """Open a WebSocket, whose first message starts the call as a body would."""
+        from kvd.net.http.websocket import WebSocket  # noqa: PLC0415 -- a late import
+
+        # Browsers do not apply CORS to WebSockets, so even reads are checked here.
+        block = request.headers
+        is_public = "*" in self._port.settings.cors and not self.may_write(request.path)
+        if not is_public and self._port.origins.is_cross_origin(
+            block.origin, block.host or b"", block.fields
+        ):
+            return _CROSS_ORIGIN
+
+        def call(socket: WebSocket, body: bytes) -> AnyResponse | Deferred[AnyResponse]:
+            request.body = body
+            try:
+                return self._call(method, request, socket.receive)
+            finally:
+                request.body = b""
+
+        socket = WebSocket(
+            request,
+            self._port.admission,
+            call,
+            bytes_max=self.body_bytes_max("POST", request.path),
+            is_duplex=method.client_streams,
+        )
+        return socket.handshake(_BEARER if _subprotocol_token(request) else b"")
 
     # -- Unary calls -------------------------------------------------------------------
 
@@ -215,7 +258,12 @@ class Gateway:
     # -- streams -----------------------------------------------------------------------
 
     def _open_stream(
-        self, rpc: Rpc, caller: Caller, request: Request, seconds: float | None
+        self,
+        rpc: Rpc,
+        caller: Caller,
+        request: Request,
+        seconds: float | None,
+        more: MoreInput | None,
     ) -> Deferred[AnyResponse]:
         """
         Start a streaming RPC from a JSON request.
@@ -226,7 +274,7 @@ class Gateway:
         request.body = b""  # the connection keeps the request until the stream ends
         stream = GatewayStream(method, _HEADERS, self._port.admission)
         if method.client_streams:
-            first = _read_first_request(body, method)
+            first, stream.more = _read_first_request(body, method), more
         else:
             first = body.next(method.request) or method.request()
             body = JsonBody(b"")
@@ -270,7 +318,19 @@ def _read_metadata(request: Request) -> dict[str, bytes]:
             metadata[name] = (
                 _decode_binary_header(name, value) if name.endswith("-bin") else value
             )
+    if request.method == "GET" and (token := _subprotocol_token(request)):
+        metadata["authorization"] = token
     return metadata
+
+
+def _subprotocol_token(request: Request) -> bytes:
+    """
+    Return the token in ``Sec-WebSocket-Protocol: Bearer, TOKEN``, or ``b""``.
+
+    That is the only header that a browser lets a WebSocket client set.
+    """
+    scheme, _, token = request.headers.get(b"sec-websocket-protocol").partition(b",")
+    return token.strip() if scheme.strip() == _BEARER else b""
 
 
 def _decode_binary_header(name: str, value: bytes) -> bytes:

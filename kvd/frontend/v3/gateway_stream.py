@@ -6,8 +6,8 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Generator, Iterator
-from typing import Final
+from collections.abc import Callable, Generator, Iterator
+from typing import Final, TypeAlias
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall
@@ -46,6 +46,9 @@ event with the largest value and previous value is smaller than this.
 
 _REQUESTS_MAX: Final = 100  # maximum requests handled per reactor iteration
 
+MoreInput: TypeAlias = Callable[[], Deferred[bytes]]
+"""Returns the next message of a WebSocket, which may contain several requests."""
+
 
 class GatewayStream:
     """
@@ -59,6 +62,7 @@ class GatewayStream:
                                 `--> end of the body, or a final error line
 
     :ivar http_response: fires with the HTTP response once there is something to send.
+    :ivar more: supplies requests after those in the body, or None if there are none.
     """
 
     def __init__(
@@ -66,6 +70,7 @@ class GatewayStream:
     ) -> None:
         self.http_response: Deferred[AnyResponse] = Deferred(self._on_cancelled)
         self.deadline: IDelayedCall | None = None
+        self.more: MoreInput | None = None
         self._method: Final = method
         self._headers: Final = headers
         self._scheduler: Final = admission.scheduler
@@ -127,6 +132,12 @@ class GatewayStream:
             requests = self._requests
             if requests is None:
                 return
+            if message is None and self.more is not None:
+                received = (
+                    self.more().addCallback(JsonBody).addCallback(self._receive_next)
+                )
+                received.addErrback(self._on_failure)
+                return
             try:
                 if message is None:
                     requests.half_closed()
@@ -151,6 +162,8 @@ class GatewayStream:
         try:
             return body.next(self._method.request)
         except BadBodyError:
+            if self.more is not None:  # A WebSocket client would wait forever.
+                self._on_failure(Failure())
             return None
 
     def _on_failure(self, failure: Failure) -> None:

@@ -25,6 +25,7 @@ from kvd.net.http import common_responses
 from kvd.net.http.chunked_body import TOO_LARGE
 from kvd.net.http.common_responses import INTERNAL_ERROR, PLAIN_TEXT
 from kvd.net.http.exchange import (
+    SWITCHING_PROTOCOLS,
     AnyResponse,
     BodyProducer,
     Client,
@@ -286,6 +287,11 @@ class Call:
         server = self._server
         if self._finished or server is None:
             return
+        if response.status == SWITCHING_PROTOCOLS:
+            text = (
+                "WebSocket needs a direct HTTP/1.1 connection to a member's client URL"
+            )
+            response = common_responses.plain_error(501, text)
         cors = server.framing.cors(self._origin) if response.cors else b""
         if isinstance(response, Response):
             self._end()

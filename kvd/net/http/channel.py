@@ -9,6 +9,7 @@ request starts while the client is not reading its responses.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, cast
 
 from twisted.internet.defer import CancelledError, Deferred
@@ -28,6 +29,7 @@ from kvd.net.admission.ledger import SMALL_BYTES, Reservation
 from kvd.net.admission.principals import Flow
 from kvd.net.http.common_responses import INTERNAL_ERROR
 from kvd.net.http.exchange import (
+    SWITCHING_PROTOCOLS,
     AnyResponse,
     BodyProducer,
     Client,
@@ -96,6 +98,7 @@ class Connection:
         self._request: Request | None = None  # the request being served
         self._pending_response: Deferred[AnyResponse] | PendingResponse | None = None
         self._stream: BodyProducer | None = None
+        self._on_input: Callable[[], None] | None = None  # set after an upgrade
 
     # -- Called by the transport -------------------------------------------------------
 
@@ -132,10 +135,13 @@ class Connection:
             self._process_requests()
         else:
             self._read_ahead()
+            if self._on_input is not None:
+                self._on_input()
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:  # noqa: ARG002 -- Twisted's signature
         self._closing = True
         self._parser.clear()
+        self._on_input = None
         stream, self._stream = self._stream, None
         if stream is not None:
             stream.stop()
@@ -514,6 +520,8 @@ class Connection:
             response, request, last=self._close_after_response
         )
         self._buffer.put(head)
+        if response.status == SWITCHING_PROTOCOLS:
+            self._close_after_response = True  # No HTTP request can follow.
         served, stream = self.served, response.begin(self)
         if self.served == served:
             self._stream = stream
@@ -543,6 +551,16 @@ class Connection:
         self._buffer.put(chunk(data_chunk) if self._chunked else data_chunk)
         if not self._is_processing:
             self._buffer.flush()
+
+    def take_input(self, on_more: Callable[[], None]) -> bytes:
+        """See ``UpgradedConnection``. Reading pauses while too much is not taken."""
+        self._on_input = on_more
+        data = self._parser.rest()
+        self._parser.clear()
+        if self._paused and not data:
+            self._paused = False
+            self._transport.resumeProducing()
+        return data
 
     def end(self, last: bytes = b"") -> None:
         """Send an optional last chunk, and complete the response."""

@@ -12,6 +12,9 @@ from kvd.base.value_class import ValueClass
 from kvd.net.admission.principals import Flow
 from kvd.net.http.headers import HeaderBlock
 
+SWITCHING_PROTOCOLS: Final = 101
+"""The status of a streamed response that takes over its HTTP/1 connection."""
+
 
 class Client:
     """

@@ -1,0 +1,293 @@
+"""
+Carries one request and its response over a WebSocket (RFC 6455).
+
+::
+
+    client --messages--> WebSocket --first message--> handler
+                            |  ^   --later ones-----> receive()
+    client <--messages------'  `---- the response body, one message for each line
+
+The HTTP/1 connection keeps serving the socket as a streamed response. Its connection
+limit, backpressure, progress deadline and graceful shutdown therefore still apply.
+Input is read only when a message is wanted, in the scheduler, and a message that is
+being assembled or processed is charged to the memory ledger.
+"""
+
+from __future__ import annotations
+
+import codecs
+from collections.abc import Callable
+from functools import partial
+from typing import Final, Protocol, TypeAlias, cast
+
+from twisted.internet.defer import Deferred, succeed
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+from wsproto import events
+from wsproto.connection import SERVER, Connection
+from wsproto.frame_protocol import CloseReason
+from wsproto.utilities import generate_accept_token
+
+from kvd.net.admission.control import AdmissionControl
+from kvd.net.http.common_responses import PLAIN_TEXT
+from kvd.net.http.exchange import (
+    AnyResponse,
+    BodyProducer,
+    BodySink,
+    Request,
+    Response,
+    StreamedResponse,
+)
+
+_log: Final = Logger(__name__)
+
+_BAD_HANDSHAKE: Final = Response(
+    400,
+    PLAIN_TEXT + b"Sec-WebSocket-Version: 13\r\n",
+    b"A WebSocket handshake needs HTTP/1.1, Connection: Upgrade, Sec-WebSocket-Key and "
+    b"Sec-WebSocket-Version: 13.\n",
+)
+
+MessageHandler: TypeAlias = Callable[
+    ["WebSocket", bytes], AnyResponse | Deferred[AnyResponse]
+]
+"""Handles the first message of a socket. Only the body of its response is sent."""
+
+
+class UpgradedConnection(BodySink, Protocol):
+    """An HTTP/1 connection after a response with status 101."""
+
+    def take_input(self, on_more: Callable[[], None]) -> bytes:
+        """Return the bytes received so far, and call ``on_more`` for further ones."""
+
+
+class WebSocket:
+    """
+    The server side of one WebSocket.
+
+    It is the ``BodyProducer`` of its connection, and the ``BodySink`` of the handler's
+    response. It closes when that response ends.
+
+    :param bytes_max: maximum size of a message from the client.
+    :param is_duplex: whether the handler calls :meth:`receive`. Otherwise, messages
+        after the first are discarded.
+    """
+
+    _connection: UpgradedConnection
+
+    def __init__(
+        self,
+        request: Request,
+        admission: AdmissionControl,
+        handler: MessageHandler,
+        *,
+        bytes_max: int,
+        is_duplex: bool,
+    ) -> None:
+        self._request: Final = request
+        self._handler: Final = handler
+        self._bytes_max: Final = bytes_max
+        self._is_duplex: Final = is_duplex
+        self._scheduler: Final = admission.scheduler
+        self._flow: Final = admission.scheduler.flow
+        self._memory: Final = admission.ledger.reserve(self._flow, self._on_cancel)
+        self._protocol: Final = Connection(SERVER)
+        # A chunk of the response may end in the middle of a character.
+        self._decoder: Final = codecs.getincrementaldecoder("utf-8")("replace")
+        self._message = bytearray()
+        self._wanted: Deferred[bytes] | None = None  # fires with the next message
+        self._pending: Deferred[AnyResponse] | None = None  # the handler's response
+        self._body: BodyProducer | None = None
+        self._is_reading = False  # _read() is running or queued
+        self._is_in_line = False  # the last message sent is incomplete
+        self._is_closed = False
+
+    def handshake(self, subprotocol: bytes = b"") -> AnyResponse:
+        """Return the response that opens the socket, or 400 for an invalid request."""
+        block = self._request.headers
+        key = block.get(b"sec-websocket-key")
+        if (
+            self._request.is_http10
+            or not key
+            or block.get(b"sec-websocket-version") != b"13"
+            or b"upgrade" not in block.get(b"connection").lower()
+        ):
+            return _BAD_HANDSHAKE
+        headers = b"Connection: Upgrade\r\nUpgrade: websocket\r\n"
+        headers += b"Sec-WebSocket-Accept: %b\r\n" % generate_accept_token(key)
+        if subprotocol:
+            headers += b"Sec-WebSocket-Protocol: %b\r\n" % subprotocol
+        return StreamedResponse(101, headers, self._begin, length=0, cors=False)
+
+    def _begin(self, sink: BodySink) -> BodyProducer:
+        self._connection = cast(UpgradedConnection, sink)
+        self._wanted = Deferred()
+        self._wanted.addCallback(self._call_handler)
+        self._read_later()
+        return self
+
+    def _call_handler(self, message: bytes) -> None:
+        pending = cast(
+            "Deferred[AnyResponse]",
+            succeed(message).addCallback(partial(self._handler, self)),
+        )
+        self._pending = pending
+        pending.addCallback(self._on_response).addErrback(self._on_failure)
+
+    def _on_response(self, response: AnyResponse) -> None:
+        self._pending = None
+        if isinstance(response, Response):
+            self.end(response.body)
+            return
+        body = response.begin(self)
+        if self._is_closed:
+            body.stop()
+        else:
+            self._body = body
+
+    def _on_failure(self, failure: Failure) -> None:
+        if not self._is_closed:
+            _log.failure("internal error while serving a WebSocket", failure)
+            self.abort()
+
+    # -- Input -------------------------------------------------------------------------
+
+    def receive(self) -> Deferred[bytes]:
+        """Release the previous message, and fire with the next one, if there is one."""
+        self._memory.release()
+        wanted: Deferred[bytes] = Deferred()
+        self._wanted = wanted
+        if not self._is_reading:
+            self._read_later()  # Reading now would recurse for each buffered message.
+        return wanted
+
+    def _wake(self) -> None:
+        if not self._is_reading and self._may_read():
+            self._is_reading = True
+            self._scheduler.start(self._flow, self._read)
+
+    def _read_later(self) -> None:
+        self._is_reading = True
+        self._scheduler.start_later(self._flow, self._read)
+
+    def _may_read(self) -> bool:
+        # A client that does not read must not make pongs pile up.
+        if self._is_closed or self._connection.blocked:
+            return False
+        return self._wanted is not None or not self._is_duplex
+
+    def _read(self) -> None:
+        while self._may_read():
+            event = next(self._protocol.events(), None)
+            if event is None:
+                data = self._connection.take_input(self._wake)
+                if not data:
+                    break
+                self._protocol.receive_data(data)
+                continue
+            self._on_event(event)
+            if not self._is_closed and not self._scheduler.has_time():
+                self._read_later()
+                return
+        self._is_reading = False
+
+    def _on_event(self, event: events.Event) -> None:
+        if isinstance(event, events.Ping):
+            self._connection.send(self._protocol.send(event.response()))
+        elif isinstance(event, events.CloseConnection):  # or a protocol error
+            self._close(event.code)
+        elif isinstance(event, events.Message) and self._wanted is not None:
+            data = event.data
+            self._message += data.encode() if isinstance(data, str) else data
+            if len(self._message) > self._bytes_max:
+                self._close(CloseReason.MESSAGE_TOO_BIG)
+                return
+            self._memory.resize(len(self._message))
+            if not event.message_finished:
+                self._memory.note_progress(len(data))
+                self._memory.await_client()
+                return
+            self._memory.stop_awaiting()
+            self._flow.requests += 1
+            message, self._message = bytes(self._message), bytearray()
+            wanted, self._wanted = self._wanted, None
+            wanted.callback(message)
+
+    def _on_cancel(self, _is_shed: bool) -> None:
+        self.abort()
+
+    # -- BodySink ----------------------------------------------------------------------
+
+    @property
+    def blocked(self) -> bool:
+        """See ``BodySink.blocked``."""
+        return self._connection.blocked
+
+    def send(self, chunk: bytes) -> None:
+        """Send part of the response. Each newline completes a message."""
+        if self._is_closed:
+            return
+        *lines, rest = self._decoder.decode(chunk).split("\n")
+        messages = [events.TextMessage(line) for line in lines]
+        if rest:
+            messages.append(events.TextMessage(rest, message_finished=False))
+        if messages:
+            self._is_in_line = bool(rest)
+            self._connection.send(b"".join(map(self._protocol.send, messages)))
+
+    def end(self, last: bytes = b"") -> None:
+        """See ``BodySink.end``."""
+        self._body = None
+        if last or self._is_in_line:
+            self.send(last.removesuffix(b"\n") + b"\n")
+        self._close(CloseReason.NORMAL_CLOSURE)
+
+    def abort(self) -> None:
+        """See ``BodySink.abort``."""
+        self.stop()
+        self._connection.abort()
+
+    def _close(self, code: int) -> None:
+        if not self._is_closed:
+            self.stop()
+            self._connection.end(self._protocol.send(events.CloseConnection(code)))
+
+    # -- BodyProducer ------------------------------------------------------------------
+
+    @property
+    def is_idle(self) -> bool:
+        """See ``BodyProducer.is_idle``."""
+        if self._body is not None:
+            return self._body.is_idle
+        return self._pending is None or self._request.is_open_ended
+
+    @property
+    def held_bytes(self) -> int:
+        """See ``BodyProducer.held_bytes``."""
+        return 0 if self._body is None else self._body.held_bytes
+
+    def resume(self) -> None:
+        """See ``BodyProducer.resume``."""
+        if self._body is not None:
+            self._body.resume()
+        self._wake()
+
+    def stop(self) -> None:
+        """See ``BodyProducer.stop``."""
+        self._is_closed = True
+        self._wanted, self._message = None, bytearray()
+        self._memory.release()
+        self._flow.held.pop(self._read, None)
+        body, self._body = self._body, None
+        pending, self._pending = self._pending, None
+        if body is not None:
+            body.stop()
+        if pending is not None:
+            pending.cancel()
+
+    def finish(self) -> None:
+        """See ``BodyProducer.finish``. A call that is being served completes first."""
+        if self._body is not None:
+            self._body.finish()
+        elif self.is_idle:
+            self._close(CloseReason.GOING_AWAY)
