@@ -9,7 +9,8 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvd.frontend.v3.failures import translate_error
-from kvd.net.http.common_responses import JSON
+from kvd.frontend.v3.long_responses import SHED_ERROR
+from kvd.net.http.common_responses import JSON, RETRY_AFTER
 from kvd.net.http.exchange import Response
 from kvd.net.http.json_text import encode, quoted
 from kvd.net.http.response_framing import REASONS
@@ -48,7 +49,13 @@ def error_response(rejection: Rejection) -> Response:
     """Build the HTTP response for a failed call. Clients use all three JSON fields."""
     text = quoted(rejection.text)
     document = f'{{"error":{text},"message":{text},"code":{rejection.status:d}}}'
-    return Response(_HTTP_STATUSES[Status(rejection.status)], JSON, encode(document))
+    return _response(rejection, encode(document))
+
+
+def _response(rejection: Rejection, body: bytes) -> Response:
+    # Retrying does not help with the other causes of status 429, such as a full store.
+    headers = JSON + RETRY_AFTER if rejection == SHED_ERROR else JSON
+    return Response(_HTTP_STATUSES[Status(rejection.status)], headers, body)
 
 
 def stream_error(rejection: Rejection) -> bytes:
@@ -62,9 +69,7 @@ def stream_error(rejection: Rejection) -> bytes:
 
 def stream_error_response(rejection: Rejection) -> Response:
     """Build the HTTP response for a stream that failed before it sent anything."""
-    return Response(
-        _HTTP_STATUSES[Status(rejection.status)], JSON, stream_error(rejection)
-    )
+    return _response(rejection, stream_error(rejection))
 
 
 def translate_gateway_failure(failure: Failure, path: str) -> Rejection:

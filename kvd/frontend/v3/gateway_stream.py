@@ -76,7 +76,9 @@ class GatewayStream:
         self._scheduler: Final = admission.scheduler
         self._flow: Final = admission.scheduler.flow
         # The chunk that is being rendered.
-        self._memory: Final = admission.ledger.reserve(self._flow, self._shed)
+        self._memory: Final = admission.ledger.reserve(
+            self._flow, self._shed, is_response=True
+        )
         self._line_bytes = 0  # the encoded size of the response in ``_line``
         self._line_held_bytes = 0
         self._requests: RequestStream | None = None

@@ -87,7 +87,7 @@ class LongResponses:
         written: int | None = None,
     ) -> Deferred[tuple[T, RetainedMemory]]:
         """Like :meth:`build`, but fire with any result, and the memory to retain it."""
-        memory = self._ledger.reserve(self._scheduler.flow, None)
+        memory = self._ledger.reserve(self._scheduler.flow, None, is_response=True)
         # The size is an upper bound, which must not exceed the budget on its own.
         size = min(size, self._ledger.budget_bytes // 4)
         if written is None:

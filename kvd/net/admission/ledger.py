@@ -41,6 +41,7 @@ SCARCE_PROGRESS_SECONDS: Final = 5.0
 """The progress deadline while memory is scarce."""
 
 _Request: TypeAlias = tuple[int, Task]  # a size, and what to run when it is granted
+_Queue: TypeAlias = tuple[Principal, bool]  # the flag is ``Reservation.is_response``
 
 _SWEEP_SECONDS: Final = 1.0
 _CANCEL_SECONDS: Final = 0.005  # spent on cancellations in one reactor iteration
@@ -59,6 +60,8 @@ class Reservation:
         log.
     :param is_backlog: whether the memory is released without any further request from
         the client. Only such memory may hold back the flow's requests.
+    :param is_response: whether it is for a response. Responses wait in a queue of their
+        own, because a request keeps the memory of its body until it has a response.
     :ivar size: the bytes that are charged.
     :ivar closes_flow: whether canceling it also ends the flow's other requests. It is
         then shed after their reservations, so that they get an error that explains why.
@@ -67,12 +70,18 @@ class Reservation:
     """
 
     def __init__(
-        self, ledger: Ledger, flow: Flow, cancel: Cancel | None, is_backlog: bool
+        self,
+        ledger: Ledger,
+        flow: Flow,
+        cancel: Cancel | None,
+        is_backlog: bool,
+        is_response: bool,
     ) -> None:
         self._ledger: Final = ledger
         self.flow: Final = flow
         self.cancel = cancel
         self.is_backlog: Final = is_backlog
+        self.is_response: Final = is_response
         self.size = 0
         self.closes_flow = False
         self.progress_at: float | None = None
@@ -162,12 +171,11 @@ class Ledger:
         self._progress_seconds: Final = progress_seconds
         self._report: Final = report
         self._by_flow: dict[Flow, dict[Reservation, None]] = {}
-        # Requests that wait, by principal and flow. The flows of a principal take
-        # turns.
-        self._waiting: dict[Principal, dict[Flow, dict[Reservation, _Request]]] = {}
-        # Requests that wait or were granted, with the principal that made them.
-        self._requesters: dict[Reservation, Principal] = {}
-        self._granted_counts: dict[Principal, int] = {}
+        # Requests that wait, by queue and flow. The flows of a queue take turns.
+        self._waiting: dict[_Queue, dict[Flow, dict[Reservation, _Request]]] = {}
+        # Requests that wait or were granted, with the queue that they belong to.
+        self._requesters: dict[Reservation, _Queue] = {}
+        self._granted_counts: dict[_Queue, int] = {}
         # Reservations that wait for their client, the longest stalled first.
         self._watched: dict[Reservation, None] = {}
         self._sweep_call: IDelayedCall | None = None
@@ -179,10 +187,15 @@ class Ledger:
         return self._root.reserved_bytes
 
     def reserve(
-        self, flow: Flow, cancel: Cancel | None, *, is_backlog: bool = False
+        self,
+        flow: Flow,
+        cancel: Cancel | None,
+        *,
+        is_backlog: bool = False,
+        is_response: bool = False,
     ) -> Reservation:
         """Create an empty reservation; see :class:`Reservation`."""
-        return Reservation(self, flow, cancel, is_backlog)
+        return Reservation(self, flow, cancel, is_backlog, is_response)
 
     def resize(self, reservation: Reservation, size: int) -> None:
         """Implement :meth:`Reservation.resize`."""
@@ -212,69 +225,71 @@ class Ledger:
         reservation.granted = None
         reservation.stop_awaiting()
         reservation.resize(0)
-        principal = self._requesters.pop(reservation, None)
-        if principal is None:
+        queue = self._requesters.pop(reservation, None)
+        if queue is None:
             return
-        if not self._withdraw(principal, reservation):
-            self._granted_counts[principal] -= 1
-            if not self._granted_counts[principal]:
-                del self._granted_counts[principal]
-        self._grant_waiting(principal)
+        if not self._withdraw(queue, reservation):
+            self._granted_counts[queue] -= 1
+            if not self._granted_counts[queue]:
+                del self._granted_counts[queue]
+        self._grant_waiting(queue)
 
     # -- Backpressure ------------------------------------------------------------------
 
     def request(self, reservation: Reservation, size: int, granted: Task) -> bool:
         """Implement :meth:`Reservation.request`."""
         flow = reservation.flow
-        principal = self._requesters.get(reservation)
-        if principal is not None:
-            if reservation in self._waiting.get(principal, {}).get(flow, ()):
+        queue = self._requesters.get(reservation)
+        if queue is not None:
+            if reservation in self._waiting.get(queue, {}).get(flow, ()):
                 return False
         elif size > SMALL_BYTES:
-            principal = self._requesters[reservation] = flow.principal
-            if principal in self._waiting or not self._fits(principal, size):
-                flows = self._waiting.setdefault(principal, {})
+            queue = flow.principal, reservation.is_response
+            self._requesters[reservation] = queue
+            if queue in self._waiting or not self._fits(queue, flow, size):
+                flows = self._waiting.setdefault(queue, {})
                 flows.setdefault(flow, {})[reservation] = size, granted
-                self._report(principal, "throttled")
+                self._report(flow.principal, "throttled")
                 return False
-            self._granted_counts[principal] = self._granted_counts.get(principal, 0) + 1
+            self._granted_counts[queue] = self._granted_counts.get(queue, 0) + 1
         reservation.resize(size)
         return True
 
-    def _fits(self, principal: Principal, size: int) -> bool:
+    def _fits(self, queue: _Queue, flow: Flow, size: int) -> bool:
         """
-        Return whether a principal may have ``size`` more bytes.
+        Return whether a flow's principal may have ``size`` more bytes.
 
-        Its only request always fits. A waiting request therefore never depends on other
-        principals, and the release of one of its own is certain to wake it.
+        The only request of a queue always fits. A waiting request therefore never
+        depends on other principals, and a release in its queue is certain to wake it.
         """
         free_bytes = self.budget_bytes - self._root.reserved_bytes - size
+        # Not the principal of the queue, since the flow may have authenticated since.
         return (
-            principal not in self._granted_counts
-            or principal.account.reserved_bytes + size <= free_bytes
+            queue not in self._granted_counts
+            or flow.principal.account.reserved_bytes + size <= free_bytes
         )
 
-    def _withdraw(self, principal: Principal, reservation: Reservation) -> bool:
+    def _withdraw(self, queue: _Queue, reservation: Reservation) -> bool:
         """Remove a request from the queue; return False if it was not waiting."""
-        flows = self._waiting.get(principal, {})
+        flows = self._waiting.get(queue, {})
         requests = flows.get(reservation.flow, {})
         if requests.pop(reservation, None) is None:
             return False
         if not requests:
             del flows[reservation.flow]
             if not flows:
-                del self._waiting[principal]
+                del self._waiting[queue]
         return True
 
-    def _grant_waiting(self, principal: Principal) -> None:
-        while flows := self._waiting.get(principal):
+    def _grant_waiting(self, queue: _Queue) -> None:
+        while flows := self._waiting.get(queue):
             flow = next(iter(flows))
             reservation, (size, granted) = next(iter(flows[flow].items()))
-            if not self._fits(principal, size):
+            if not self._fits(queue, flow, size):
                 return
             flows[flow] = flows.pop(flow)  # The other flows come before its next one.
-            self._withdraw(principal, reservation)
-            self._granted_counts[principal] = self._granted_counts.get(principal, 0) + 1
+            self._withdraw(queue, reservation)
+            self._granted_counts[queue] = self._granted_counts.get(queue, 0) + 1
             reservation.resize(max(size, reservation.size))
             reservation.granted = granted
             self._scheduler.later(reservation.notify, flow)

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 from kvd.net.admission.control import SHED
 from kvd.net.http.calls import Call, CallRequest, body_bytes_max, header_lines
-from kvd.net.http.common_responses import plain_error
+from kvd.net.http.common_responses import RETRY_AFTER, plain_error
 from kvd.net.http.exchange import Client, Response
 from kvd.net.http.headers import HOST
 from kvd.net.http2 import frames
@@ -98,7 +98,7 @@ class _HttpRequest(StreamReceiver):
             super().shed(stream)
             return
         self.closed(stream)
-        self.write_response(plain_error(429, SHED, b"Retry-After: 1\r\n"), b"")
+        self.write_response(plain_error(429, SHED, RETRY_AFTER), b"")
 
     def time_out(self, stream: Stream) -> None:  # noqa: ARG002 -- one stream per receiver
         """Respond with status 408, because the request body is overdue."""
@@ -159,6 +159,7 @@ class _HttpRequest(StreamReceiver):
 
     def write_headers(self, status: int, headers: bytes, cors: bytes) -> None:
         """Send the HEADERS frame of a streamed response."""
+        self._stream.layer.bodies.release(self._stream)  # A watch may never end.
         self._send_headers(status, cors + headers + self._owner.server.framing.date())
 
     def write_chunk(self, chunk: bytes) -> None:

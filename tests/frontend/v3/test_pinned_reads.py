@@ -39,7 +39,7 @@ class Store(ServiceHarness):
     def take_all_memory(self):
         """Make ranges wait until the returned reservation is released."""
         ledger = self.context.admission.ledger
-        memory = ledger.reserve(self.scheduler.flow, None)
+        memory = ledger.reserve(self.scheduler.flow, None, is_response=True)
         memory.acquire(ledger.budget_bytes // 2)
         return memory
 

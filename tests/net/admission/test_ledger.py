@@ -174,3 +174,32 @@ def test_random_operations_leave_no_memory_and_no_waiting_request(member, seed):
         member.iterate(3)
     assert {principal.reserved_bytes for principal in member.control.principals} == {0}
     assert not any(flow.is_full or flow.backlog_bytes for flow in flows)
+
+
+def test_requests_stay_bounded_when_their_flow_authenticates_while_they_wait(member):
+    flow = member.flow("10.0.0.1", needs_user=True)
+    reservations = [request(member, flow, number, MIB) for number in range(100)]
+    member.control.identify(flow, "app")
+    reservations[0].release()
+    assert member.ledger.used_bytes == BUDGET // 2
+
+
+def test_response_does_not_wait_for_the_bodies_of_its_principal(member):
+    flow = member.flow("10.0.0.1")
+    for _ in range(100):
+        request(member, flow, "body", MIB)
+    first, second = (member.reserve(flow, "", is_response=True) for _ in range(2))
+    assert first.acquire(MIB).called
+    granted = second.acquire(MIB)
+    assert not granted.called
+    first.release()
+    member.iterate()
+    assert granted.called
+
+
+def test_connection_is_shed_only_after_its_streams(member):
+    flow = member.flow("10.0.0.1")
+    member.reserve(flow, "connection", 40 * MIB).closes_flow = True
+    member.reserve(flow, "stream", 30 * MIB)
+    member.iterate()
+    assert member.canceled == [("stream", True)]
