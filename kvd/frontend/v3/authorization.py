@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, Protocol, TypeAlias
+from typing import Final, NoReturn, Protocol, TypeAlias, cast
 
 from twisted.internet.defer import Deferred
 
@@ -91,22 +91,22 @@ class Authorization:
         )
         for rpc in protected.values():
             if "no-user" not in rpc.method.traits:
-                rpc.is_anonymous, rpc.authenticate = (
-                    self.is_anonymous,
-                    self._authenticate,
-                )
+                rpc.authenticate, rpc.deny = self._authenticate, self._deny
         return protected
 
-    def _authenticate(self, caller: Caller, _request: Message) -> Deferred[Encoded]:
-        """Catch up, and then fail unless the caller has valid credentials."""
+    def _authenticate(
+        self, caller: Caller, deny: Callable[[], UnaryResult]
+    ) -> Deferred[Encoded] | None:
+        """Call ``deny`` if the caller lacks valid credentials after catching up."""
+        if not self.is_anonymous(caller):
+            return None
+        return self._member.read_index().addCallbacks(
+            lambda _: chainable(deny()) if self.is_anonymous(caller) else b"",
+            raise_as_rpc_error,
+        )
 
-        def check(_index: int) -> Encoded:
-            principal = self._find_principal(caller)
-            if self._store.accounts.enabled and isinstance(principal, Rejection):
-                raise RequestRejected(principal)
-            return b""
-
-        return self._member.read_index().addCallbacks(check, raise_as_rpc_error)
+    def _deny(self, caller: Caller, _request: Message) -> NoReturn:
+        raise RequestRejected(cast(Rejection, self._find_principal(caller)))
 
     def call_if_permitted(
         self, caller: Caller, request: Message, handler: UnaryHandler

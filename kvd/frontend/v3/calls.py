@@ -269,17 +269,21 @@ StreamHandler: TypeAlias = Callable[[Caller, ResponseOutlet], RequestStream]
 """Opens a streaming call, or raises ``RequestRejected``."""
 
 
+_Authenticate: TypeAlias = Callable[
+    [Caller, Callable[[], UnaryResult]], "Deferred[Encoded] | None"
+]
+
+
 class Rpc:
     """
     A v3 method and its handler.
 
     :ivar unary: the handler of a method with one request and one response.
     :ivar open: the handler of a method that streams requests, responses or both.
-    :ivar is_anonymous: returns whether a caller lacks the credentials that the method
-        needs.
-    :ivar authenticate: takes the place of ``unary`` for such a caller, with an empty
-        request. It fails, unless the credentials are valid once the member has caught
-        up.
+    :ivar authenticate: checks a caller's credentials; see :meth:`check_credentials`.
+        None if the method needs none.
+    :ivar deny: takes the place of ``unary`` if that check fails, with an empty request.
+        It has the same interceptors, so that the denial is audited.
     """
 
     def __init__(
@@ -288,11 +292,11 @@ class Rpc:
         *,
         unary: UnaryHandler | None = None,
         open_: StreamHandler | None = None,
-        is_anonymous: Callable[[Caller], bool] | None = None,
-        authenticate: UnaryHandler | None = None,
+        authenticate: _Authenticate | None = None,
+        deny: UnaryHandler | None = None,
     ) -> None:
-        self.is_anonymous = is_anonymous
         self.authenticate = authenticate
+        self.deny = deny
         self.method: Method = METHODS[path]
         self.unary = unary
         self.open = open_
@@ -306,14 +310,10 @@ class Rpc:
         :returns: None if the request may be parsed now, or else a Deferred that fires
             when it may, and fails with the authentication error otherwise.
         """
-        if size <= _UNCHECKED_BYTES_MAX or self.is_anonymous is None:
+        authenticate, deny = self.authenticate, self.deny
+        if size <= _UNCHECKED_BYTES_MAX or authenticate is None or deny is None:
             return None
-        if not self.is_anonymous(caller):
-            return None
-        authenticate = cast(UnaryHandler, self.authenticate)
-        return succeed(self.method.request()).addCallback(
-            lambda request: chainable(authenticate(caller, request))
-        )
+        return authenticate(caller, partial(deny, caller, self.method.request()))
 
     def invoke(self, caller: Caller, request: Message) -> Deferred[Encoded]:
         """
@@ -384,12 +384,11 @@ def intercept(
         if method.traits & exempt_traits:
             continue
         if rpc.unary is not None:
-            authenticate = rpc.authenticate
             wrapped[path] = Rpc(
                 path,
                 unary=partial(unary, method, rpc.unary),
-                is_anonymous=rpc.is_anonymous,
-                authenticate=authenticate and partial(unary, method, authenticate),
+                authenticate=rpc.authenticate,
+                deny=rpc.deny and partial(unary, method, rpc.deny),
             )
         elif rpc.open is not None and open_ is not None:
             wrapped[path] = Rpc(path, open_=partial(open_, method, rpc.open))
