@@ -24,8 +24,8 @@ class KeyCounter:
     Counts the keys of the v2 and the v3 store.
 
     A v2 directory knows only its direct children, so counting walks the whole tree. A
-    few thousand keys are counted on every call. Larger trees are counted in time
-    scheduler, at most once a minute.
+    few thousand keys are counted on every call. Larger trees are counted in
+    steps, at most once a minute.
     """
 
     _log = Logger()

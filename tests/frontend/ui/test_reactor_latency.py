@@ -1,5 +1,7 @@
 """Tests that browsing 100,000 keys does not block the reactor for long."""
 
+from functools import partial
+
 import pytest
 from twisted.internet.task import Clock
 
@@ -54,7 +56,8 @@ def longest(make_steps):
             make_steps()
         )
         while not done.called:
-            turn(clock.calls.pop(0).func)
+            call = clock.calls.pop(0)
+            turn(partial(call.func, *call.args))
 
     return longest_iteration_ms(run, limit=TURN_MAX_MS)
 

@@ -58,7 +58,9 @@ def test_unread_search_response_is_charged_for_its_frozen_tree(page):
     client = page.connect()
     client.wire.capacity = 0
     client.send("GET /ui/api/search?for=0 HTTP/1.1\r\nHost: kvd\r\n\r\n")
-    assert client.protocol.held_bytes > FROZEN_BYTES
+    page.settle()
+    page.clock.advance(1)
+    assert page.admission.ledger.used_bytes > FROZEN_BYTES
 
 
 def test_empty_search_text_is_rejected(tree):

@@ -15,6 +15,7 @@ from kvd.frontend.ui.endpoints import (
     encode_sse_event,
 )
 from kvd.server.web_ui import EARLY_REQUEST_PREFIXES
+from tests.admission import ticking_clock
 from tests.frontend.ui.page import UiPort
 
 BROWSER = "Accept: text/html,application/xhtml+xml,*/*;q=0.8\r\n"
@@ -134,6 +135,7 @@ def test_deferred_results_and_errors_are_rendered_as_json(page):
 
 
 def test_pipelined_requests_are_spread_over_reactor_iterations(page):
+    page.cost_seconds = ticking_clock()
     client = page.connect()
     client.send("GET /ui/api/me HTTP/1.1\r\nHost: kvd\r\n\r\n" * 20)
     first = page.read(client.output)
@@ -150,7 +152,8 @@ def test_unread_large_response_is_charged_to_its_client(page, query):
     client.wire.capacity = 0
     client.send(f"GET /ui/api/key?{query} HTTP/1.1\r\nHost: kvd\r\n\r\n")
     page.settle()
-    assert client.protocol.held_bytes > 500_000
+    page.clock.advance(1)
+    assert page.admission.ledger.used_bytes > 500_000
     assert len(client.wire.written) < 100_000
     client.wire.client_reads()
     page.settle()

@@ -69,12 +69,15 @@ def test_v2_listing_filter_is_case_insensitive(page):
 
 
 @pytest.mark.parametrize("options", [{}, {"after": "key-02999"}, {"match": "99"}])
-def test_large_listing_is_consistent_despite_concurrent_writes(page, options):
+def test_large_listing_is_consistent_despite_concurrent_writes(
+    page, options, monkeypatch
+):
     everything = [f"key-{number:05}" for number in range(6000)]
     for name in everything:
         page.put_now(f"/d/{name}", "v")
     query = "&".join(f"{name}={value}" for name, value in options.items())
     client = page.connect()
+    monkeypatch.setattr("kvd.net.admission.scheduler._STEPS_AT_ONCE", 1)
     client.send(f"GET /ui/api/children?of=/d&{query} HTTP/1.1\r\nHost: k\r\n\r\n")
     assert client.output == b""  # still running
     page.put_now("/d/key-0", "new")
@@ -89,10 +92,11 @@ def test_large_listing_is_consistent_despite_concurrent_writes(page, options):
     assert listing["more"] == (len(behind) > 200)
 
 
-def test_key_deleted_during_a_listing_is_still_listed(page):
+def test_key_deleted_during_a_listing_is_still_listed(page, monkeypatch):
     for number in range(1500):
         page.put_now(f"/d/{number:04}-x", "v")
     client = page.connect()
+    monkeypatch.setattr("kvd.net.admission.scheduler._STEPS_AT_ONCE", 1)
     client.send("GET /ui/api/children?of=/d&match=x HTTP/1.1\r\nHost: k\r\n\r\n")
     assert client.output == b""  # still running
     page.delete_now("/d/0000-x")
