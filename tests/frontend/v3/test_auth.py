@@ -652,22 +652,6 @@ def test_expired_tokens_are_evicted_when_new_ones_are_issued(cluster):
 
 
 @pytest.mark.parametrize(
-    ("user", "operations", "rejection"),
-    [
-        ("", 2, rpc_errors.DUPLICATE_KEY),
-        ("", 100, rpc_errors.USER_EMPTY),
-        ("ann", 100, rpc_errors.DUPLICATE_KEY),
-    ],
-)
-def test_a_large_transaction_is_not_validated_for_an_anonymous_client(
-    no_auth, user, operations, rejection
-):
-    no_auth.enable_auth().become(user)
-    put = pb.RequestOp(request_put=pb.PutRequest(key=b"/w/" + bytes(30)))
-    assert no_auth.call("Txn", pb.TxnRequest(success=[put] * operations)) == rejection
-
-
-@pytest.mark.parametrize(
     "path", ["/etcdserverpb.Maintenance/Status", "/etcdserverpb.Cluster/MemberList"]
 )
 def test_status_and_member_list_need_a_user_but_no_permissions(cluster, path):

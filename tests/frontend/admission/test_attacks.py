@@ -1,0 +1,163 @@
+"""One client cannot take a member's memory or its Raft log away from the others."""
+
+import pytest
+
+from kvd.net.admission.ledger import BACKLOG_BYTES_MAX, SCARCE_PROGRESS_SECONDS
+from kvd.net.http2 import frames
+from kvd.store.mvcc import messages as pb
+from kvd.store.mvcc.rpc_errors import Status
+from tests.frontend.admission.member import EVERYTHING, KIB, MIB
+
+HOLDS = pb.Compare(**EVERYTHING, target="VERSION", result="GREATER")
+
+
+def test_large_request_is_released_while_its_small_response_is_unread(start_member):
+    """A5."""
+    member = start_member(client_memory_bytes=8 * MIB)
+    attacker = member.connect("shared", window=0)
+    request = pb.RangeRequest(key=bytes(MIB))
+    unread = [attacker.start("Range", request) for _ in range(12)]
+    member.settle()
+    assert not any(call.unsent or call.size for call in unread)
+    assert member.ledger.used_bytes < 64 * KIB
+    put = member.connect("shared").start(
+        "Put", pb.PutRequest(key=b"a", value=bytes(MIB))
+    )
+    member.settle()
+    assert put.status == 0
+
+
+@pytest.mark.parametrize("serializable", [False, True])
+@pytest.mark.parametrize("method", ["Range", "Txn"])
+def test_requests_that_arrive_together_do_not_all_retain_responses(
+    start_member, method, serializable
+):
+    """A6: the backlog is checked when a request runs, not when its headers arrive."""
+    member = start_member()
+    member.call("Put", pb.PutRequest(key=b"a", value=bytes(200 * KIB)))
+    request = pb.RangeRequest(key=b"a", serializable=serializable)
+    if method == "Txn":
+        request = pb.TxnRequest(success=[pb.RequestOp(request_range=request)])
+    attacker = member.connect("attacker", window=0)
+    for _ in range(500):
+        attacker.start(method, request)
+    member.settle()
+    assert BACKLOG_BYTES_MAX < member.peak_bytes < BACKLOG_BYTES_MAX + 4 * MIB
+    assert member.call("Range", pb.RangeRequest(key=b"a")).count == 1
+
+
+def test_unread_responses_on_many_connections_stay_within_the_budget(start_member):
+    member = start_member(client_memory_bytes=16 * MIB)
+    member.call("Put", pb.PutRequest(key=b"a", value=bytes(200 * KIB)))
+    victim = member.connect("victim", window=0)
+    waiting = victim.start("Range", pb.RangeRequest(key=b"a"))
+    for _ in range(60):
+        attacker = member.connect("attacker", window=0)
+        for _ in range(20):
+            attacker.start("Range", pb.RangeRequest(key=b"a"))
+    member.settle()
+    assert member.admission.events["shed"]
+    assert member.peak_bytes < 17 * MIB
+    victim.grant(waiting, MIB)
+    member.settle()
+    assert waiting.status == 0
+
+
+def test_read_only_compares_never_enter_the_raft_log(start_member):
+    """A7."""
+    member = start_member()
+    member.fill(300)
+    index = member.components.node.commit_index
+    attacker = member.connect("attacker")
+    calls = [
+        attacker.start("Txn", pb.TxnRequest(compare=[HOLDS] * 3)) for _ in range(200)
+    ]
+    member.settle()
+    assert all(call.response.succeeded for call in calls)
+    assert member.components.node.commit_index == index
+
+
+@pytest.mark.parametrize("keys", [10, 300])
+def test_write_does_not_wait_behind_a_flood_of_range_compares(start_member, keys):
+    """A7: each transaction is cheap on its own, but thousands of them were not."""
+    member = start_member()
+    member.fill(keys)
+    write = pb.RequestOp(request_put=pb.PutRequest(key=b"k00000"))
+    txn = pb.TxnRequest(compare=[HOLDS] * 3, success=[write])
+    attacker, victim = member.connect("attacker"), member.connect("victim")
+    revision = member.v3.revision
+    flood = [attacker.start("Txn", txn) for _ in range(300)]
+    member.iterate()
+    put = victim.start("Put", pb.PutRequest(key=b"victim"))
+    member.settle()
+    assert put.response.header.revision - revision <= 40
+    assert {call.status for call in flood} == {0}
+
+
+def test_stalled_response_is_reset_while_its_connection_progresses(start_member):
+    member = start_member(body_timeout=3000)
+    member.call("Put", pb.PutRequest(key=b"a", value=bytes(MIB)))
+    client = member.connect("client")
+    stalled, slow = (
+        client.start("Range", pb.RangeRequest(key=b"a"), is_reading=False)
+        for _ in range(2)
+    )
+    for _ in range(8):
+        client.grant(slow, 128 * KIB)
+        member.wait(1)
+    assert (stalled.reset, slow.status) == (frames.INTERNAL_ERROR, 0)
+    assert client.client.end == "open"
+    assert member.ledger.used_bytes == 0
+
+
+def test_stalled_request_ends_while_its_connection_progresses(start_member):
+    member = start_member(client_memory_bytes=4 * MIB)
+    client = member.connect("client")
+    put = pb.PutRequest(key=b"a", value=bytes(MIB))
+    stalled = client.start("Put", put, withheld=1)
+    waiting = client.start("Put", put)
+    for _ in range(int(SCARCE_PROGRESS_SECONDS) + 1):
+        assert waiting.status is None
+        small = client.start("Put", pb.PutRequest(key=b"b"))
+        member.settle()
+        assert small.status == 0
+        member.wait(1)
+        if stalled.status:
+            break
+    assert (stalled.status, waiting.status) == (Status.DEADLINE_EXCEEDED, 0)
+
+
+@pytest.mark.parametrize("ending", ["lost", "canceled", "timed out", "shed", "drained"])
+@pytest.mark.parametrize("iterations", [1, 3, 30])
+def test_all_memory_is_released_however_calls_end(start_member, ending, iterations):
+    member = start_member(client_memory_bytes=4 * MIB, body_timeout=1000)
+    member.fill(1100, bytes(100))
+    client = member.connect("client")
+    everything = pb.RangeRequest(**EVERYTHING)
+    put = pb.PutRequest(key=b"a", value=bytes(300 * KIB))
+    operations = [pb.RequestOp(request_range=everything)] * 20
+    write = pb.RequestOp(request_put=pb.PutRequest(key=b"b"))
+    watch = pb.WatchCreateRequest(**EVERYTHING, start_revision=1)
+    for method, request in 2 * [
+        ("Put", put),
+        ("Range", everything),
+        ("RangeStream", everything),
+        ("Txn", pb.TxnRequest(success=operations)),
+        ("Txn", pb.TxnRequest(compare=[HOLDS], success=[write, *operations])),
+        ("Watch", pb.WatchRequest(create_request=watch)),
+    ]:
+        client.start(method, request, is_reading=False)
+    client.start("Put", put, withheld=1)
+    for _ in range(iterations):
+        member.iterate()
+    if ending == "lost":
+        client.lose()
+    elif ending == "canceled":
+        for call in client.calls.values():
+            client.cancel(call)
+    elif ending == "shed":
+        member.shed_everything()
+    elif ending == "drained":
+        client.client.protocol.drain()
+    member.wait(0.1 if ending in {"lost", "canceled"} else 9)
+    assert member.ledger.used_bytes == 0

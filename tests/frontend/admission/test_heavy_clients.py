@@ -1,0 +1,95 @@
+"""
+A heavy client that reads its responses is slowed down, but never shed.
+
+The budget and the numbers of requests are the real ones divided by ``SCALE``.
+"""
+
+import pytest
+
+from kvd.config import Config
+from kvd.store.mvcc import messages as pb
+from tests.frontend.admission.member import EVERYTHING, KIB, MIB
+from tests.net.http2.client import Http2Client
+
+SCALE = 8
+BUDGET = Config().client_memory_bytes // SCALE
+
+
+def assert_served(member, calls):
+    member.settle()
+    assert {(call.status, call.reset) for call in calls} == {(0, None)}
+    assert set(member.admission.events) <= {"throttled"}
+    assert member.peak_bytes <= member.ledger.budget_bytes
+
+
+@pytest.mark.parametrize("has_auth", [False, True])
+@pytest.mark.parametrize("connections", [1, 20])
+def test_concurrent_large_puts_are_not_shed(start_member, connections, has_auth):
+    member = start_member(client_memory_bytes=BUDGET)
+    token = member.enable_auth() if has_auth else ""
+    clients = [member.connect("heavy", token=token) for _ in range(connections)]
+    put = pb.PutRequest(key=b"a", value=bytes(MIB // 2)).SerializeToString()
+    calls = [clients[n % connections].start("Put", put) for n in range(800 // SCALE)]
+    assert_served(member, calls)
+    assert member.admission.events["throttled"]
+
+
+@pytest.mark.parametrize("method", ["Range", "RangeStream"])
+def test_concurrent_huge_lists_are_not_shed(start_member, method):
+    """Each list takes a fifth of the budget, as three million keys would."""
+    member = start_member(client_memory_bytes=2 * MIB)
+    member.fill(3000)
+    member.v3.estimate_range_size = lambda _request: 25_000
+    client = member.connect("heavy", keeps_data=False)
+    calls = [client.start(method, pb.RangeRequest(**EVERYTHING)) for _ in range(20)]
+    assert_served(member, calls)
+    assert member.admission.events["throttled"]
+
+
+@pytest.mark.parametrize("connections", [1, 20])
+def test_concurrent_large_gets_are_not_shed(start_member, connections):
+    member = start_member(client_memory_bytes=BUDGET)
+    member.call("Put", pb.PutRequest(key=b"a", value=bytes(200 * KIB)))
+    clients = [member.connect("heavy", keeps_data=False) for _ in range(connections)]
+    get = pb.RangeRequest(key=b"a")
+    calls = [clients[n % connections].start("Range", get) for n in range(4000 // SCALE)]
+    assert_served(member, calls)
+
+
+def test_as_many_watchers_as_watchers_max_allows_are_not_shed(start_member):
+    count = Config().watchers_max // SCALE
+    member = start_member(client_memory_bytes=BUDGET, watchers_max=count)
+    client = member.connect("", keeps_data=False)  # A local client may use them all.
+    watch = pb.WatchCreateRequest(key=b"/registry/pods/", range_end=b"/registry/pods0")
+    create = pb.WatchRequest(create_request=watch).SerializeToString()
+    calls = [client.start("Watch", *[create] * (count // 100)) for _ in range(100)]
+    member.settle()
+    created_bytes = sum(call.size for call in calls)
+    member.call("Put", pb.PutRequest(key=b"/registry/pods/a", value=bytes(KIB)))
+    assert sum(call.size for call in calls) - created_bytes > count * KIB
+    assert member.components.v3_api.watches.watcher_count == count
+    assert not member.admission.events
+
+
+def test_request_with_a_large_body_does_not_wait_for_its_own_memory(start_member):
+    """Its body stays reserved while it asks for the memory of its result."""
+    member = start_member(client_memory_bytes=4 * MIB)
+    member.fill(1100)
+    hoarded = member.hoard("other", 3 * MIB)
+    read = pb.RequestOp(request_range=pb.RangeRequest(**EVERYTHING))
+    padding = pb.Compare(key=bytes(100 * KIB))
+    txn = pb.TxnRequest(compare=[padding], success=[read] * 20)
+    call = member.connect("client").start("Txn", txn)
+    member.settle()
+    hoarded.release()
+    assert call.status == 0
+
+
+def test_open_gateway_watch_over_http2_keeps_no_memory_for_its_body(start_member):
+    """Its principal's next large request would wait for a release that never comes."""
+    member = start_member()
+    body = b'{"create_request":{"key":"YQ=="}}' + b" " * (100 * KIB)
+    length = [("content-length", str(len(body)))]
+    response = Http2Client(member).fetch("POST", "/v3/watch", body, length)
+    assert b'"created":true' in response.body
+    assert member.ledger.used_bytes < 16 * KIB
