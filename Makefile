@@ -32,7 +32,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help run compiled native quick test tools format lint types imports unit simulation conformance \
 	integration browser on-native fresh docs deb release picture tables proto news bench bench-check \
-	soak spelling constraints clean
+	soak fuzz fuzz-planted spelling constraints clean
 
 help: ## show this list of targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
@@ -209,6 +209,15 @@ bench-check: $(TESTS) ## compare instructions per request with the baseline; nee
 # MINUTES=5 make soak is a short run with one fault of each kind.
 soak: $(TESTS) tools ## run three members under load and faults, alongside etcd; MINUTES=60
 	@$(BIN)/python bench/soak.py --build '$(CURRENT)' --minutes $(or $(MINUTES),60)
+
+# Continues after a finding, and saves its case in build/fuzz.
+fuzz: $(TESTS) ## search for clients that stall or exhaust a member; MINUTES=60, SEED=N
+	@$(BIN)/python -m tests.fuzzer --minutes $(or $(MINUTES),60) $(SEED:%=--seed %)
+
+PLANTED := free-end-stream watcher-keeps-request limit-only-at-headers
+fuzz-planted: $(TESTS) ## check that the fuzzer finds three planted bugs; MINUTES=20 each
+	@for bug in $(PLANTED); do $(BIN)/python -m tests.fuzzer --plant $$bug \
+		--minutes $(or $(MINUTES),20) $(SEED:%=--seed %); done
 
 # Resolves with the oldest supported Python, whose choices also run on the newer ones.
 RESOLVED := build/constraints

@@ -1,0 +1,159 @@
+"""
+The command ``python -m tests.fuzzer``, which searches for clients that harm a member.
+
+It prints each finding with the command that replays it, continues, and exits with
+status 1 if there was any. See ``docs/design/adversary.rst``.
+"""
+
+from __future__ import annotations
+
+import argparse
+import cProfile
+import json
+import pstats
+import secrets
+import sys
+import time
+from functools import partial
+from pathlib import Path
+
+from twisted.logger import globalLogBeginner
+
+from tests.fuzzer import runner
+from tests.fuzzer.member import CallClock, CpuClock, Member
+from tests.fuzzer.planted import BUGS
+from tests.fuzzer.search import SCORES, Finding, Search
+
+_REPORT_SECONDS = 60
+_COUNTED_SCORES = ("iteration", "latency", "ledger")  # the heap is not deterministic
+
+
+def _parse_arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(prog="python -m tests.fuzzer", description=__doc__)
+    add = parser.add_argument
+    add("--minutes", type=float, default=1.0, help="how long to search")
+    add("--cases", type=int, help="stop after this many cases instead")
+    add("--seed", type=int, default=secrets.randbelow(1 << 32))
+    add("--counted", action="store_true", help="count calls instead of CPU time")
+    add("--plant", choices=BUGS, help="plant a bug; succeed as soon as it is found")
+    add("--replay", type=Path, nargs="+", metavar="FILE", help="run saved cases")
+    add("--profile", action="store_true", help="profile a replay's longest iteration")
+    add("--output", type=Path, default=Path("build/fuzz"), help="where to save cases")
+    return parser.parse_args()
+
+
+def _describe(scores: dict[str, float]) -> str:
+    def describe(name: str, value: float) -> str:
+        if name in ("iteration", "latency"):
+            return f"{name} {value * 1000:.1f} ms"
+        if name == "amplification":
+            return f"{value:.0f} bytes retained per byte sent"
+        return f"{name} {max(value, 0) / (1 << 20):.1f} MiB"
+
+    return ", ".join([describe(name, value) for name, value in scores.items()])
+
+
+class _ProfilingClock(CpuClock):
+    """Keeps the profile of the longest reactor iteration."""
+
+    longest = (0.0, None)
+
+    def start(self) -> None:
+        super().start()
+        self._profile = cProfile.Profile(time.thread_time)
+        self._profile.enable()
+
+    def stop(self) -> float:
+        self._profile.disable()
+        seconds = super().stop()
+        if seconds > self.longest[0]:
+            self.longest = seconds, self._profile
+        return seconds
+
+
+def _replay(member: Member, options: argparse.Namespace) -> int:
+    status = 0
+    for path in options.replay:
+        case = json.loads(path.read_text())
+        outcome = runner.measure(member, case)
+        print(f"{path.name}: {' '.join(outcome.violations) or 'ok'}")
+        print(f"  {_describe(outcome.scores)} {outcome.error}", flush=True)
+        status |= bool(outcome.violations)
+    if options.profile:
+        member.timeline.clock = clock = _ProfilingClock()
+        runner.measure_here(member, case)
+        pstats.Stats(clock.longest[1]).sort_stats("cumulative").print_stats(40)
+    return status
+
+
+def _report(finding: Finding, number: int, options: argparse.Namespace) -> None:
+    options.output.mkdir(parents=True, exist_ok=True)
+    path = options.output / f"{options.seed}-{number}.json"
+    path.write_text(json.dumps(finding.case) + "\n")
+    flags = " --counted" * options.counted
+    flags += f" --plant {options.plant}" if options.plant else ""
+    print(f"FINDING {finding.title} (seed {options.seed}, case {number})")
+    print(f"  {_describe(finding.outcome.scores)} {finding.outcome.error}")
+    print(f"  replay: python -m tests.fuzzer{flags} --replay {path}", flush=True)
+
+
+def _summarize(search: Search) -> None:
+    highest = {
+        name: max([value for value, _ in elites.values()], default=0)
+        for name, elites in search.best.items()
+    }
+    print(f"{search.count} cases; within the limits: {_describe(highest)}", flush=True)
+
+
+def _new_search(member: Member, options: argparse.Namespace) -> Search:
+    measure = partial(runner.measure, member)
+    if not options.plant:
+        scores = _COUNTED_SCORES if options.counted else SCORES
+        return Search(options.seed, measure, scores)
+    plant, kind = BUGS[options.plant]
+
+    def is_due_to_bug(suspect: Finding) -> bool:
+        if suspect.kind != kind:
+            return False
+        return measure(suspect.case).scores.get(kind, 0) < runner.LIMITS[kind] / 2
+
+    return Search(options.seed, partial(measure, plant=plant), [kind], is_due_to_bug)
+
+
+def _search(member: Member, options: argparse.Namespace) -> int:
+    search = _new_search(member, options)
+    print(f"seed {options.seed}", flush=True)
+    started = reported = time.monotonic()
+    findings = 0
+    while (
+        search.count < options.cases
+        if options.cases
+        else time.monotonic() - started < options.minutes * 60
+    ):
+        if finding := search.step():
+            findings += 1
+            _report(finding, search.count, options)
+            if options.plant:
+                print(f"found {options.plant}: without it, the case is harmless")
+                return 0
+        if time.monotonic() - reported > _REPORT_SECONDS:
+            reported = time.monotonic()
+            _summarize(search)
+    _summarize(search)
+    print(f"did not find {options.plant}" if options.plant else f"{findings} findings")
+    return int(bool(findings or options.plant))
+
+
+def main() -> int:
+    options = _parse_arguments()
+    globalLogBeginner.beginLoggingTo([], redirectStandardIO=False)
+    member = runner.prepare(CallClock() if options.counted else CpuClock())
+    if not options.replay:
+        return _search(member, options)
+    if options.plant:
+        BUGS[options.plant][0]()
+    return _replay(member, options)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,339 @@
+"""Runs one case against a copy of a prepared member, and measures the harm it does."""
+
+from __future__ import annotations
+
+import ctypes
+import gc
+import os
+import pickle
+import resource
+import signal
+import sys
+import time
+import traceback
+from collections.abc import Callable
+from functools import partial
+
+import attrs
+from twisted.logger import globalLogPublisher
+
+from kvd.base.process import host
+from kvd.base.process.gc_pauses import YOUNG_MAX
+from tests.fuzzer.cases import Encoder, request_step
+from tests.fuzzer.clients import Http1Client, Http2Client, Requests
+from tests.fuzzer.member import BUDGET_BYTES, Member, Socket
+
+LIMITS = {
+    "iteration": 0.05,  # CPU seconds of the longest reactor iteration
+    "latency": 1.0,  # seconds that another client's write took
+    "retained": 2 * BUDGET_BYTES,  # bytes that the attacker's connections kept in use
+    "unaccounted": BUDGET_BYTES,  # the part of those that the ledger did not know of
+    "leaked": BUDGET_BYTES,  # bytes that stayed in use afterward, other than the store
+}
+"""A case that exceeds one of these is a finding."""
+
+STORE = {"a": (4000, 8), "b": (200, 2 << 10), "c": (8, 200 << 10), "d": (1, 1 << 20)}
+"""The number and value size of the keys with each prefix, in the v2 and v3 stores."""
+
+_CONNECTION_BYTES = 64 << 10  # what a connection may use outside the budget
+_OBJECT_BYTES = 64  # the typical size of a block of Python's small-object allocator
+_STORED_BYTES_PER_WAL_BYTE = 200  # deep v2 paths create a directory with two bytes
+_SENT_BYTES_MAX = 64 << 20
+# The member's CPU time after which the next step is taken. A step gets more only while
+# the memory in use grows, because most cases show early that they are harmless.
+_STEP_SECONDS = 0.04
+_STEP_EXTENSIONS = 10
+_GROWTH_BYTES = 1 << 20
+_SAMPLE_SECONDS = 0.01
+_QUIET_SECONDS = 0.03  # longer than an fsync
+_HUNG_SECONDS = 60
+_PROBE = b"PUT /v2/keys/probe?value=1 HTTP/1.1\r\nHost: kvd\r\n\r\n"
+
+
+class _MallocInfo(ctypes.Structure):
+    """glibc's ``struct mallinfo2``."""
+
+    _fields_ = (
+        ("unused", ctypes.c_size_t * 4),
+        ("hblkhd", ctypes.c_size_t),
+        ("unused_too", ctypes.c_size_t * 2),
+        ("uordblks", ctypes.c_size_t),
+        ("unused_last", ctypes.c_size_t * 2),
+    )
+
+
+_mallinfo = ctypes.CDLL(None).mallinfo2
+_mallinfo.restype = _MallocInfo
+
+
+def heap_bytes() -> int:
+    """
+    Return the memory in use, according to the allocators.
+
+    tracemalloc would miss protobuf's messages, and RSS does not shrink.
+    """
+    info = _mallinfo()
+    return info.uordblks + info.hblkhd + sys.getallocatedblocks() * _OBJECT_BYTES
+
+
+@attrs.define
+class Outcome:
+    """
+    What a case did.
+
+    :ivar scores: the measurements that ``LIMITS`` names, and others to climb on.
+    :ivar error: an internal error or a broken invariant, if there was one.
+    """
+
+    scores: dict[str, float] = attrs.Factory(dict)
+    error: str = ""
+
+    @property
+    def violations(self) -> list[str]:
+        over = [name for name in LIMITS if self.scores.get(name, 0) > LIMITS[name]]
+        return ["error"] if self.error else over
+
+
+class Run:
+    """The attacker's connections, an ordinary client, and the measurements so far."""
+
+    def __init__(self, member: Member, case: dict) -> None:
+        self._member = member
+        self._case = case
+        self._ledger = member.parts.admission.ledger
+        self._encoder = Encoder()
+        self._requests: list[Requests] = []  # kept, so that their memory cancels out
+        self._clients: dict[tuple[int, bool, int], Http1Client | Http2Client] = {}
+        self._reading: dict[tuple[int, int], dict] = {}  # the latest ``read`` steps
+        self._probe = Socket(member, "10.9.9.9")
+        self._probed_at: float | None = None
+        self._seconds = self._sampled_at = self._busy_at = 0.0
+        self._samples: list[tuple[int, int]] = []  # of the heap and the ledger
+        self.longest = self.latency = 0.0
+        self.step_seconds = _STEP_SECONDS
+
+    def play(self) -> None:
+        """Take all steps of the case."""
+        for step in self._case["steps"]:
+            if step["do"] == "wait":
+                self._run(step["seconds"])
+                continue
+            requests = Requests(self._encoder, step)
+            self._requests.append(requests)
+            for client in self._clients_of(step):
+                client.take_step(step, requests)
+            if step["settle"]:
+                self._run(_QUIET_SECONDS)
+        self._run(_QUIET_SECONDS)
+
+    def disconnect(self) -> None:
+        """Close the attacker's connections, and let the member finish its work."""
+        for socket in self._member.epoll.sockets.values():
+            if socket is not self._probe:
+                socket.hang_up()
+        self.step_seconds = 10.0
+        self._run(1.0)
+
+    def _clients_of(self, step: dict) -> list:
+        """Return the connections that take a step. A request opens missing ones."""
+        lane, clients = step["lane"], []
+        for number in range(1 if step["alone"] else self._case["connections"]):
+            if step["do"] == "read":
+                self._reading[lane, number] = step
+            if step["do"] in ("v2", "v3"):
+                clients.append(self._connect(lane, step, number))
+            else:
+                both = (lane, False, number), (lane, True, number)
+                clients += [self._clients[key] for key in both if key in self._clients]
+        return clients
+
+    def _connect(self, lane: int, step: dict, number: int):
+        is_http2 = step["http2"] or step["api"] == "grpc"
+        client = self._clients.get((lane, is_http2, number))
+        if client is None or client.socket.is_closed or client.socket.is_hung_up:
+            socket = Socket(self._member, f"10.1.0.{number % self._case['addresses']}")
+            client = (Http2Client if is_http2 else Http1Client)(socket)
+            self._clients[lane, is_http2, number] = client
+            if (lane, number) in self._reading:
+                client.take_step(self._reading[lane, number], None)
+        return client
+
+    @property
+    def sent_bytes(self) -> int:
+        return sum(
+            [item.received_bytes for item in self._member.epoll.sockets.values()]
+        )
+
+    def _run(self, quiet_seconds: float) -> None:
+        """Run until the member has been idle for some time, or has had its share."""
+        self._busy_at = self._member.now
+        for _ in range(_STEP_EXTENSIONS):
+            before = heap_bytes()
+            if self._run_share(quiet_seconds) or heap_bytes() < before + _GROWTH_BYTES:
+                break
+        self._sample()
+
+    def _run_share(self, quiet_seconds: float) -> bool:
+        """Return True if the member has become idle."""
+        member, until = self._member, self._seconds + self.step_seconds
+        give_up_at = time.thread_time() + 4 * self.step_seconds  # a slow attacker
+        while self._seconds < until and time.thread_time() < give_up_at:
+            may_send = self.sent_bytes < _SENT_BYTES_MAX
+            moved = [client.pump() for client in self._clients.values() if may_send]
+            if any(moved) or member.parts.admission.scheduler.root.queue:
+                self._busy_at = member.now
+            self._check_probe(may_start=member.now == self._busy_at)
+            if not member.has_input and (
+                member.timeline.next_time() > self._busy_at + quiet_seconds
+            ):
+                return True
+            seconds = member.iterate()
+            if seconds > 0.002:
+                self._busy_at = member.now
+            self._seconds += seconds
+            self.longest = max(self.longest, seconds)
+            if self._seconds - self._sampled_at > _SAMPLE_SECONDS:
+                self._sample()
+        return False
+
+    def _check_probe(self, *, may_start: bool) -> None:
+        """Keep one write of the ordinary client in flight while the member is busy."""
+        if self._probed_at is not None:
+            self.latency = max(self.latency, self._member.now - self._probed_at)
+            if self._probe.take():
+                self._probed_at = None
+        elif may_start:
+            self._probe.incoming += _PROBE
+            self._probed_at = self._member.now
+
+    def _sample(self) -> None:
+        self._sampled_at = self._seconds
+        self._member.timeline.purge()
+        sockets = self._member.epoll.sockets.values()
+        allowed = sum([item.kernel_bytes for item in sockets])
+        allowed += _CONNECTION_BYTES * sum([not item.is_closed for item in sockets])
+        self._samples.append((heap_bytes() - allowed, self._ledger.used_bytes))
+
+    def measure(self) -> Outcome:
+        """
+        Play the case, and then disconnect.
+
+        The memory that is retained for the attacker is what the disconnect frees. That
+        excludes the store, the Raft log and the simulated disk, and the attacker's own
+        memory.
+        """
+        before, stored = heap_bytes(), self._stored_bytes()
+        self.play()
+        self.disconnect()
+        if self._ledger.used_bytes:  # Some connections close only after a timeout.
+            gc.collect()
+            self._run(400.0)
+        gc.collect()
+        floor = max(before, heap_bytes())
+        retained = max([heap - floor for heap, _ in self._samples] + [0])
+        sent_bytes = self.sent_bytes
+        self._clients.clear()
+        self._requests.clear()
+        self._member.epoll.sockets.clear()
+        gc.collect()
+        stored = self._stored_bytes() - stored
+        scores = {
+            "iteration": self.longest,
+            "latency": self.latency,
+            "retained": retained,
+            "unaccounted": max([heap - floor - used for heap, used in self._samples]),
+            "leaked": heap_bytes() - before - abs(stored),
+            "amplification": retained / (sent_bytes + _CONNECTION_BYTES),
+            "ledger": max([used for _, used in self._samples]),
+        }
+        if self._ledger.used_bytes:
+            return Outcome(scores, "the ledger is not empty after the disconnect")
+        return Outcome(scores)
+
+    def _stored_bytes(self) -> int:
+        """Return a generous bound for the memory of the stores, log and disk."""
+        wal_bytes = sum([inode.size for inode in self._member.disk._inodes()])
+        return wal_bytes * _STORED_BYTES_PER_WAL_BYTE + 2 * self._member.parts.v3.size
+
+
+def prepare(clock) -> Member:
+    """Start a member, and fill its stores through its client port."""
+    member = Member(clock)
+    rpc = partial(request_step, "v3", api="grpc")
+    steps = [
+        rpc(method="/etcdserverpb.Lease/LeaseGrant", message=[["TTL", 1, 9999], lease])
+        for lease in (["ID", 1, 1], ["ID", 1, 2])
+    ]
+    for prefix, (count, size) in STORE.items():
+        key = {"prefix": prefix, "size": 0, "unique": count > 1}
+        value = {"prefix": "", "size": size, "unique": False}
+        put = [["request_put", 1, [["key", 1, key], ["value", 1, value]]]]
+        batch = 100 if count >= 100 else 1
+        txn = [["success", batch, put]]
+        steps.append(
+            rpc(method="/etcdserverpb.KV/Txn", message=txn, count=count // batch)
+        )
+        v2 = {"api": "v2", "verb": "PUT", "path": "", "query": {}, "filler": "x"}
+        steps.append(
+            request_step("v2", key=key, value=size, count=min(count, 500), **v2)
+        )
+    # A real member imports Klein in the background after it has started.
+    v2 |= {"verb": "GET", "path": "/version"}
+    steps.append(request_step("v2", key=key, **v2))
+    run = Run(member, {"connections": 1, "addresses": 1, "steps": steps})
+    run.step_seconds = 60.0
+    run.play()
+    run._probe.hang_up()
+    run.disconnect()
+    member.epoll.sockets.clear()
+    revisions = sum([count // 100 or count for count, _ in STORE.values()])
+    assert member.parts.v3.revision == 1 + revisions, "the store was not filled"
+    gc.collect()
+    gc.freeze()
+    return member
+
+
+def measure_here(member: Member, case: dict) -> Outcome:
+    """Run a case in this process, which leaves the member in an arbitrary state."""
+    failures = []
+
+    def observe(event: dict) -> None:
+        if "log_failure" in event and not failures:
+            failures.append(event["log_failure"].getTraceback())
+
+    globalLogPublisher.addObserver(observe)
+    # As in production, where a reference cycle that has aged is practically a leak.
+    gc.set_threshold(YOUNG_MAX, host._GC_MIDDLE, host._GC_OLD)
+    try:
+        outcome = Run(member, case).measure()
+    except Exception:
+        outcome = Outcome(error=traceback.format_exc())
+    errors = [*failures, *map(repr, member.problems), outcome.error]
+    return attrs.evolve(outcome, error=errors[0])
+
+
+def measure(member: Member, case: dict, plant: Callable = lambda: None) -> Outcome:
+    """
+    Run a case in a child process, so that each one starts from the same state.
+
+    :param plant: called first, to plant a bug.
+    """
+    reader, writer = os.pipe()
+    child = os.fork()
+    if not child:
+        try:
+            resource.setrlimit(resource.RLIMIT_CPU, (_HUNG_SECONDS, _HUNG_SECONDS))
+            resource.setrlimit(resource.RLIMIT_DATA, (3 << 30, 3 << 30))
+            signal.signal(signal.SIGINT, signal.SIG_DFL)
+            plant()
+            with os.fdopen(writer, "wb") as pipe:
+                pickle.dump(measure_here(member, case), pipe)
+        finally:
+            os._exit(0)
+    os.close(writer)
+    with os.fdopen(reader, "rb") as pipe:
+        result = pipe.read()
+    _, status = os.waitpid(child, 0)
+    if not result:
+        return Outcome(error=f"the member hung or crashed (wait status {status})")
+    return pickle.loads(result)

@@ -1,0 +1,121 @@
+"""
+Climbs toward the cases that do the most harm.
+
+For each score, the search keeps the best case of each kind of request (MAP-Elites;
+Mouret and Clune, 2015), so that one expensive method does not crowd out the others.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from random import Random
+
+import attrs
+
+from tests.fuzzer import cases
+from tests.fuzzer.runner import Outcome
+
+SCORES = ("iteration", "latency", "retained", "unaccounted", "amplification")
+# The part of the cases that are generated instead of mutated. They are much cheaper,
+# because most of them are harmless.
+_FRESH_SHARE = 0.6
+_FRESH_NICHES = 20  # the kinds of requests to have seen before the climbing starts
+_CONFIRMATIONS = 2  # A busy machine can inflate the CPU time of a single run.
+
+
+@attrs.frozen
+class Finding:
+    """A simplified case that breaks a limit, or causes an error, on every run."""
+
+    kind: str
+    case: dict
+    outcome: Outcome
+
+    @property
+    def title(self) -> str:
+        if self.kind == "error":
+            return f"error: {self.outcome.error.strip().splitlines()[-1][:120]}"
+        return f"{self.kind}: {', '.join(cases.targets(self.case))}"
+
+
+class Search:
+    """
+    One search, which is determined by its seed and the measurements.
+
+    :param scores: the scores to climb on.
+    :param is_wanted: decides whether a case that breaks a limit is worth a report.
+    :ivar best: for each score and kind of request, the highest value and its case.
+    """
+
+    def __init__(
+        self,
+        seed: int,
+        measure: Callable[[dict], Outcome],
+        scores: Sequence[str] = SCORES,
+        is_wanted: Callable[[Finding], bool] = bool,
+    ) -> None:
+        self._is_wanted = is_wanted
+        self._random = Random(seed)
+        self._measure = measure
+        self.best: dict[str, dict[str, tuple[float, dict]]] = {
+            name: {} for name in scores
+        }
+        self._found: list[Finding] = []
+        self.count = 0
+
+    def _parent(self) -> dict:
+        """Choose a score, and then a case, preferring those that rank high."""
+        elites = self.best[self._random.choice(list(self.best))].values()
+        ranked = sorted(elites, key=lambda elite: -elite[0])
+        return ranked[int(len(ranked) * self._random.random() ** 3)][1]
+
+    def step(self) -> Finding | None:
+        """Try one case, and return it if it is a new finding."""
+        random = self._random
+        self.count += 1
+        niches = min(map(len, self.best.values()))
+        if niches < _FRESH_NICHES or random.random() < _FRESH_SHARE:
+            case = cases.generate(random)
+        else:
+            case = cases.mutate(random, self._parent(), self._parent())
+        outcome = self._measure(case)
+        if outcome.violations:
+            suspects = [Finding(kind, case, outcome) for kind in outcome.violations]
+            return next(filter(None, map(self._investigate, suspects)), None)
+        targets = cases.targets(case)
+        for name, elites in self.best.items():
+            value = outcome.scores[name]
+            # A case competes in one niche, or else a single case would fill them all.
+            niche = max(targets, key=lambda item: elites.get(item, (0,))[0], default="")
+            if niche not in elites or value > elites[niche][0]:
+                elites[niche] = value, case
+        return None
+
+    def _is_known(self, finding: Finding) -> bool:
+        if finding.kind == "error":
+            return any(known.title == finding.title for known in self._found)
+        targets = set(cases.targets(finding.case))
+        return any(
+            known.kind == finding.kind and targets >= set(cases.targets(known.case))
+            for known in self._found
+        )
+
+    def _reproduce(self, kind: str, case: dict) -> Finding | None:
+        for _ in range(_CONFIRMATIONS):
+            outcome = self._measure(case)
+            if kind not in outcome.violations:
+                return None
+        return Finding(kind, case, outcome)
+
+    def _investigate(self, suspect: Finding) -> Finding | None:
+        if self._is_known(suspect) or not self._is_wanted(suspect):
+            return None
+        finding = simpler = self._reproduce(suspect.kind, suspect.case)
+        while simpler is not None:
+            finding = simpler
+            candidates = cases.simplifications(finding.case)
+            reproduced = (self._reproduce(suspect.kind, case) for case in candidates)
+            simpler = next(filter(None, reproduced), None)
+        if finding is not None:
+            self._found.append(finding)
+        return finding
