@@ -290,9 +290,8 @@ class _PendingCall(StreamReceiver):
         self._response = None
         self._method.deadlines.remove(self)
 
-    def closed(self, stream: Stream) -> None:
+    def closed(self, stream: Stream) -> None:  # noqa: ARG002
         """Stop waiting for the response, because the stream was reset or lost."""
-        stream.receiver = self._method  # Break the reference cycle.
         response = self._response
         self._end()
         if response is not None:

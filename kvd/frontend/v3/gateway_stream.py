@@ -340,7 +340,7 @@ class GatewayStream:
         self._outlet = None
         self._waiting.clear()
         self._line = None
-        self._memory.release()
+        self._memory.close()
         rendering, self._rendering = self._rendering, None
         if rendering is not None:
             rendering.cancel()

@@ -146,8 +146,7 @@ def _shed_with(memory: Reservation, result: Deferred[Any], error: Rejection) -> 
 
 
 def _release(memory: Reservation, outcome: T) -> T:
-    memory.cancel = None
-    memory.release()
+    memory.close()
     return outcome
 
 

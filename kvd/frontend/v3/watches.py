@@ -328,6 +328,8 @@ class WatchCall:
             watcher.end()
         if self._watchers:
             self.service.scheduler.later(self.stop, self.flow)
+        else:
+            self._memory.close()
 
     # -- watchers ----------------------------------------------------------------------
 

@@ -146,6 +146,16 @@ class Reservation:
         """Free the memory and withdraw a request. The reservation can be used again."""
         self._ledger.release(self)
 
+    def close(self) -> None:
+        """
+        Release the reservation for good, and drop its reference to its owner.
+
+        Full garbage collections are rare, so an owner in a reference cycle would keep
+        its memory long after the ledger has stopped counting it.
+        """
+        self.cancel = None
+        self._ledger.release(self)
+
 
 class Ledger:
     """

@@ -334,6 +334,7 @@ class Call:
         if self._flow is not None:
             if self._run_task is not None:
                 self._flow.held.pop(self._run_task, None)
+                self._run_task = None
             if self._request.client.flow is None:
                 self._flow.close()
         if self._owner is not None:

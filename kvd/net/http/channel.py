@@ -146,8 +146,8 @@ class Connection:
         if stream is not None:
             stream.stop()
         self._cancel()
-        self._request_memory.release()
-        self._unsent_memory.release()
+        self._request_memory.close()
+        self._unsent_memory.close()
         self._flow.close()
         self._port.connection_closed(self)
 
@@ -345,8 +345,8 @@ class Connection:
             self._reject(preface)
             return
         self._closing = True
-        self._request_memory.release()
-        self._unsent_memory.release()
+        self._request_memory.close()
+        self._unsent_memory.close()
         self._transport.unregisterProducer()
         if self._paused:
             self._transport.resumeProducing()

@@ -42,6 +42,16 @@ _READ_AHEAD_MAX: Final = 16 << 10  # pause the transport beyond this many unpars
 _CHARGE_BYTES: Final = 64 << 10
 
 
+def _route(
+    receiver_for: Callable[[RequestHeaders, Client], StreamReceiver | None],
+    http: HttpRequests,
+    head: RequestHeaders,
+) -> None:
+    """Choose the stream receiver for requests with these headers."""
+    receiver = receiver_for(head, http.client)
+    head.receiver = http if receiver is None else receiver
+
+
 def _time_out(stream: Stream) -> None:
     stream.receiver.time_out(stream)
 
@@ -76,14 +86,14 @@ class Http2Connection:
         self._port = port
         self._client = client
         self._after_reading = port.admission.after_reading
-        self._receiver_for = receiver_for
         self._scheduler = port.scheduler
         self._flow = flow = client.flow or port.open_flow(client)
         self._stream_memory = port.admission.ledger.reserve(flow, self._cancel)
         self._unsent_memory = port.admission.ledger.reserve(flow, self._cancel)
         self._stream_memory.closes_flow = self._unsent_memory.closes_flow = True
+        self._http = HttpRequests(port, client)
         self._layer = FrameLayer(
-            self.route,
+            partial(_route, receiver_for, self._http),
             port.admission,
             flow,
             streams_max=config.max_concurrent_streams,
@@ -99,7 +109,6 @@ class Http2Connection:
         self._clock = clock
         self._last_received_at = clock.seconds()
         self._keepalive_call: IDelayedCall | None = None
-        self._http = HttpRequests(port, client)
         self._closing = False
         self._draining = False
         self._written_bytes = 0  # The size of the latest write.
@@ -113,11 +122,6 @@ class Http2Connection:
         self._overdue_streams: set[Stream] = set()
         # The frame layer's ``completed`` count when the timeout started.
         self._completed = 0
-
-    def route(self, head: RequestHeaders) -> None:
-        """Choose the stream receiver for requests with these headers."""
-        receiver = self._receiver_for(head, self._client)
-        head.receiver = self._http if receiver is None else receiver
 
     # -- Called by the transport -------------------------------------------------------
 
@@ -171,7 +175,7 @@ class Http2Connection:
         self._closing = True
         self._cancel_keepalive()
         self._drop_streams()
-        self._unsent_memory.release()
+        self._unsent_memory.close()
         self._flow.close()
         self._port.connection_closed(self)
 
@@ -306,7 +310,7 @@ class Http2Connection:
     def _drop_streams(self) -> None:
         layer = self._layer
         layer.close()
-        self._stream_memory.release()
+        self._stream_memory.close()
         self._for_each_stream(list(layer.streams.values()), layer.drop)
 
     # -- Keepalive ---------------------------------------------------------------------

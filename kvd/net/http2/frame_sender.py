@@ -201,10 +201,11 @@ class FrameSender:
 
     def reset(self, stream: Stream, code: int) -> None:
         """Send RST_STREAM for a stream, and notify its receiver."""
+        receiver = stream.receiver
         self._drop(stream)
         self._remember_closed_stream(stream.id)
         self._output.append(frames.reset(stream.id, code))
-        stream.receiver.closed(stream)
+        receiver.closed(stream)
         self._flush_if_idle()
 
     def grow_receive_window(
@@ -245,11 +246,13 @@ class FrameSender:
         """
         self.is_blocked = True
         self._scheduled.clear()
+        self._flush = lambda: None  # Break the reference cycle with the connection.
 
     def drop(self, stream: Stream) -> None:
         """Remove a stream without sending RST_STREAM, and notify its receiver."""
+        receiver = stream.receiver
         self._drop(stream)
-        stream.receiver.closed(stream)
+        receiver.closed(stream)
 
     def resume_later(self, stream: Stream) -> None:
         """Resume a stream without queued data once the connection is no longer full."""
@@ -417,11 +420,15 @@ class FrameSender:
             self._scheduled.extend(left)
 
     def _release(self, stream: Stream) -> None:
+        # Most receivers refer to their stream. Full garbage collections are rare, so
+        # that cycle would retain the request long after the ledger has released it.
+        stream.receiver = _RESPONSE_COMPLETE
         self.stream_bytes -= stream.size
         if stream.request_memory is not None:
             self.bodies.release(stream)
         if stream.resume_task is not None:
             self.flow.held.pop(stream.resume_task, None)
+            stream.resume_task = None
 
     def _remember_closed_stream(self, stream_id: int) -> None:
         if len(self._abandoned) >= _ABANDONED_MAX:

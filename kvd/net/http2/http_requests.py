@@ -116,8 +116,9 @@ class _HttpRequest(StreamReceiver):
 
     def closed(self, stream: Stream) -> None:  # noqa: ARG002 -- one stream per receiver
         """Cancel the call, because the stream was reset or the connection was lost."""
-        if self._call is not None:
-            self._call.cancel()
+        call, self._call = self._call, None
+        if call is not None:
+            call.cancel()
 
     def _submit(self) -> None:
         self._call = Call(self._request(), self)
@@ -142,6 +143,7 @@ class _HttpRequest(StreamReceiver):
 
     def write_response(self, response: Response, cors: bytes) -> None:
         """Send a complete response as HEADERS and DATA frames."""
+        self._call = None  # It has ended, and it refers to this object.
         length = b""
         if response.framed:
             length = b"Content-Length: %d\r\n" % len(response.body)
@@ -170,6 +172,7 @@ class _HttpRequest(StreamReceiver):
 
     def finish(self) -> None:
         """End the stream after its queued data."""
+        self._call = None
         self._stream.layer.end(self._stream)
 
     def reject(self, reason: str) -> None:
