@@ -246,7 +246,7 @@ def _method(random: Random) -> str:
 # ``alone``: only the first connection takes the step. ``settle``: the member finishes
 # its work before the next step.
 _COMMON = {
-    "lane": _choice(0, 0, 0, 1),
+    "lane": _choice(0, 0, 0, 0, 0, 0, 1),
     "alone": _choice(False, False, True),
     "settle": _choice(True, True, False),
 }
@@ -296,6 +296,7 @@ _GENES = {
     "wait": {"seconds": lambda random: _scale(random, 20_000) / 1000},
 }
 _KIND_WEIGHTS = (10, 3, 5, 1, 2, 1, 3, 1, 1)
+_PATIENCE = (1, 1, 1, 4)  # multiplies the member's time for each step
 _LIMITS = {"count": 1 << 14, "messages": 1 << 16, "value": 4 * MESSAGE_BYTES_MAX}
 
 
@@ -324,6 +325,7 @@ def generate(random: Random) -> dict:
     return {
         "connections": _sometimes(random, 0.3, 256, 1),
         "addresses": random.choice((1, 1, 256)),
+        "patience": random.choice(_PATIENCE),
         "steps": steps,
     }
 
@@ -362,6 +364,7 @@ def mutate(random: Random, case: dict, other: dict) -> dict:
         else:
             case["connections"] = _rescale(random, case["connections"], 256)
             case["addresses"] = random.choice((1, 256))
+            case["patience"] = random.choice(_PATIENCE)
     del steps[STEPS_MAX:]
     return case
 

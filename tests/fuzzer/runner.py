@@ -83,10 +83,12 @@ class Outcome:
 
     :ivar scores: the measurements that ``LIMITS`` names, and others to climb on.
     :ivar error: an internal error or a broken invariant, if there was one.
+    :ivar seconds: the member's total CPU time.
     """
 
     scores: dict[str, float] = attrs.Factory(dict)
     error: str = ""
+    seconds: float = 0.0
 
     @property
     def violations(self) -> list[str]:
@@ -110,7 +112,7 @@ class Run:
         self._seconds = self._sampled_at = self._busy_at = 0.0
         self._samples: list[tuple[int, int]] = []  # of the heap and the ledger
         self.longest = self.latency = 0.0
-        self.step_seconds = _STEP_SECONDS
+        self.step_seconds = _STEP_SECONDS * case.get("patience", 1)
 
     def play(self) -> None:
         """Take all steps of the case."""
@@ -246,9 +248,8 @@ class Run:
             "amplification": retained / (sent_bytes + _CONNECTION_BYTES),
             "ledger": max([used for _, used in self._samples]),
         }
-        if self._ledger.used_bytes:
-            return Outcome(scores, "the ledger is not empty after the disconnect")
-        return Outcome(scores)
+        error = "the ledger is not empty" if self._ledger.used_bytes else ""
+        return Outcome(scores, error, self._seconds)
 
     def _stored_bytes(self) -> int:
         """Return a generous bound for the memory of the stores, log and disk."""

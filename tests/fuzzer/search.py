@@ -16,9 +16,7 @@ from tests.fuzzer import cases
 from tests.fuzzer.runner import Outcome
 
 SCORES = ("iteration", "latency", "retained", "unaccounted", "amplification")
-# The part of the cases that are generated instead of mutated. They are much cheaper,
-# because most of them are harmless.
-_FRESH_SHARE = 0.6
+_FORK_SECONDS = 0.02  # the cost of a case besides the member's work
 _FRESH_NICHES = 20  # the kinds of requests to have seen before the climbing starts
 _CONFIRMATIONS = 2  # A busy machine can inflate the CPU time of a single run.
 
@@ -61,6 +59,9 @@ class Search:
             name: {} for name in scores
         }
         self._found: list[Finding] = []
+        # Generated and mutated cases get equal time. The former are much cheaper,
+        # because most of them are harmless.
+        self._fresh_lead_seconds = 0.0
         self.count = 0
 
     def _parent(self) -> dict:
@@ -74,11 +75,14 @@ class Search:
         random = self._random
         self.count += 1
         niches = min(map(len, self.best.values()))
-        if niches < _FRESH_NICHES or random.random() < _FRESH_SHARE:
+        is_fresh = niches < _FRESH_NICHES or self._fresh_lead_seconds <= 0
+        if is_fresh:
             case = cases.generate(random)
         else:
             case = cases.mutate(random, self._parent(), self._parent())
         outcome = self._measure(case)
+        seconds = outcome.seconds + _FORK_SECONDS
+        self._fresh_lead_seconds += seconds if is_fresh else -seconds
         if outcome.violations:
             suspects = [Finding(kind, case, outcome) for kind in outcome.violations]
             return next(filter(None, map(self._investigate, suspects)), None)
