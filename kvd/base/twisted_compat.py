@@ -228,9 +228,12 @@ def _guarded_factory(header_bytes_max: int) -> Callable[..., object]:
         header_bytes = 0
 
         def dataReceived(self, data: bytes) -> None:
+            parser = self._parser
             super().dataReceived(data)
             self.header_bytes += len(data)
-            if self._parser is None or self._parser.state in {"BODY", "DONE"}:
+            # The parser is new if a callback has already sent the next request.
+            is_over = parser is None or parser is not self._parser
+            if is_over or parser.state in {"BODY", "DONE"}:
                 self.header_bytes = 0
             elif self.header_bytes > header_bytes_max:
                 why = f"the response headers are larger than {header_bytes_max} bytes"

@@ -190,6 +190,23 @@ def test_a_large_body_does_not_count_as_headers(members):
     assert taken.end_seen == "ended"
 
 
+def test_consecutive_responses_do_not_add_up_to_the_header_limit(members):
+    """Each request is sent while the previous response is still being processed."""
+    outcomes = []
+
+    def send_next(outcome):
+        outcomes.append(getattr(outcome, "status", outcome))
+        if len(outcomes) < 200:
+            members.send(URL, PUT).addBoth(send_next)
+
+    members.send(URL, PUT).addBoth(send_next)
+    filler = b"x" * (HEADER_BYTES_MAX // 100)
+    while len(outcomes) < 200:
+        members.last.answer(b"HTTP/1.1 204 No Content\r\nX: %b\r\n\r\n" % filler)
+    assert set(outcomes) == {204}
+    assert len(members.wires) == 1
+
+
 def make_pooled_connection(members, question):
     got = results(members.send(URL, question))
     members.last.answer(OK)
