@@ -206,6 +206,13 @@ bench: $(TESTS) tools ## benchmark kvd against etcd; options: LARGE=yes, ETCD=DI
 bench-check: $(TESTS) ## compare instructions per request with the baseline; needs valgrind
 	@$(BIN)/python bench/instructions.py --build '$(CURRENT)'
 
+.PHONY: bench-wrappers lock-contention
+bench-wrappers: $(SERVER) ## measure the CPU time that the blocking and asyncio clients add
+	@$(BIN)/python bench/client_wrappers.py
+
+lock-contention: $(TESTS) tools ## all clients contend for one lock on kvd and etcd, while leaders are killed
+	@$(PYTEST) tests/integration/contention/mixed_clients.py
+
 # MINUTES=5 make soak is a short run with one fault of each kind.
 soak: $(TESTS) tools ## run three members under load and faults, alongside etcd; MINUTES=60
 	@$(BIN)/python bench/soak.py --build '$(CURRENT)' --minutes $(or $(MINUTES),60)

@@ -98,6 +98,17 @@ class Closed(ClientError):
     """
 
 
+class LockLost(ClientError):
+    """
+    A lock, leadership or claim was lost during a ``with`` or ``async with`` block.
+
+    Another client may have held it while the rest of the block ran. Only
+    :mod:`kvd.client.sync` and :mod:`kvd.client.aio` raise this error.
+
+    .. versionadded:: 1.1
+    """
+
+
 class LimitExceeded(ClientError):
     """
     One of the client's own limits was reached. The request was not sent.

@@ -15,13 +15,16 @@ import attrs
 from hyperlink import EncodedURL
 from treq.client import HTTPClient
 from twisted.internet.defer import Deferred, succeed
-from twisted.internet.interfaces import IReactorTime
-from twisted.web.client import Agent, HTTPConnectionPool
-from twisted.web.iweb import IPolicyForHTTPS, IResponse
+from twisted.internet.endpoints import HostnameEndpoint, wrapClientTLS
+from twisted.internet.interfaces import IReactorTime, IStreamClientEndpoint
+from twisted.web.client import URI, Agent, HTTPConnectionPool
+from twisted.web.iweb import IAgentEndpointFactory, IResponse
+from zope.interface import implementer
 
 from kvd.base.deprecation import renamed
 from kvd.base.reactor import Reactor
 from kvd.client.limits import Limits
+from kvd.client.private_reactor import PrivateEndpoint, PrivateReactor
 from kvd.client.tls import TLS, ClientTlsPolicy
 from kvd.net.http.headers import CLIENT_CERTIFICATE_OPTION
 from kvd.net.http_client import (
@@ -123,6 +126,26 @@ class _HttpClient(HTTPClient):
         return super().request(method, _Url.from_text(url), **more)
 
 
+@implementer(IAgentEndpointFactory)
+@attrs.frozen
+class _EndpointFactory:
+    """Connects like ``Agent``, which schedules TLS writes on the global reactor."""
+
+    _reactor: Reactor
+    _policy: ClientTlsPolicy
+    _connect_seconds: float
+
+    def endpointForURI(self, uri: URI) -> IStreamClientEndpoint:
+        is_private = isinstance(self._reactor, PrivateReactor)
+        endpoint = (PrivateEndpoint if is_private else HostnameEndpoint)(
+            self._reactor, uri.host.decode("ascii"), uri.port, self._connect_seconds
+        )
+        if uri.scheme == b"http":
+            return endpoint
+        creator = self._policy.creatorForNetloc(uri.host, uri.port)
+        return wrapClientTLS(creator, endpoint, clock=self._reactor)
+
+
 class HttpTransport:
     """
     Sends HTTP requests over one client's connection pool.
@@ -159,12 +182,10 @@ class HttpTransport:
         pool.retryAutomatically = False
         pool.maxPersistentPerHost = self._limits.idle_max
         pool.cachedConnectionTimeout = cast(int, self._limits.idle_seconds)
-        agent = Agent(
-            reactor,
-            contextFactory=cast(IPolicyForHTTPS, ClientTlsPolicy(tls)),
-            connectTimeout=self._limits.connect_seconds,
-            pool=pool,
+        endpoints = _EndpointFactory(
+            reactor, ClientTlsPolicy(tls), self._limits.connect_seconds
         )
+        agent = Agent.usingEndpointFactory(reactor, endpoints, pool)
         return cast(
             HttpClientLike, _HttpClient(agent, data_to_body_producer=BytesProducer)
         )

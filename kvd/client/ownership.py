@@ -94,6 +94,14 @@ class Ownership:
         self._renewal.check()
         return self._loss_reason is None
 
+    def peek_loss(self) -> str:
+        """
+        Return why this is no longer held, or "" if it is. Safe in any thread.
+
+        :meta private:
+        """
+        return self._loss_reason or self._renewal.peek_loss()
+
     def when_lost(self) -> Deferred[str]:
         """Fire with the reason when the lock, claim or lease is lost or released."""
         self._renewal.check()

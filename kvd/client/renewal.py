@@ -99,6 +99,11 @@ class Renewal:
         if self._deadline is not None and now >= self._valid_until_seconds:
             self._mark_lost(_NOT_RENEWED)
 
+    def peek_loss(self) -> str:
+        """Return the loss reason as :meth:`check` would set it, but change nothing."""
+        is_overdue = self._retries.clock.seconds() >= self._valid_until_seconds
+        return self.loss_reason or (_NOT_RENEWED if is_overdue else "")
+
     async def withdraw(self) -> None:
         """
         Stop renewing and remove the key or lease, waiting up to ``release_seconds``.

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 from math import inf
 from typing import Final, TypeVar
 
-from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.defer import CancelledError, Deferred, DeferredList
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
@@ -52,6 +52,8 @@ class Retries:
     def __init__(self, clock: IReactorTime, release_seconds: float) -> None:
         self.clock = clock
         self._release_seconds = release_seconds
+        # One for each release that is within its deadline, and fired at its end.
+        self._releases: set[Deferred[None]] = set()
         # Releases that continue in the background after their deadline.
         self._overdue: set[Deferred[None]] = set()
         # True from a missed deadline until the cluster responds or no release is
@@ -125,16 +127,21 @@ class Retries:
         :meta private:
         """
         waiter: Deferred[None] = Deferred()
+        ended: Deferred[None] = Deferred()
+        self._releases.add(ended)
+        ended.addCallback(lambda _: self._releases.discard(ended))
 
         def on_deadline() -> None:
             self._overdue.add(releasing)
             self._is_unreachable = True
             waiter.callback(None)
+            ended.callback(None)
 
         def on_completed(result: Failure | None) -> Failure | None:
             if deadline.active():
                 deadline.cancel()
                 waiter.callback(result)
+                ended.callback(None)
                 return None
             self._overdue.discard(releasing)
             self._is_unreachable &= bool(self._overdue)
@@ -144,6 +151,16 @@ class Retries:
         seconds = 0.0 if self._is_unreachable else self._release_seconds
         deadline = self.clock.callLater(seconds, on_deadline)
         releasing.addBoth(on_completed)
+        return waiter
+
+    def when_released(self) -> Deferred[None]:
+        """
+        Fire when the current releases have completed or missed their deadline.
+
+        :meta private:
+        """
+        waiter: Deferred[None] = Deferred()
+        DeferredList(self._releases).addCallback(lambda _: waiter.callback(None))
         return waiter
 
     def cancel_overdue(self) -> None:

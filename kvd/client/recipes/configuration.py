@@ -142,7 +142,7 @@ class ConfigWatcher(LiveDirectory, Mapping[str, T]):
     @property
     def rejected(self) -> Mapping[str, str]:
         """The settings whose stored value is invalid, with the reason for each."""
-        return MappingProxyType(self._rejected)
+        return MappingProxyType(self._rejected.copy())
 
     def _apply_change(self, view: DirectoryView, change: Change | None) -> None:
         """Update all settings from the directory view, and then call the listeners."""

@@ -35,6 +35,10 @@ T = TypeVar("T")
 H = TypeVar("H", bound=Held)
 
 
+class _Busy(ClientError):
+    """Another ticket is ahead, and the client does not want to wait."""
+
+
 @attrs.define(eq=False, repr=False)
 class Ticket(RenewedKey):
     """
@@ -82,10 +86,11 @@ class Ticket(RenewedKey):
         self.token = node.created_index
         self.start_renewing(node.key, node.modified_index, start_seconds)
 
-    async def wait_until_first(self) -> None:
+    async def wait_until_first(self, *, waits: bool = True) -> None:
         """
         Wait until this ticket is the oldest in the queue.
 
+        :param waits: if False, raise ``_Busy`` instead of waiting.
         :raises KeyLost: the ticket's key no longer exists.
         """
         while True:
@@ -99,6 +104,8 @@ class Ticket(RenewedKey):
             before = [node for node in nodes if node.created_index < self.token]
             if not before:
                 return
+            if not waits:
+                raise _Busy
             last = max(before, key=lambda node: node.created_index)
             # Wait until the key just before ours is removed, or replaced.
             await wait_for_change(
@@ -221,16 +228,17 @@ class FairLock(TicketedDirectory):
     .. versionadded:: 1.0
     """
 
-    def _acquire(self, text: str = "") -> Deferred[Held]:
+    def _acquire(self, text: str = "", *, waits: bool = True) -> Deferred[Held]:
         """
         Wait for the lock, retrying through failures. Cancel to leave the queue.
 
         :param text: text to store in the key's value for other clients to read.
+        :param waits: see :meth:`Ticket.wait_until_first`.
         """
         return self._wait_in_queue(
             self._path,
             lambda: encode_owned_value(self._client, self._unique(), text),
-            lambda ticket: ticket.wait_until_first(),
+            lambda ticket: ticket.wait_until_first(waits=waits),
             lambda ticket, _: Held(ticket, ticket.token),
         )
 
@@ -278,6 +286,21 @@ class Lock(FairLock):
             denied permission or a closed client.
         """
         return self._acquire()
+
+    def try_acquire(self) -> Deferred[Held | None]:
+        """
+        Like :meth:`acquire`, but fire with None if another client holds the lock or is
+        waiting for it.
+
+        .. versionadded:: 1.1
+        """
+        return Deferred.fromCoroutine(self._try_acquire())
+
+    async def _try_acquire(self) -> Held | None:
+        try:
+            return await self._acquire(waits=False)
+        except _Busy:
+            return None
 
     async def __aenter__(self) -> Held:
         held = await self.acquire()

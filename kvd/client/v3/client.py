@@ -15,6 +15,7 @@ from kvd.client.retries import Backoff
 from kvd.client.v3.gateway import Gateway, Message
 from kvd.client.v3.lease import Lease, grant_lease
 from kvd.client.v3.messages import (
+    AnyLease,
     Compare,
     Delete,
     Get,
@@ -144,7 +145,7 @@ class Client(ClusterClient):
         :param page: the number of keys to read in each request.
         :raises Compacted: the revision was compacted during the scan.
         """
-        async for listing in self._pages(keys, page):
+        async for listing in self.pages(keys, page):
             for kv in listing.kvs:
                 yield kv
 
@@ -153,7 +154,7 @@ class Client(ClusterClient):
         key: Text,
         value: Text,
         *,
-        lease: Lease | None = None,
+        lease: AnyLease | None = None,
         when: Sequence[Compare] = (),
     ) -> Deferred[int]:
         """
@@ -248,7 +249,7 @@ class Client(ClusterClient):
             clock=self.clock,
             backoff=Backoff(self.retries),
             keyspace=self._keyspace,
-            pages=self._pages,
+            pages=self.pages,
             keys=keys,
             received=after,
             options={"prev_kv": previous, "filters": excluded},
@@ -314,7 +315,12 @@ class Client(ClusterClient):
 
         return self.txn(when=when, then=[operation]).addCallback(result)
 
-    async def _pages(self, keys: Keys, page: int) -> AsyncIterator[Listing]:
+    async def pages(self, keys: Keys, page: int) -> AsyncIterator[Listing]:
+        """
+        Read a range in pages of at most ``page`` keys, all at the same revision.
+
+        :meta private:
+        """
         revision = 0
         while True:
             listing = await self.range(keys, limit=page, revision=revision)

@@ -4,14 +4,29 @@ from __future__ import annotations
 
 from base64 import b64decode
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Final, Literal, TypeAlias
+from typing import Any, Final, Literal, Protocol, TypeAlias
 
 import attrs
 
 from kvd.client.keys import Text
-from kvd.client.ownership import Held
 from kvd.client.v3.gateway import Message
-from kvd.client.v3.lease import Lease
+
+
+class AnyLease(Protocol):
+    """A lease of the Twisted, blocking or asyncio client."""
+
+    @property
+    def id(self) -> int: ...
+
+
+class AnyHeld(Protocol):
+    """A lock, leadership or claim of the Twisted, blocking or asyncio client."""
+
+    @property
+    def key(self) -> str: ...
+
+    @property
+    def token(self) -> int: ...
 
 
 def _to_bytes(text: Text) -> bytes:
@@ -185,7 +200,7 @@ def unchanged(kv: KeyValue) -> Compare:
     return Compare(kv.key, "mod_revision", "=", kv.mod_revision)
 
 
-def owned(held: Held) -> Compare:
+def owned(held: AnyHeld) -> Compare:
     """
     Build the condition that a lock, leadership or queue claim is still held.
 
@@ -212,7 +227,7 @@ class Put:
 
     key: Text
     value: Text = attrs.field(repr=False)
-    lease: Lease | int | None = attrs.field(default=None, kw_only=True)
+    lease: AnyLease | int | None = attrs.field(default=None, kw_only=True)
 
 
 @attrs.frozen
@@ -378,7 +393,7 @@ class Keyspace:
     def _encode_operation(self, operation: Operation) -> Message:
         match operation:
             case Put(key=key, value=value, lease=lease):
-                lease_id = lease.id if isinstance(lease, Lease) else lease or 0
+                lease_id = lease if isinstance(lease, int) else lease.id if lease else 0
                 put = {
                     **self.encode_range(key),
                     "value": _to_bytes(value),

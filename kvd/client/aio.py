@@ -1,0 +1,480 @@
+"""
+An asyncio client for the v3 API of kvd and etcd.
+
+Conditions, operations and results are in :mod:`kvd.client.v3`, and the general errors
+are in :mod:`kvd.client`. A method with a ``timeout`` waits for at most that many
+seconds, and then raises :exc:`TimeoutError`. With None, it waits indefinitely, even
+while the cluster is unreachable. Canceling a task ends its wait in the same way, but a
+write that was already sent may still be applied.
+
+.. versionadded:: 1.1
+"""
+
+
+# ruff: noqa: ASYNC109 -- the timeouts match those of the blocking client
+# ruff: noqa: ANN401, PYI036 -- arguments and results that are only passed through
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Mapping
+from contextlib import suppress
+from functools import partial
+from typing import Any, Concatenate, ParamSpec, Protocol, Self, TypeVar, cast
+
+from twisted.internet.defer import Deferred
+
+from kvd.client import proxies, recipes, v3
+from kvd.client.background import Call
+from kvd.client.errors import Closed, LockLost
+from kvd.client.v3.messages import Keys
+
+__all__ = [
+    "Client",
+    "Opening",
+    "Lease",
+    "Held",
+    "Stream",
+    "Watch",
+    "Election",
+    "Queue",
+    "Claim",
+    "Counter",
+    "Barrier",
+    "DoubleBarrier",
+    "Entered",
+    "ServiceRegistry",
+    "Registration",
+    "Instances",
+    "Config",
+]
+
+P = ParamSpec("P")
+T = TypeVar("T")
+T_co = TypeVar("T_co", covariant=True)
+R = TypeVar("R", bound="_Resource[Any]")
+
+
+def _call_soon(loop: asyncio.AbstractEventLoop, function: Callable[[], None]) -> None:
+    with suppress(RuntimeError):  # The loop is closed, so nothing is waiting.
+        loop.call_soon_threadsafe(function)
+
+
+async def _run(call: Call[T]) -> T:
+    """Wait until a call completes. Canceling the task abandons it."""
+    loop = asyncio.get_running_loop()
+    completed = loop.create_future()
+
+    def wake() -> None:
+        if not completed.done():
+            completed.set_result(None)
+
+    try:
+        call.submit(partial(_call_soon, loop, wake))
+        await completed
+    except BaseException:
+        call.abandon()
+        raise
+    return call.result()
+
+
+def _request(
+    method: Callable[Concatenate[Any, P], Deferred[T]],
+) -> Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]:
+    """Make a coroutine method with the arguments of a Twisted one."""
+
+    async def request(
+        self: proxies.Proxy[Any], /, *args: P.args, **kwargs: P.kwargs
+    ) -> T:
+        return await _run(self._request(lambda target: method(target, *args, **kwargs)))
+
+    return proxies.describe(request, method)
+
+
+class _Wait(Protocol[T_co]):
+    def __call__(self, timeout: float | None = None) -> Coroutine[Any, Any, T_co]: ...
+
+
+def _wait(method: Callable[[Any], Deferred[T]]) -> _Wait[T]:
+    """Make a coroutine method with a timeout from a Twisted one that has none."""
+
+    async def wait(self: proxies.Proxy[Any], timeout: float | None = None) -> T:
+        return await _run(self._wait(method, timeout))
+
+    return cast(_Wait[T], proxies.describe(wait, method))
+
+
+class _Resource(proxies.Resource[T]):
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        if (call := self._exit(kind)) is not None:
+            await _run(call)
+
+
+class Opening(Coroutine[Any, Any, R]):
+    """
+    A coroutine that acquires something. Use it once, in one of two ways.
+
+    ``async with`` acquires it and releases it. ``await`` only acquires it.
+    """
+
+    def __init__(self, call: Call[R]) -> None:
+        self._coroutine = _run(call)
+        self._is_used = False
+
+    def __await__(self) -> Generator[Any, None, R]:
+        if self._is_used:
+            raise RuntimeError("call the client again for each 'async with' or 'await'")
+        self._is_used = True
+        return self._coroutine.__await__()
+
+    def send(self, value: None) -> Any:
+        return self._coroutine.send(value)
+
+    def throw(self, *error: Any) -> Any:
+        return self._coroutine.throw(*error)
+
+    def close(self) -> None:
+        self._coroutine.close()
+
+    async def __aenter__(self) -> R:
+        self._resource = await self
+        return await self._resource.__aenter__()
+
+    async def __aexit__(self, kind: type[BaseException] | None, *rest: Any) -> None:
+        await self._resource.__aexit__(kind, *rest)
+
+
+class Stream(proxies.BaseStream[T], _Resource[Any]):
+    """
+    An asynchronous iterator for one consumer. It ends when it or its client is closed.
+
+    Leaving ``async with`` closes it, and so does dropping the last reference.
+    """
+
+    async def next(self, timeout: float | None = None) -> T:
+        """
+        Wait for the next item. No item is lost if the wait is canceled or times out.
+
+        :raises kvd.client.Closed: the stream or its client was closed.
+        """
+        return await _run(self._next(timeout))
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> T:
+        try:
+            return await self.next()
+        except Closed:
+            raise StopAsyncIteration from None
+
+
+class Watch(Stream[v3.Change]):
+    """A stream of changes to keys. Create one with :meth:`Client.watch`."""
+
+    start = _wait(v3.Watch.start)
+
+    async def __aenter__(self) -> Self:
+        await self.start()
+        return self
+
+
+class Lease(proxies.BaseLease, _Resource[v3.Lease]):
+    """A lease that is renewed in the background. ``async with`` releases it."""
+
+    async def wait_lost(self, timeout: float | None = None) -> str:
+        """Wait until the lease is lost or released, and return the reason."""
+        return await _run(self._wait(v3.Lease.when_lost, timeout))
+
+    async def release(self) -> None:
+        """Revoke the lease, which deletes its keys."""
+        await _run(self._request(v3.Lease.release))
+
+
+class Held(proxies.BaseHeld[Any], _Resource[Any]):
+    """
+    A lock or leadership that is renewed in the background until it is released.
+
+    ``async with`` releases it. If it is lost in the meantime, the block is canceled as
+    by :func:`!asyncio.timeout`, and raises :class:`~kvd.client.LockLost`.
+    """
+
+    _scope: asyncio.Timeout | None = None
+    _interruption: LockLost | None = None
+
+    async def wait_lost(self, timeout: float | None = None) -> str:
+        """Wait until this is lost or released, and return the reason."""
+        return await _run(self._wait(recipes.Held.when_lost, timeout))
+
+    async def release(self) -> None:
+        """Release it, waiting at most ``Limits.release_seconds`` for the cluster."""
+        await _run(self._request(self._give_up(recipes.Held.release)))
+
+    async def __aenter__(self) -> Self:
+        self._enter()
+        self._scope = await asyncio.timeout(None).__aenter__()
+        on_lost = partial(_call_soon, asyncio.get_running_loop(), self._interrupt)
+        self._session.thread.submit(
+            lambda: self._object.when_lost().addCallback(lambda _: on_lost())
+        )
+        return self
+
+    async def __aexit__(self, kind: type[BaseException] | None, *rest: Any) -> None:
+        lost = self._interruption or self._find_loss()
+        scope, self._scope = cast(asyncio.Timeout, self._scope), None
+        try:
+            await scope.__aexit__(kind, *rest)
+        except TimeoutError:  # The only cancellation was that of _interrupt().
+            kind = None
+        await super().__aexit__(kind)
+        if lost is not None and kind is None:
+            raise lost
+
+    def _interrupt(self) -> None:
+        if self._scope is not None and (lost := self._find_loss()) is not None:
+            self._interruption = lost
+            self._scope.reschedule(0)
+
+
+class Claim(Held):
+    """A claim on a queue item. Releasing it before :meth:`done` returns the item."""
+
+    @property
+    def item(self) -> recipes.Item:
+        """The claimed item."""
+        return cast(recipes.Claim, self._object).item
+
+    async def done(self) -> None:
+        """Remove the item; see :meth:`kvd.client.recipes.Claim.done`."""
+        await _run(self._request(self._give_up(recipes.Claim.done)))
+
+
+class Entered(Held):
+    """A client's participation in one round of a double barrier."""
+
+    @property
+    def round(self) -> int:
+        """A number that is the same for all participants of the round."""
+        return cast(recipes.Entered, self._object).round
+
+    async def leave(self, timeout: float | None = None) -> None:
+        """Leave the barrier, and wait until all participants have left or crashed."""
+        await _run(self._wait(self._give_up(recipes.Entered.leave), timeout))
+
+
+class Election(proxies.Recipe[recipes.Election]):
+    """A leader election. Create one with :meth:`Client.election`."""
+
+    leader = _wait(recipes.Election.leader)
+
+    def campaign(self, name: str, timeout: float | None = None) -> Opening[Held]:
+        """Wait to become the leader under a name. Release the result to resign."""
+        return Opening(self._open(Held, lambda target: target.campaign(name), timeout))
+
+    def observe(self) -> Stream[recipes.Leader | None]:
+        """Return a stream of leaders, starting with the current one."""
+        return Stream(self._session, self._target.observe())
+
+
+class Queue(proxies.Recipe[recipes.Queue]):
+    """An at-least-once work queue. Create one with :meth:`Client.queue`."""
+
+    put = _request(recipes.Queue.put)
+    items = _wait(recipes.Queue.items)
+    failed = _wait(recipes.Queue.failed)
+    discard = _request(recipes.Queue.discard)
+
+    def take(self, timeout: float | None = None) -> Opening[Claim]:
+        """Wait for an item and claim it."""
+        return Opening(self._open(Claim, recipes.Queue.take, timeout))
+
+
+class Counter(proxies.Recipe[recipes.Counter]):
+    """An atomic counter. Create one with :meth:`Client.counter`."""
+
+    value = _request(recipes.Counter.value)
+    add = _request(recipes.Counter.add)
+
+
+class Barrier(proxies.Recipe[recipes.Barrier]):
+    """A barrier that processes wait at. Create one with :meth:`Client.barrier`."""
+
+    block = _wait(recipes.Barrier.block)
+    release = _wait(recipes.Barrier.release)
+    is_blocked = _wait(recipes.Barrier.is_blocked)
+    wait = _wait(recipes.Barrier.wait)
+
+
+class DoubleBarrier(proxies.Recipe[recipes.DoubleBarrier]):
+    """A reusable double barrier. Create one with :meth:`Client.double_barrier`."""
+
+    def enter(self, timeout: float | None = None) -> Opening[Entered]:
+        """Enter, and wait for the other participants."""
+        return Opening(self._open(Entered, recipes.DoubleBarrier.enter, timeout))
+
+
+class Registration(proxies.BaseRegistration, _Resource[recipes.Registration]):
+    """Keeps an instance registered. ``async with`` stops it."""
+
+    wait_lost = _wait(recipes.Registration.when_lost)
+    wait_registered = _wait(recipes.Registration.when_registered)
+    stop = _request(recipes.Registration.stop)
+
+
+class Instances(proxies.BaseInstances, _Resource[Any]):
+    """A live list of a service's instances. ``async with`` closes it."""
+
+    def changes(self) -> Stream[tuple[recipes.Instance, ...]]:
+        """Return a stream of the current list, and the latest one after each change."""
+        return self._snapshots(Stream, lambda instances: instances.now)
+
+
+class ServiceRegistry(proxies.Recipe[recipes.ServiceRegistry]):
+    """A service registry. Create one with :meth:`Client.registry`."""
+
+    def register(
+        self,
+        service: str,
+        instance_id: str,
+        address: str,
+        metadata: Mapping[str, str] | None = None,
+        *,
+        timeout: float | None = None,
+    ) -> Opening[Registration]:
+        """See :meth:`kvd.client.recipes.ServiceRegistry.register`."""
+        start = partial(self._target.register, service, instance_id, address, metadata)
+        return Opening(self._open(Registration, lambda _: start(), timeout))
+
+    def instances(
+        self, service: str, *, timeout: float | None = None
+    ) -> Opening[Instances]:
+        """Load the instances of a service, and keep the list up to date."""
+        make = partial(self._target.instances, service)
+        return Opening(
+            self._open(Instances, lambda _: proxies.start_live(make), timeout)
+        )
+
+
+class Config(proxies.BaseConfig[T], _Resource[Any]):
+    """A live, read-only mapping of settings. ``async with`` closes it."""
+
+    def changes(self) -> Stream[recipes.Settings[T]]:
+        """Return a stream of the current settings, and the latest after each change."""
+        return self._snapshots(Stream, lambda config: config.settings)
+
+
+class Client(proxies.BaseClient):
+    """
+    An asyncio client, with the arguments and errors of :class:`kvd.client.v3.Client`.
+
+    It is not tied to an event loop, so you can create it at import time. In a forked
+    process, it opens new connections. ``async with`` closes it.
+    """
+
+    get = _request(v3.Client.get)
+    range = _request(v3.Client.range)
+    put = _request(v3.Client.put)
+    delete = _request(v3.Client.delete)
+    txn = _request(v3.Client.txn)
+    compact = _request(v3.Client.compact)
+    members = _request(v3.Client.members)
+    call = _request(v3.Client.call)
+
+    election = proxies.recipe_factory(Election, recipes.Election)
+    queue = proxies.recipe_factory(Queue, recipes.Queue)
+    counter = proxies.recipe_factory(Counter, recipes.Counter)
+    barrier = proxies.recipe_factory(Barrier, recipes.Barrier)
+    double_barrier = proxies.recipe_factory(DoubleBarrier, recipes.DoubleBarrier)
+    registry = proxies.recipe_factory(ServiceRegistry, recipes.ServiceRegistry)
+
+    async def scan(self, keys: Keys, *, page: int = 1000) -> AsyncIterator[v3.KeyValue]:
+        """See :meth:`kvd.client.v3.Client.scan`."""
+        for call in self._pages(keys, page):
+            if (listing := await _run(call)) is None:
+                return
+            for kv in listing.kvs:
+                yield kv
+
+    def lease(self, ttl: int) -> Opening[Lease]:
+        """Create a lease of ``ttl`` seconds, and renew it in the background."""
+        return Opening(self._open(Lease, lambda client: client.lease(ttl), None))
+
+    def watch(
+        self,
+        keys: Keys,
+        *,
+        after: int | None = None,
+        previous: bool = False,
+        puts: bool = True,
+        deletes: bool = True,
+        relist: bool = True,
+    ) -> Watch:
+        """
+        Create a watch; see :meth:`kvd.client.v3.Client.watch`.
+
+        Without ``after``, it starts at ``async with`` or with the first iteration.
+        """
+        watch = self._target.watch(
+            keys,
+            after=after,
+            previous=previous,
+            puts=puts,
+            deletes=deletes,
+            relist=relist,
+        )
+        return Watch(self._session, watch)
+
+    def lock(
+        self,
+        path: str,
+        *,
+        timeout: float | None = None,
+        ttl: int = 30,
+        margin_seconds: float | None = None,
+    ) -> Opening[Held]:
+        """
+        Acquire a :class:`~kvd.client.recipes.Lock`, which is not reentrant.
+
+        :param timeout: with 0, ask the cluster, but do not wait for another holder.
+        :raises TimeoutError: the lock was not acquired.
+        """
+        return Opening(self._lock(Held, path, timeout, ttl, margin_seconds))
+
+    def config(
+        self,
+        path: str,
+        decode: Callable[[str], T],
+        *,
+        defaults: Mapping[str, T] | None = None,
+        validate: Callable[[str, T], object] | None = None,
+        timeout: float | None = None,
+    ) -> Opening[Config[T]]:
+        """
+        Load settings and track them; see :class:`~kvd.client.recipes.ConfigWatcher`.
+
+        :param decode: converts a value, as ``str`` or ``json.loads`` does. This and
+            ``validate`` run in the client's thread, and must not block.
+        """
+        options = {"decode": decode, "defaults": defaults, "validate": validate}
+        return Opening(self._config(Config, path, timeout, **options))
+
+    async def sync(self) -> tuple[str, ...]:
+        """Discover the endpoints of all members, and return the updated list."""
+        return await _run(self._request(v3.Client.sync))
+
+    async def close(self) -> None:
+        """
+        Close the client. Calls that are waiting raise :class:`~kvd.client.Closed`.
+
+        Locks and leases that are still held expire after their TTL.
+        """
+        await _run(self._close())
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()

@@ -1,0 +1,226 @@
+"""
+Runs the Twisted client in a background thread, for the blocking and asyncio clients.
+
+Only that thread changes the state of Twisted objects. Other threads reach it through a
+:class:`Call`. ``docs/design/client-wrappers.rst`` explains the design.
+"""
+
+# Twisted leaves Failure and its reactors without annotations:
+# mypy: allow-untyped-calls
+
+from __future__ import annotations
+
+import atexit
+import logging
+import os
+import sys
+import threading
+from collections.abc import Callable
+from functools import cache
+from typing import Any, Final, Generic, TypeVar, cast
+from weakref import WeakSet
+
+import attrs
+from twisted.internet.defer import (
+    CancelledError,
+    Deferred,
+    gatherResults,
+    maybeDeferred,
+)
+from twisted.internet.interfaces import IDelayedCall
+from twisted.logger import ILogObserver, LogEvent, formatEvent, globalLogPublisher
+from twisted.python.failure import Failure
+
+from kvd.base.process.clock import use_monotonic_clock
+from kvd.client import v3
+from kvd.client.errors import Closed
+from kvd.client.private_reactor import PrivateReactor
+from kvd.client.retries import Retries
+
+T = TypeVar("T")
+
+_LOG_LEVELS: Final = {"info": logging.INFO, "warn": logging.WARNING}
+
+
+class ReactorThread:
+    """
+    A private reactor in a daemon thread, which starts with the first call.
+
+    :ivar retries: those of the clients that have made a call; see :meth:`_finish`.
+    """
+
+    def __init__(self) -> None:
+        self.reactor: Final = PrivateReactor()
+        use_monotonic_clock(self.reactor)
+        self.retries: Final[WeakSet[Retries]] = WeakSet()
+        self._pid = os.getpid()
+        self._thread = threading.Thread(target=self._run, name="kvd", daemon=True)
+        self._unstarted = threading.Lock()
+
+    @property
+    def is_inherited(self) -> bool:
+        """True in a forked child, where the thread does not exist."""
+        return self._pid != os.getpid()
+
+    @property
+    def is_current(self) -> bool:
+        """True if this is the calling thread."""
+        return self._thread.ident == threading.get_ident() and not self.is_inherited
+
+    def submit(self, function: Callable[[], object]) -> None:
+        """
+        Run a function in the thread, after those that were submitted before.
+
+        This never blocks, so finalizers may use it. In a forked child, it does nothing.
+        """
+        if self.is_inherited or sys.is_finalizing():
+            return
+        self.reactor.callFromThread(function)
+        if self._unstarted.acquire(blocking=False):
+            self._thread.start()
+
+    def _run(self) -> None:
+        globalLogPublisher.addObserver(cast(ILogObserver, self._forward_log))
+        atexit.register(self._finish)
+        self.reactor.run_forever()
+
+    def _forward_log(self, event: LogEvent) -> None:
+        """Pass the client's messages to :mod:`logging`. Twisted prints failures."""
+        if self.is_current and event.get("log_namespace", "").startswith("kvd."):
+            level = _LOG_LEVELS.get(event["log_level"].name, logging.ERROR)
+            logging.getLogger("kvd.client").log(level, "%s", formatEvent(event))
+
+    def _finish(self) -> None:
+        """At exit, wait for releases in flight, such as those after Ctrl-C."""
+        finished = threading.Event()
+
+        def wait() -> None:
+            releases = [retries.when_released() for retries in self.retries]
+            gatherResults(releases).addBoth(lambda _: finished.set())
+
+        if not self.is_inherited:
+            self.submit(wait)
+            finished.wait()
+
+
+@cache
+def reactor_thread(_pid: int) -> ReactorThread:
+    """
+    Return the thread of a process.
+
+    The cache also keeps a parent's objects from being finalized in a forked child. A
+    process ID detects every fork, whereas C code can bypass ``os.register_at_fork``.
+    """
+    return ReactorThread()
+
+
+@attrs.define(eq=False)
+class Session:
+    """
+    A Twisted client in one process.
+
+    :ivar waits: the pending calls that :meth:`close` cancels.
+    """
+
+    thread: ReactorThread
+    client: v3.Client
+    waits: set[Deferred[Any]] = attrs.field(factory=set, init=False)
+    is_closed: bool = attrs.field(default=False, init=False)
+
+    async def close(self) -> None:
+        """Cancel the waits, let them withdraw their keys, and close the client."""
+        self.is_closed = True
+        for wait in tuple(self.waits):
+            wait.cancel()
+        await self.client.retries.when_released()
+        await self.client.close()
+
+
+@attrs.define(eq=False)
+class Call(Generic[T]):
+    """
+    One operation that runs in the reactor thread for a caller in another thread.
+
+    The operation can succeed just as its caller gives up. The reactor thread decides
+    that race: each result either reaches the caller or goes to ``discard``.
+
+    :param start: starts the operation.
+    :param is_wait: the operation has no time limit of its own, so closing the client
+        cancels it.
+    :param timeout: the seconds after which it is canceled, or None.
+    :param discard: undoes a result that the caller does not take.
+    """
+
+    _session: Session
+    _start: Callable[[], Deferred[T]]
+    _is_wait: bool = False
+    _timeout: float | None = None
+    _discard: Callable[[T], object] = lambda _: None
+    _pending: Deferred[T] | None = attrs.field(default=None, init=False)
+    _timer: IDelayedCall | None = attrs.field(default=None, init=False)
+    _outcome: T | Failure = attrs.field(init=False)
+    _notify: Callable[[], object] = attrs.field(init=False)
+
+    def submit(self, notify: Callable[[], object]) -> None:
+        """
+        Start the operation. ``notify`` runs in the reactor thread when it completes.
+
+        :raises RuntimeError: the caller would wait forever.
+        """
+        if self._timeout is not None and not self._timeout >= 0:
+            raise ValueError(f"timeout must be None or at least 0, not {self._timeout}")
+        if sys.is_finalizing():
+            raise Closed("the interpreter is exiting")
+        if self._session.thread.is_current:
+            raise RuntimeError("a decode or validate function must not use the client")
+        self._notify = notify
+        self._session.thread.submit(self._run)
+
+    def result(self) -> T:
+        """Return the result of the completed operation, or raise its error."""
+        if isinstance(self._outcome, Failure):
+            raise cast(BaseException, self._outcome.value)
+        return self._outcome
+
+    def abandon(self) -> None:
+        """Cancel the operation, or discard its result if it is too late for that."""
+        self._session.thread.submit(self._cancel)
+
+    def _run(self) -> None:
+        session = self._session
+        session.thread.retries.add(session.client.retries)
+        self._pending = pending = maybeDeferred(self._start_unless_closed)
+        if self._is_wait:
+            session.waits.add(pending)
+        if self._timeout is not None:
+            self._timer = session.client.clock.callLater(self._timeout, pending.cancel)
+        pending.addBoth(self._complete)
+
+    def _start_unless_closed(self) -> Deferred[T]:
+        if self._is_wait and self._session.is_closed:
+            raise CancelledError
+        return self._start()
+
+    def _complete(self, outcome: T | Failure) -> None:
+        self._session.waits.discard(self._pending)
+        if self._timer is not None and self._timer.active():
+            self._timer.cancel()
+        if isinstance(outcome, Failure) and outcome.check(CancelledError):
+            outcome = Failure(
+                Closed("the client is closed")
+                if self._session.is_closed
+                else TimeoutError(f"timed out after {self._timeout} seconds")
+            )
+        self._outcome = outcome
+        self._notify()
+
+    def _cancel(self) -> None:
+        pending, self._pending = self._pending, None
+        if pending is not None:
+            self._session.waits.discard(pending)
+            pending.cancel()
+            pending.addCallback(lambda _: self._discard_outcome())
+
+    def _discard_outcome(self) -> None:
+        if not isinstance(self._outcome, Failure):
+            self._discard(self._outcome)

@@ -1,0 +1,87 @@
+"""A reactor that is never installed, and TCP connections that keep it that way."""
+
+# Twisted leaves its reactors and endpoints without annotations:
+# mypy: allow-untyped-calls
+
+from __future__ import annotations
+
+import socket
+from contextlib import suppress
+from typing import Final
+
+import attrs
+from twisted.internet.abstract import isIPAddress, isIPv6Address
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.endpoints import TCP4ClientEndpoint
+from twisted.internet.error import ConnectError, DNSLookupError
+from twisted.internet.interfaces import (
+    IProtocol,
+    IProtocolFactory,
+    IStreamClientEndpoint,
+)
+from twisted.internet.pollreactor import PollReactor
+from twisted.internet.threads import deferToThreadPool
+from zope.interface import implementer
+
+from kvd.base.reactor import Reactor
+
+# A poll does not count the time during which the machine is suspended.
+_POLL_SECONDS_MAX: Final = 1.0
+_CONNECT_SECONDS_MIN: Final = 0.5  # for each address
+
+
+class PrivateReactor(PollReactor):
+    """A reactor based on ``poll``, which leaves no kernel state to a forked child."""
+
+    def run_forever(self) -> None:
+        """Like ``run()``, but without registering as Twisted's global I/O thread."""
+        self.getThreadPool().start()  # for DNS; its threads inherit the daemon flag
+        while True:
+            self.runUntilCurrent()
+            timeout = self.timeout()
+            self.doIteration(timeout and min(timeout, _POLL_SECONDS_MAX))
+
+
+@implementer(IStreamClientEndpoint)
+@attrs.frozen
+class PrivateEndpoint:
+    """
+    Tries a host's addresses in order, and divides the timeout among them.
+
+    This replaces ``HostnameEndpoint``, whose ``LoopingCall`` installs the global
+    reactor.
+    """
+
+    _reactor: Reactor
+    _host: str
+    _port: int
+    _timeout: float
+
+    def connect(self, protocolFactory: IProtocolFactory) -> Deferred[IProtocol]:
+        return Deferred.fromCoroutine(self._connect(protocolFactory))
+
+    async def _connect(self, factory: IProtocolFactory) -> IProtocol:
+        addresses = await self._resolve()
+        share = max(self._timeout / len(addresses), _CONNECT_SECONDS_MIN)
+        # Despite its name, this endpoint accepts IPv6 addresses.
+        *others, last = (
+            TCP4ClientEndpoint(self._reactor, address, self._port, share)
+            for address in addresses
+        )
+        for endpoint in others:
+            with suppress(ConnectError):
+                return await endpoint.connect(factory)
+        return await last.connect(factory)
+
+    async def _resolve(self) -> list[str]:
+        if isIPAddress(self._host) or isIPv6Address(self._host):
+            return [self._host]
+        try:
+            found = await deferToThreadPool(
+                self._reactor,
+                self._reactor.getThreadPool(),
+                lambda: socket.getaddrinfo(self._host, None, type=socket.SOCK_STREAM),
+            )
+        except (OSError, CancelledError):  # Either way, no request was sent.
+            raise DNSLookupError(f"no address for {self._host}") from None
+        return [str(address[0]) for *_, address in found]

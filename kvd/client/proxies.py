@@ -1,0 +1,474 @@
+"""
+The parts of the blocking and asyncio clients that do not wait, and that they share.
+
+A proxy stands for an object of the Twisted client. It reads that object's immutable
+values directly, and builds a :class:`~kvd.client.background.Call` for everything else.
+:mod:`kvd.client.sync` and :mod:`kvd.client.aio` differ in how they wait for a call.
+"""
+
+from __future__ import annotations
+
+import inspect
+import os
+import weakref
+from collections import deque
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
+from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar
+
+import attrs
+from twisted.internet.defer import Deferred, succeed
+
+from kvd.client import recipes, v3
+from kvd.client.background import Call, Session, reactor_thread
+from kvd.client.errors import ClientError, LockLost
+from kvd.client.limits import Limits
+from kvd.client.ownership import Ownership, Waiters, run_shielded
+from kvd.client.stream import Stream
+from kvd.client.tls import TLS
+from kvd.client.v3.messages import Keys
+
+P = ParamSpec("P")
+T = TypeVar("T")
+X = TypeVar("X")
+F = TypeVar("F", bound=Callable[..., object])
+R = TypeVar("R", bound="Resource[Any]")
+Owned = TypeVar("Owned", bound=Ownership)
+Held = TypeVar("Held", bound=recipes.Held)
+Live = TypeVar("Live", bound=recipes.ConfigWatcher[Any] | recipes.Instances)
+AnyRecipe = TypeVar("AnyRecipe", bound="Recipe[Any]")
+
+_INHERITED = "it was created before a fork, and belongs to the parent process"
+
+
+def describe(
+    wrapper: F, original: Callable[..., object], returns: str | None = None
+) -> F:
+    """
+    Name and document a wrapper after a method or class of the Twisted client.
+
+    :param returns: the result type. By default, it is that of the method's Deferred.
+    """
+    package = "v3" if ".v3." in original.__module__ else "recipes"
+    role = "class" if isinstance(original, type) else "meth"
+    wrapper.__name__ = original.__name__
+    wrapper.__doc__ = f"See :{role}:`kvd.client.{package}.{original.__qualname__}`."
+    twisted = inspect.signature(original)
+    parameters = list(inspect.signature(wrapper).parameters.values())
+    if parameters[-1].kind is inspect.Parameter.VAR_KEYWORD:
+        parameters[1:] = list(twisted.parameters.values())[1:]
+    returns = returns or twisted.return_annotation.removeprefix("Deferred[")[:-1]
+    signature = inspect.Signature(parameters, return_annotation=returns)
+    vars(wrapper)["__signature__"] = signature
+    return wrapper
+
+
+class Proxy(Generic[X]):
+    """The base class of proxies for a Twisted object of type ``X``."""
+
+    @property
+    def _session(self) -> Session:
+        raise NotImplementedError
+
+    @property
+    def _target(self) -> X:
+        raise NotImplementedError
+
+    def _request(self, method: Callable[[X], Deferred[T]]) -> Call[T]:
+        """Prepare a call that the client's own limits keep from waiting forever."""
+        return Call(self._session, partial(method, self._target))
+
+    def _wait(
+        self, method: Callable[[X], Deferred[T]], timeout: float | None
+    ) -> Call[T]:
+        """Prepare a call that may wait indefinitely."""
+        return Call(self._session, partial(method, self._target), True, timeout)
+
+    def _open(
+        self, kind: type[R], method: Callable[[X], Deferred[Any]], timeout: float | None
+    ) -> Call[R]:
+        """Prepare a call whose result has to be released, and gets its own proxy."""
+        session, target = self._session, self._target
+
+        def start() -> Deferred[R]:
+            return method(target).addCallback(partial(kind, session))
+
+        return Call(session, start, True, timeout, Resource._dispose_soon)  # noqa: SLF001
+
+
+class BaseClient(Proxy[v3.Client]):
+    """The settings of a client, and its session in each process."""
+
+    def __init__(
+        self,
+        endpoints: Sequence[str],
+        *,
+        tls: TLS | None = None,
+        auth: tuple[str, str] | None = None,
+        namespace: str | bytes = "",
+        limits: Limits | None = None,
+        sync_seconds: float | None = None,
+    ) -> None:
+        self._limits = limits or Limits()
+        self._make_client = partial(
+            v3.Client,
+            endpoints=endpoints,
+            tls=tls,
+            auth=auth,
+            namespace=namespace,
+            limits=limits,
+            sync_seconds=sync_seconds,
+        )
+        self._sessions: dict[int, Session] = {}
+        self._add_session(os.getpid())  # This validates the arguments.
+
+    @property
+    def endpoints(self) -> tuple[str, ...]:
+        """The endpoints, in the order in which the next request will try them."""
+        return self._target.endpoints
+
+    @property
+    def _session(self) -> Session:
+        pid = os.getpid()
+        return self._sessions.get(pid) or self._add_session(pid)
+
+    @property
+    def _target(self) -> v3.Client:
+        return self._session.client
+
+    def _add_session(self, pid: int) -> Session:
+        thread = reactor_thread(pid)
+        session = Session(thread, self._make_client(thread.reactor))
+        return self._sessions.setdefault(pid, session)  # Another thread may have won.
+
+    def _close(self) -> Call[None]:
+        session = self._session
+
+        def start() -> Deferred[None]:
+            return run_shielded(session.close())
+
+        return Call(session, start)
+
+    def _pages(self, keys: Keys, page: int) -> Iterator[Call[v3.Listing | None]]:
+        """Yield a call for each page of a scan. The one after the last returns None."""
+        session = self._session
+        pages = session.client.pages(keys, page)
+
+        async def read() -> v3.Listing | None:
+            return await anext(pages, None)
+
+        while True:
+            yield Call(session, lambda: Deferred.fromCoroutine(read()))
+
+    def _lock(
+        self,
+        kind: type[R],
+        path: str,
+        timeout: float | None,
+        ttl: int,
+        margin_seconds: float | None,
+    ) -> Call[R]:
+        lock = recipes.Lock(self._target, path, ttl=ttl, margin_seconds=margin_seconds)
+        if timeout != 0:
+            return self._open(kind, lambda _: lock.acquire(), timeout)
+
+        def require(held: recipes.Held | None) -> recipes.Held:
+            if held is None:
+                raise TimeoutError(f"another client holds the lock {path!r}")
+            return held
+
+        return self._open(
+            kind,
+            lambda _: lock.try_acquire().addCallback(require),
+            self._limits.request_seconds,
+        )
+
+    def _config(
+        self,
+        kind: type[R],
+        path: str,
+        timeout: float | None,
+        **options: Any,  # noqa: ANN401 -- those of ConfigWatcher
+    ) -> Call[R]:
+        def start(client: v3.Client) -> Deferred[Any]:
+            return start_live(partial(recipes.ConfigWatcher, client, path, **options))
+
+        return self._open(kind, start, timeout)
+
+
+class Recipe(Proxy[X]):
+    """
+    A recipe, all of whose state is in the cluster.
+
+    Each call gets its own Twisted object, so threads and forked processes share none.
+    """
+
+    def __init__(self, client: BaseClient, make: Callable[[v3.Client], X]) -> None:
+        self._client = client
+        self._make = make
+        make(client._target)  # noqa: SLF001 -- This validates the arguments.
+
+    @property
+    def _session(self) -> Session:
+        return self._client._session  # noqa: SLF001
+
+    @property
+    def _target(self) -> X:
+        return self._make(self._session.client)
+
+
+def recipe_factory(
+    kind: type[AnyRecipe], original: Callable[Concatenate[Any, P], object]
+) -> Callable[Concatenate[Any, P], AnyRecipe]:
+    """Make a method of the client that takes the arguments of a Twisted recipe."""
+
+    def create(self: BaseClient, /, *args: P.args, **kwargs: P.kwargs) -> AnyRecipe:
+        return kind(self, lambda client: original(client, *args, **kwargs))
+
+    return describe(create, original, kind.__name__)
+
+
+class Resource(Proxy[X]):
+    """Something that one process has opened or acquired, and has to give up again."""
+
+    def __init__(self, session: Session, target: X) -> None:
+        self._owner = session
+        self._object = target
+
+    @property
+    def _session(self) -> Session:
+        return self._owner
+
+    @property
+    def _target(self) -> X:
+        if self._owner.thread.is_inherited:
+            raise RuntimeError(f"cannot use this {type(self).__name__}: {_INHERITED}")
+        return self._object
+
+    @staticmethod
+    def _dispose(target: X) -> Deferred[None] | None:
+        """Release or close the Twisted object."""
+        raise NotImplementedError
+
+    def _dispose_soon(self) -> None:
+        self._owner.thread.submit(partial(self._dispose, self._object))
+
+    def _exit(self, kind: type[BaseException] | None) -> Call[None] | None:
+        """Prepare the call that ends a ``with`` block, if it can be waited for."""
+        if kind is GeneratorExit or self._owner.thread.is_inherited:
+            self._dispose_soon()  # The garbage collector may be the caller.
+            return None
+        return self._request(lambda target: self._dispose(target) or succeed(None))
+
+
+class BaseOwnership(Resource[Owned]):
+    """A lease, lock, leadership or claim."""
+
+    _loss = ""
+
+    @property
+    def is_held(self) -> bool:
+        """
+        True if you can still rely on it. Once false, this stays false.
+
+        This checks the clock, so it is correct even right after a process pause.
+        """
+        is_inherited = self._owner.thread.is_inherited
+        loss = _INHERITED if is_inherited else self._object.peek_loss()
+        self._loss = self._loss or loss
+        return not self._loss
+
+    @staticmethod
+    def _dispose(target: Owned) -> Deferred[None]:
+        return target.release()
+
+
+class BaseLease(BaseOwnership[v3.Lease]):
+    @property
+    def id(self) -> int:
+        """The lease ID."""
+        return self._object.id
+
+    @property
+    def ttl(self) -> int:
+        """The granted TTL in seconds, which can be longer than the requested one."""
+        return self._object.ttl
+
+
+class BaseHeld(BaseOwnership[Held]):
+    _is_entered = False
+    _is_given_up = False
+
+    @property
+    def token(self) -> int:
+        """The fencing token, which is greater than that of every previous holder."""
+        return self._object.token
+
+    @property
+    def key(self) -> str:
+        """The holder's key. See also :func:`kvd.client.v3.owned`."""
+        return self._object.key
+
+    def _give_up(
+        self, method: Callable[[Held], Deferred[None]]
+    ) -> Callable[[Held], Deferred[None]]:
+        """Record that ``method`` ends the ownership on purpose, which is no loss."""
+        self._is_given_up = True
+        return method
+
+    def _enter(self) -> None:
+        # Two blocks that share one acquisition would not exclude each other.
+        if self._is_entered or self._is_given_up:
+            raise RuntimeError("acquire the lock again for each 'with' block")
+        self._is_entered = True
+        if (lost := self._find_loss()) is not None:
+            self._dispose_soon()
+            raise lost
+
+    def _find_loss(self) -> LockLost | None:
+        if self._is_given_up or self.is_held:
+            return None
+        return LockLost(f"{self.key} was lost: {self._loss}")
+
+
+class BaseRegistration(Resource[recipes.Registration]):
+    @property
+    def instance(self) -> recipes.Instance:
+        """The registered instance."""
+        return self._object.instance
+
+    @property
+    def is_registered(self) -> bool:
+        """True if the instance is registered, as far as this process knows."""
+        return self._target.is_registered
+
+    @staticmethod
+    def _dispose(target: recipes.Registration) -> Deferred[None]:
+        return target.stop()
+
+
+class Closable(Resource[X]):
+    """A resource that only delivers data, so it is closed once it is unreachable."""
+
+    def __init__(self, session: Session, target: X) -> None:
+        super().__init__(session, target)
+        close = partial(self._dispose, target)
+        weakref.finalize(self, session.thread.submit, close).atexit = False
+
+    def close(self) -> None:
+        """Stop receiving changes. This does not wait, so any thread may call it."""
+        self._dispose_soon()
+
+    @staticmethod
+    def _dispose(target: Any) -> None:  # noqa: ANN401 -- anything with close()
+        target.close()
+
+
+class BaseStream(Closable[Stream[T]]):
+    def __init__(self, session: Session, target: Stream[T]) -> None:
+        super().__init__(session, target)
+        # Items that arrived just as their caller gave up. Only the reactor uses this.
+        self._unread: deque[T] = deque()
+
+    def _next(self, timeout: float | None) -> Call[T]:
+        stream, unread = self._target, self._unread
+
+        def start() -> Deferred[T]:
+            return succeed(unread.popleft()) if unread else stream.next()
+
+        return Call(self._session, start, True, timeout, unread.appendleft)
+
+
+@attrs.define(eq=False, repr=False)
+class Tracked(Generic[Live]):
+    """A live directory, and a count of its changes."""
+
+    directory: Live = attrs.field(init=False)
+    changes: int = 0
+    waiters: Waiters[None] = attrs.field(factory=Waiters)
+    is_closed: bool = False
+
+    def on_change(self, *_: object) -> None:
+        """Wake the streams that wait for a change."""
+        self.changes += 1
+        self.waiters.fire(None)
+
+    def close(self) -> None:
+        """Close the directory and its streams."""
+        self.is_closed = True
+        self.directory.close()
+        self.waiters.fire(None)
+
+
+def start_live(make: Callable[..., Live]) -> Deferred[Tracked[Live]]:
+    """Start a live directory, which ``make`` builds from a ``changed`` callback."""
+    tracked: Tracked[Live] = Tracked()
+    tracked.directory = make(changed=tracked.on_change)
+    return tracked.directory.start().addCallback(lambda _: tracked)
+
+
+@attrs.define(eq=False, repr=False)
+class _Snapshots(Stream[T]):
+    """The current state of a live directory, and then the latest one after a change."""
+
+    _tracked: Tracked[Any]
+    _read: Callable[[], T]
+    _seen: int = -1
+
+    def next(self) -> Deferred[T]:
+        return self._until_closed(self._next())
+
+    def _is_closed(self) -> bool:
+        return self._closed or self._tracked.is_closed
+
+    async def _next(self) -> T:
+        self._check_open()
+        while self._seen == self._tracked.changes:
+            await self._tracked.waiters.add()
+            self._check_open()
+        self._seen = self._tracked.changes
+        return self._read()
+
+
+class BaseLive(Closable[Tracked[Live]]):
+    @property
+    def age_seconds(self) -> float:
+        """The seconds since the data was last known to be current."""
+        return self._target.directory.age_seconds
+
+    @property
+    def problem(self) -> ClientError | None:
+        """The error that currently prevents updates, or None."""
+        return self._target.directory.problem
+
+    def _snapshots(self, kind: type[R], read: Callable[[Self], object]) -> R:
+        # The stream refers to this proxy, which therefore stays open.
+        return kind(self._session, _Snapshots(self._target, partial(read, self)))
+
+
+class BaseInstances(BaseLive[recipes.Instances]):
+    @property
+    def now(self) -> tuple[recipes.Instance, ...]:
+        """The current instances, sorted by ID."""
+        return self._target.directory.now
+
+
+class BaseConfig(BaseLive[recipes.ConfigWatcher[T]], Mapping[str, T]):
+    @property
+    def settings(self) -> recipes.Settings[T]:
+        """An immutable snapshot. Use it to read several values consistently."""
+        return self._target.directory.settings
+
+    @property
+    def rejected(self) -> Mapping[str, str]:
+        """The settings whose stored value is invalid, with the reason for each."""
+        return self._target.directory.rejected
+
+    def __getitem__(self, name: str) -> T:
+        return self.settings.values[name]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self.settings.values)
+
+    def __len__(self) -> int:
+        return len(self.settings.values)

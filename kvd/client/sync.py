@@ -1,0 +1,395 @@
+"""
+A blocking client for the v3 API of kvd and etcd, for scripts and threaded programs.
+
+Conditions, operations and results are in :mod:`kvd.client.v3`, and the general errors
+are in :mod:`kvd.client`. A method with a ``timeout`` waits for at most that many
+seconds, and then raises :exc:`TimeoutError`. With None, it waits indefinitely, even
+while the cluster is unreachable.
+
+.. versionadded:: 1.1
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Iterator, Mapping
+from functools import partial
+from typing import Any, Concatenate, ParamSpec, Protocol, Self, TypeVar, cast
+
+from twisted.internet.defer import Deferred
+
+from kvd.client import proxies, recipes, v3
+from kvd.client.background import Call
+from kvd.client.errors import Closed
+from kvd.client.v3.messages import Keys
+
+__all__ = [
+    "Client",
+    "Lease",
+    "Held",
+    "Stream",
+    "Election",
+    "Queue",
+    "Claim",
+    "Counter",
+    "Barrier",
+    "DoubleBarrier",
+    "Entered",
+    "ServiceRegistry",
+    "Registration",
+    "Instances",
+    "Config",
+]
+
+P = ParamSpec("P")
+T = TypeVar("T")
+T_co = TypeVar("T_co", covariant=True)
+
+
+def _run(call: Call[T]) -> T:
+    """Block until a call completes. An exception such as Ctrl-C abandons it."""
+    completed = threading.Lock()
+    completed.acquire()
+    try:
+        call.submit(completed.release)
+        completed.acquire()
+        return call.result()
+    except BaseException:
+        call.abandon()
+        raise
+
+
+def _request(
+    method: Callable[Concatenate[Any, P], Deferred[T]],
+) -> Callable[Concatenate[Any, P], T]:
+    """Make a blocking method with the arguments of a Twisted one."""
+
+    def request(self: proxies.Proxy[Any], /, *args: P.args, **kwargs: P.kwargs) -> T:
+        return _run(self._request(lambda target: method(target, *args, **kwargs)))
+
+    return proxies.describe(request, method)
+
+
+class _Wait(Protocol[T_co]):
+    def __call__(self, timeout: float | None = None) -> T_co: ...
+
+
+def _wait(method: Callable[[Any], Deferred[T]]) -> _Wait[T]:
+    """Make a blocking method with a timeout from a Twisted one without arguments."""
+
+    def wait(self: proxies.Proxy[Any], timeout: float | None = None) -> T:
+        return _run(self._wait(method, timeout))
+
+    return cast(_Wait[T], proxies.describe(wait, method))
+
+
+class _Resource(proxies.Resource[T]):
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        if (call := self._exit(kind)) is not None:
+            _run(call)
+
+
+class Stream(proxies.BaseStream[T], _Resource[Any]):
+    """
+    An iterator over changes, for one consumer. It ends when it or its client is closed.
+
+    Leaving a ``with`` block closes it, and so does dropping the last reference.
+    """
+
+    def next(self, timeout: float | None = None) -> T:
+        """
+        Wait for the next item. No item is lost if the wait is interrupted or times out.
+
+        :raises kvd.client.Closed: the stream or its client was closed.
+        """
+        return _run(self._next(timeout))
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> T:
+        try:
+            return self.next()
+        except Closed:
+            raise StopIteration from None
+
+
+class Lease(proxies.BaseLease, _Resource[v3.Lease]):
+    """A lease that is renewed in the background. A ``with`` block releases it."""
+
+    def wait_lost(self, timeout: float | None = None) -> str:
+        """Wait until the lease is lost or released, and return the reason."""
+        return _run(self._wait(v3.Lease.when_lost, timeout))
+
+    def release(self) -> None:
+        """Revoke the lease, which deletes its keys."""
+        _run(self._request(v3.Lease.release))
+
+
+class Held(proxies.BaseHeld[Any], _Resource[Any]):
+    """
+    A lock or leadership that is renewed in the background until it is released.
+
+    A ``with`` block releases it. If it was lost in the meantime, the end of the block
+    raises :class:`~kvd.client.LockLost`. Nothing interrupts the block itself, so long
+    work should check :attr:`is_held`.
+    """
+
+    def wait_lost(self, timeout: float | None = None) -> str:
+        """Wait until this is lost or released, and return the reason."""
+        return _run(self._wait(recipes.Held.when_lost, timeout))
+
+    def release(self) -> None:
+        """Release it, waiting at most ``Limits.release_seconds`` for the cluster."""
+        _run(self._request(self._give_up(recipes.Held.release)))
+
+    def __enter__(self) -> Self:
+        self._enter()
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        lost = self._find_loss()
+        super().__exit__(kind)
+        if lost is not None and kind is None:
+            raise lost
+
+
+class Claim(Held):
+    """A claim on a queue item. Releasing it before :meth:`done` returns the item."""
+
+    @property
+    def item(self) -> recipes.Item:
+        """The claimed item."""
+        return cast(recipes.Claim, self._object).item
+
+    def done(self) -> None:
+        """Remove the item; see :meth:`kvd.client.recipes.Claim.done`."""
+        _run(self._request(self._give_up(recipes.Claim.done)))
+
+
+class Entered(Held):
+    """A client's participation in one round of a double barrier."""
+
+    @property
+    def round(self) -> int:
+        """A number that is the same for all participants of the round."""
+        return cast(recipes.Entered, self._object).round
+
+    def leave(self, timeout: float | None = None) -> None:
+        """Leave the barrier, and wait until all participants have left or crashed."""
+        _run(self._wait(self._give_up(recipes.Entered.leave), timeout))
+
+
+class Election(proxies.Recipe[recipes.Election]):
+    """A leader election. Create one with :meth:`Client.election`."""
+
+    leader = _wait(recipes.Election.leader)
+
+    def campaign(self, name: str, timeout: float | None = None) -> Held:
+        """Wait to become the leader under a name. Release the result to resign."""
+        return _run(self._open(Held, lambda target: target.campaign(name), timeout))
+
+    def observe(self) -> Stream[recipes.Leader | None]:
+        """Return a stream of leaders, starting with the current one."""
+        return Stream(self._session, self._target.observe())
+
+
+class Queue(proxies.Recipe[recipes.Queue]):
+    """An at-least-once work queue. Create one with :meth:`Client.queue`."""
+
+    put = _request(recipes.Queue.put)
+    items = _wait(recipes.Queue.items)
+    failed = _wait(recipes.Queue.failed)
+    discard = _request(recipes.Queue.discard)
+
+    def take(self, timeout: float | None = None) -> Claim:
+        """Wait for an item and claim it."""
+        return _run(self._open(Claim, recipes.Queue.take, timeout))
+
+
+class Counter(proxies.Recipe[recipes.Counter]):
+    """An atomic counter. Create one with :meth:`Client.counter`."""
+
+    value = _request(recipes.Counter.value)
+    add = _request(recipes.Counter.add)
+
+
+class Barrier(proxies.Recipe[recipes.Barrier]):
+    """A barrier that processes wait at. Create one with :meth:`Client.barrier`."""
+
+    block = _wait(recipes.Barrier.block)
+    release = _wait(recipes.Barrier.release)
+    is_blocked = _wait(recipes.Barrier.is_blocked)
+    wait = _wait(recipes.Barrier.wait)
+
+
+class DoubleBarrier(proxies.Recipe[recipes.DoubleBarrier]):
+    """A reusable double barrier. Create one with :meth:`Client.double_barrier`."""
+
+    def enter(self, timeout: float | None = None) -> Entered:
+        """Enter, and wait for the other participants."""
+        return _run(self._open(Entered, recipes.DoubleBarrier.enter, timeout))
+
+
+class Registration(proxies.BaseRegistration, _Resource[recipes.Registration]):
+    """Keeps an instance registered. A ``with`` block stops it."""
+
+    wait_lost = _wait(recipes.Registration.when_lost)
+    wait_registered = _wait(recipes.Registration.when_registered)
+    stop = _request(recipes.Registration.stop)
+
+
+class Instances(proxies.BaseInstances, _Resource[Any]):
+    """A live list of a service's instances. A ``with`` block closes it."""
+
+    def changes(self) -> Stream[tuple[recipes.Instance, ...]]:
+        """Return a stream of the current list, and the latest one after each change."""
+        return self._snapshots(Stream, lambda instances: instances.now)
+
+
+class ServiceRegistry(proxies.Recipe[recipes.ServiceRegistry]):
+    """A service registry. Create one with :meth:`Client.registry`."""
+
+    def register(
+        self,
+        service: str,
+        instance_id: str,
+        address: str,
+        metadata: Mapping[str, str] | None = None,
+        *,
+        timeout: float | None = None,
+    ) -> Registration:
+        """See :meth:`kvd.client.recipes.ServiceRegistry.register`."""
+        start = partial(self._target.register, service, instance_id, address, metadata)
+        return _run(self._open(Registration, lambda _: start(), timeout))
+
+    def instances(self, service: str, *, timeout: float | None = None) -> Instances:
+        """Load the instances of a service, and keep the list up to date."""
+        make = partial(self._target.instances, service)
+        return _run(self._open(Instances, lambda _: proxies.start_live(make), timeout))
+
+
+class Config(proxies.BaseConfig[T], _Resource[Any]):
+    """A live, read-only mapping of settings. A ``with`` block closes it."""
+
+    def changes(self) -> Stream[recipes.Settings[T]]:
+        """Return a stream of the current settings, and the latest after each change."""
+        return self._snapshots(Stream, lambda config: config.settings)
+
+
+class Client(proxies.BaseClient):
+    """
+    A blocking client, with the arguments and errors of :class:`kvd.client.v3.Client`.
+
+    Any number of threads may share it. In a forked process, it opens new connections.
+    A ``with`` block closes it.
+    """
+
+    get = _request(v3.Client.get)
+    range = _request(v3.Client.range)
+    put = _request(v3.Client.put)
+    delete = _request(v3.Client.delete)
+    txn = _request(v3.Client.txn)
+    compact = _request(v3.Client.compact)
+    members = _request(v3.Client.members)
+    call = _request(v3.Client.call)
+
+    election = proxies.recipe_factory(Election, recipes.Election)
+    queue = proxies.recipe_factory(Queue, recipes.Queue)
+    counter = proxies.recipe_factory(Counter, recipes.Counter)
+    barrier = proxies.recipe_factory(Barrier, recipes.Barrier)
+    double_barrier = proxies.recipe_factory(DoubleBarrier, recipes.DoubleBarrier)
+    registry = proxies.recipe_factory(ServiceRegistry, recipes.ServiceRegistry)
+
+    def scan(self, keys: Keys, *, page: int = 1000) -> Iterator[v3.KeyValue]:
+        """See :meth:`kvd.client.v3.Client.scan`."""
+        for call in self._pages(keys, page):
+            if (listing := _run(call)) is None:
+                return
+            yield from listing.kvs
+
+    def lease(self, ttl: int) -> Lease:
+        """Create a lease of ``ttl`` seconds, and renew it in the background."""
+        return _run(self._open(Lease, lambda client: client.lease(ttl), None))
+
+    def watch(
+        self,
+        keys: Keys,
+        *,
+        after: int | None = None,
+        previous: bool = False,
+        puts: bool = True,
+        deletes: bool = True,
+        relist: bool = True,
+        timeout: float | None = None,
+    ) -> Stream[v3.Change]:
+        """
+        Start a watch; see :meth:`kvd.client.v3.Client.watch`.
+
+        :param timeout: limits only the start, not the wait for changes.
+        """
+        watch = self._target.watch(
+            keys,
+            after=after,
+            previous=previous,
+            puts=puts,
+            deletes=deletes,
+            relist=relist,
+        )
+        _run(self._wait(lambda _: watch.start(), timeout))
+        return Stream(self._session, watch)
+
+    def lock(
+        self,
+        path: str,
+        *,
+        timeout: float | None = None,
+        ttl: int = 30,
+        margin_seconds: float | None = None,
+    ) -> Held:
+        """
+        Acquire a :class:`~kvd.client.recipes.Lock`, which is not reentrant.
+
+        :param timeout: with 0, ask the cluster, but do not wait for another holder.
+        :raises TimeoutError: the lock was not acquired.
+        """
+        return _run(self._lock(Held, path, timeout, ttl, margin_seconds))
+
+    def config(
+        self,
+        path: str,
+        decode: Callable[[str], T],
+        *,
+        defaults: Mapping[str, T] | None = None,
+        validate: Callable[[str, T], object] | None = None,
+        timeout: float | None = None,
+    ) -> Config[T]:
+        """
+        Load settings and track them; see :class:`~kvd.client.recipes.ConfigWatcher`.
+
+        :param decode: converts a value, as ``str`` or ``json.loads`` does. This and
+            ``validate`` run in the client's thread, and must not block.
+        """
+        options = {"decode": decode, "defaults": defaults, "validate": validate}
+        return _run(self._config(Config, path, timeout, **options))
+
+    def sync(self) -> tuple[str, ...]:
+        """Discover the endpoints of all members, and return the updated list."""
+        return _run(self._request(v3.Client.sync))
+
+    def close(self) -> None:
+        """
+        Close the client. Calls that are waiting raise :class:`~kvd.client.Closed`.
+
+        Locks and leases that are still held expire after their TTL.
+        """
+        _run(self._close())
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()

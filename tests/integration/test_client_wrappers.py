@@ -1,0 +1,544 @@
+"""Tests the blocking and asyncio clients against a real member."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import inspect
+import json
+import signal
+import socket
+import subprocess
+import sys
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+
+import pytest
+import uvloop
+
+from kvd.client import Closed, CompareFailed, LockLost, NoResponse, aio, sync
+from kvd.client.v3 import Get, Put, absent, owned, prefix
+from tests.integration.secure import CertificateDirectory, secure_port, tls_cluster
+from tests.polling import WAIT_TIMEOUT_SECONDS, until
+from tests.servers import HOST, free_ports, kill_all, start_all
+
+WAIT = WAIT_TIMEOUT_SECONDS
+FOREVER = 3600  # a TTL that no test outlasts, so that a leaked key fails the test
+
+
+@pytest.fixture(scope="module")
+def certificates(tmp_path_factory):
+    return CertificateDirectory(tmp_path_factory.mktemp("certificates"))
+
+
+@pytest.fixture(scope="module")
+def member(tmp_path_factory, certificates):
+    servers = tls_cluster(tmp_path_factory.mktemp("member"), certificates, 1)
+    try:
+        start_all(servers)
+        yield servers[0]
+    finally:
+        kill_all(servers)
+
+
+@pytest.fixture
+def settings(member, request):
+    return {"endpoints": [member.url], "namespace": f"{request.node.name}:"}
+
+
+@pytest.fixture
+def client(settings):
+    with sync.Client(**settings) as made:
+        yield made
+
+
+@pytest.fixture
+def run(settings):
+    """Run a coroutine function with an asyncio client that shares ``client``'s keys."""
+
+    def run(main, runner=asyncio.run):
+        async def with_client():
+            async with asyncio.timeout(WAIT), aio.Client(**settings) as made:
+                await main(made)
+
+        runner(with_client())
+
+    return run
+
+
+@pytest.fixture
+def script(settings):
+    """Start a program that has a blocking client, which shares ``client``'s keys."""
+    processes = []
+
+    def start(text):
+        head = (
+            "import os, sys\nfrom kvd.client.sync import Client\n"
+            f"client = Client(**{settings!r})\n"
+        )
+        command = [sys.executable, "-uc", head + inspect.cleandoc(text)]
+        pipe = subprocess.PIPE
+        processes.append(subprocess.Popen(command, stdout=pipe, stderr=pipe, text=True))
+        return processes[-1]
+
+    yield start
+    for process in processes:
+        process.kill()
+        process.communicate()
+
+
+def output(process):
+    stdout, stderr = process.communicate(timeout=WAIT)
+    assert (process.returncode, stderr) == (0, "")
+    return stdout.splitlines()
+
+
+def contenders(client, lock="lock"):
+    return client.range(prefix(f"{lock}/")).count
+
+
+def open_watches(client):
+    return len(client._target._failover._long_polls)
+
+
+def revoke(client, held):
+    client.call("lease/revoke", {"ID": client.get(held.key).lease})
+
+
+@contextmanager
+def stalled(client):
+    """Keep the reactor thread from running, as in a paused process."""
+    is_stalled, resume = threading.Event(), threading.Event()
+    client._session.thread.submit(lambda: (is_stalled.set(), resume.wait()))
+    is_stalled.wait()
+    try:
+        yield
+    finally:
+        resume.set()
+
+
+# -- The API ---------------------------------------------------------------------------
+
+
+def test_blocking_and_asyncio_clients_have_the_same_methods():
+    assert set(aio.__all__) - set(sync.__all__) == {"Opening", "Watch"}
+    for name in sync.__all__:
+        blocking, asynchronous = (
+            {item for item in dir(getattr(module, name)) if item[0] != "_"}
+            for module in (sync, aio)
+        )
+        assert blocking == asynchronous, name
+
+
+def test_blocking_client_offers_keys_transactions_leases_and_watches(client):
+    watch = client.watch(prefix("k"))
+    with client.lease(FOREVER) as lease:
+        revision = client.put("k1", "a", lease=lease)
+        done = client.txn(then=[Put("k2", "b", lease=lease), Get("k1")])
+        assert done.results[1].kvs[0].lease == lease.id
+        assert [kv.text for kv in client.scan(prefix("k"), page=1)] == ["a", "b"]
+        with pytest.raises(CompareFailed):
+            client.put("k1", "b", when=[absent("k1")])
+    assert (lease.is_held, client.get("k2")) == (False, None)
+    assert next(watch).revision == revision
+    assert [len(next(watch).events) for _ in range(2)] == [1, 2]
+    with pytest.raises(TimeoutError):
+        watch.next(timeout=0)
+    watch.close()
+    assert list(watch) == []
+
+
+def test_blocking_client_offers_every_recipe(client):
+    assert (client.counter("n").add(5), client.counter("n").value()) == (5, 5)
+    queue = client.queue("queue", ttl=FOREVER)
+    queue.put("sweep")
+    with queue.take() as claim:
+        assert (claim.item.text, claim.item.attempts) == ("sweep", 1)
+    with queue.take() as claim:
+        claim.done()
+    assert (claim.item.attempts, queue.items()) == (2, ())
+    barrier = client.barrier("barrier")
+    barrier.block()
+    with pytest.raises(TimeoutError):
+        barrier.wait(timeout=0.01)
+    barrier.release()
+    barrier.wait()
+    client.double_barrier("double", 1).enter().leave()
+    election = client.election("election")
+    with election.observe() as leaders:
+        assert next(leaders) is None
+        with election.campaign("ann") as held:
+            assert next(leaders) == election.leader()
+            assert election.leader().token == held.token
+        assert next(leaders) is None
+    registry = client.registry()
+    with registry.instances("web") as instances:
+        lists = instances.changes()
+        assert next(lists) == ()
+        with registry.register("web", "1", "host:80") as registration:
+            assert next(lists) == (registration.instance,) == instances.now
+        assert next(lists) == ()
+    assert list(lists) == []
+    with client.config("config", json.loads, defaults={"size": 1}) as config:
+        changes = config.changes()
+        assert next(changes).values == {"size": 1}
+        client.put("config/bad", "{")
+        client.put("config/size", "2")
+        assert next(changes).values == dict(config) == {"size": 2}
+        assert list(config.rejected) == ["bad"]
+
+
+@pytest.mark.parametrize("runner", [asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
+def test_asyncio_client_offers_keys_watches_and_every_recipe(run, runner):
+    async def main(client):
+        async with client.watch(prefix("k")) as watch, client.lease(FOREVER) as lease:
+            await asyncio.gather(
+                *(client.put(f"k{n}", "", lease=lease) for n in (1, 2))
+            )
+            names = [kv.name async for kv in client.scan(prefix("k"), page=1)]
+            async for change in watch:
+                names.remove(change.events[0].kv.name)
+                if not names:
+                    watch.close()
+        assert await client.get("k1") is None
+        async with client.lock("lock") as held:
+            await client.put("guarded", "", when=[owned(held)])
+        assert await client.counter("n").add(5) == 5
+        queue = client.queue("queue")
+        taking = asyncio.create_task(queue.take())
+        await queue.put("sweep")
+        async with await taking as claim:
+            await claim.done()
+            assert await queue.items() == ()  # Completing a claim does not cancel.
+        await client.barrier("barrier").wait()
+        await (await client.double_barrier("double", 1).enter()).leave()
+        async with client.election("election").campaign("ann"):
+            assert (await anext(client.election("election").observe())).name == "ann"
+        registry = client.registry()
+        async with (
+            registry.register("web", "1", "h:1"),
+            registry.instances("web") as web,
+        ):
+            assert [instance.id for instance in web.now] == ["1"]
+        async with client.config("config", int) as config:
+            await client.put("config/size", "2")
+            async for _ in config.changes():
+                if config.get("size") == 2:
+                    break
+
+    run(main, runner)
+
+
+def test_one_asyncio_client_serves_several_event_loops(settings):
+    client = aio.Client(**settings)
+    asyncio.run(client.put("k", "v"))
+    assert uvloop.run(client.get("k")).text == "v"
+    asyncio.run(client.close())
+
+
+def test_blocking_client_fails_over_and_logs_an_unreachable_cluster(member, caplog):
+    dead = f"http://{HOST}:{free_ports(1)[0]}"
+    with sync.Client([dead, member.url]) as client:
+        assert client.get("absent") is None
+    with sync.Client([dead]) as client:
+        with pytest.raises(NoResponse):
+            client.get("absent")
+        with ThreadPoolExecutor() as pool:
+            waiting = pool.submit(client.lock, "lock")
+            until(lambda: "the cluster is not responding" in caplog.text)
+            client.close()
+            assert isinstance(waiting.exception(), Closed)
+
+
+def test_blocking_client_tries_each_address_of_a_host_name(member, monkeypatch):
+    def getaddrinfo(host, *arguments, **options):
+        if host == "unknown":
+            raise socket.gaierror
+        hosts = ("::1", "127.0.0.2", HOST) if host == "member" else (host,)
+        return [item for one in hosts for item in real(one, *arguments, **options)]
+
+    real = socket.getaddrinfo
+    monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
+    with sync.Client(["unknown:1", f"member:{member.port}"]) as client:
+        assert client.put("by name", "v")
+
+
+def test_mistakes_raise_in_the_calling_thread(client):
+    with pytest.raises(TypeError, match="str or bytes"):
+        client.put("k", 1)
+    with pytest.raises(ValueError, match="timeout"):
+        client.lock("lock", timeout=-1)
+    with pytest.raises(ValueError, match="ttl"):
+        client.queue("queue", ttl=0)
+    client.put("config/a", "1")
+    config = client.config("config", client.get)  # This would deadlock.
+    assert "must not use the client" in config.rejected["a"]
+
+
+def test_certificate_or_password_identifies_the_user_without_a_global_reactor(
+    member, certificates, script
+):
+    process = script(f"""
+        from twisted.python import threadable
+        from kvd.client import TLS, RequestRejected
+
+        def connect(name, **options):
+            files = {certificates.file("")!r} + "/"
+            tls = TLS.from_files(
+                ca_file=files + "ca.pem",
+                cert_file=files + f"client-{{name}}.pem",
+                key_file=files + f"client-{{name}}.key",
+            )
+            return Client(["https://{HOST}:{secure_port(member)}"], tls=tls, **options)
+
+        root = connect("root")
+        root.call("auth/user/add", {{"name": "root", "password": "secret"}})
+        root.call("auth/user/grant", {{"user": "root", "role": "root"}})
+        root.call("auth/enable", {{}})
+        try:
+            with root.watch("k") as watch, root.lock("lock"):
+                root.put("k", "by certificate")
+                print(next(watch).events[0].kv.text)
+            print(connect("anna", auth=("root", "secret")).delete("k"))
+            for stranger in (connect("anna"), client):
+                try:
+                    stranger.get("k")
+                except RequestRejected as problem:
+                    print(problem.message)
+        finally:
+            root.call("auth/disable", {{}})
+        print("twisted.internet.reactor" in sys.modules, threadable.ioThread)
+    """)
+    by_certificate, by_password, denied, anonymous, reactor = output(process)
+    assert (by_certificate, by_password) == ("by certificate", "1")
+    assert "permission denied" in denied
+    assert "user name is empty" in anonymous
+    assert reactor == "False None"
+
+
+# -- Timeouts, cancellation and Ctrl-C -------------------------------------------------
+
+
+@pytest.mark.parametrize("timeout", [0, 0.1])
+def test_lock_timeout_raises_and_leaves_the_queue(client, timeout):
+    with client.lock("lock", timeout=0):
+        with pytest.raises(TimeoutError):
+            client.lock("lock", timeout=timeout, ttl=FOREVER)
+        until(lambda: contenders(client) == 1)
+
+
+def test_one_acquisition_cannot_serve_two_blocks(client, run):
+    held = client.lock("lock")
+    with held, pytest.raises(RuntimeError, match="again"), held:
+        pass
+
+    async def main(client):
+        lock = client.lock("lock")
+        async with lock:
+            with pytest.raises(RuntimeError, match="again"):
+                await lock.__aenter__()
+
+    run(main)
+
+
+def test_asyncio_timeout_withdraws_a_waiting_lock_before_the_client_closes(client, run):
+    async def main(other):
+        with pytest.raises(TimeoutError):
+            async with asyncio.timeout(None) as scope:
+                loop = asyncio.get_running_loop()
+                threading.Thread(target=expire, args=(scope, loop)).start()
+                await other.lock("lock", ttl=FOREVER)
+
+    def expire(scope, loop):
+        until(lambda: contenders(client) == 2)
+        loop.call_soon_threadsafe(scope.reschedule, 0)
+
+    with client.lock("lock"):
+        run(main)
+        assert contenders(client) == 1
+
+
+def test_lock_is_released_if_its_task_is_canceled_at_any_moment(client, run):
+    async def hold(other):
+        async with other.lock("lock", ttl=FOREVER):
+            await asyncio.Future()
+
+    async def main(other):
+        for step in range(25):
+            task = asyncio.create_task(hold(other))
+            await asyncio.sleep(step / 2000)
+            task.cancel()
+            await asyncio.wait([task])
+            assert task.cancelled()
+
+    run(main)
+    assert contenders(client) == 0
+
+
+def test_results_that_arrive_as_their_task_is_canceled_are_not_lost(client, run):
+    async def cancel_after(other, waiting, trigger):
+        task = asyncio.create_task(waiting)
+        await asyncio.sleep(0)
+        # The event loop is blocked, so the call completes without waking its task.
+        trigger()
+        client.get("k")  # The reactor thread has started the call by now.
+        until(lambda: not other._session.waits)
+        task.cancel()
+        await asyncio.wait([task])
+        assert task.cancelled()
+
+    async def main(other):
+        held = client.lock("lock")
+        await cancel_after(other, other.lock("lock", ttl=FOREVER), held.release)
+        until(lambda: contenders(client) == 0)
+        async with other.watch("k") as watch:
+            await cancel_after(other, watch.next(), lambda: client.put("k", "first"))
+            client.put("k", "second")
+            assert (await watch.next()).events[0].kv.text == "first"
+
+    run(main)
+
+
+def test_ctrl_c_releases_held_locks_and_withdraws_waiting_ones(client, script):
+    with client.lock("busy"):
+        process = script(f"""
+            with client.lock("lock", ttl={FOREVER}):
+                client.lock("busy", ttl={FOREVER})
+        """)
+        until(lambda: contenders(client, "busy") == 2)
+        process.send_signal(signal.SIGINT)
+        assert process.communicate(timeout=WAIT)[1].endswith("KeyboardInterrupt\n")
+        assert (contenders(client), contenders(client, "busy")) == (0, 1)
+
+
+# -- Threads, processes and exit -------------------------------------------------------
+
+
+def test_threads_that_share_a_client_exclude_each_other(client):
+    def increment(number):
+        with client.lock("lock") as held:
+            kv = client.get("count")
+            client.put("count", str(int(kv.text) + 1))
+        client.put(f"own/{number}", str(number))
+        assert client.get(f"own/{number}").text == str(number)
+        return held.token
+
+    client.put("count", "0")
+    with ThreadPoolExecutor(12) as pool:
+        tokens = set(pool.map(increment, range(36)))
+    assert (client.get("count").text, len(tokens)) == ("36", 36)
+
+
+def test_forked_child_reconnects_and_cannot_use_what_the_parent_holds(script):
+    process = script("""
+        import multiprocessing, threading, warnings
+        warnings.simplefilter("ignore", DeprecationWarning)  # fork with threads
+
+        counter = client.counter("n")
+        print("threads before the first call:", threading.active_count())
+        config, watch = client.config("config", str), client.watch("k")
+        with client.lock("lock") as held:
+            if os.fork() == 0:
+                print("child:", counter.add(), held.is_held)
+                for use in (lambda: config.get("a"), watch.next, held.release):
+                    try:
+                        use()
+                    except RuntimeError as problem:
+                        print(str(problem).partition(": ")[2])
+                client.close()
+                sys.exit()  # through the with block, atexit and finalizers
+            os.wait()
+            print("parent:", counter.add(), client.get(held.key) is not None)
+
+        def work(number):
+            with client.lock("lock"):
+                return client.put("k", "from a worker")
+
+        with multiprocessing.get_context("fork").Pool(2) as pool:
+            revisions = sorted(pool.map(work, range(4)))
+        print(revisions == [next(watch).revision for _ in revisions])
+    """)
+    inherited = "it was created before a fork, and belongs to the parent process"
+    assert output(process) == [
+        "threads before the first call: 1",
+        "child: 1 False",
+        *[inherited] * 3,
+        "parent: 2 True",
+        "True",
+    ]
+
+
+def test_interpreter_exits_quietly_with_an_open_client(client, script):
+    process = script("""
+        import atexit, threading
+        atexit.register(lambda: print(client.get("k").text))
+
+        class Late:
+            def __del__(self, close=client.close, write=os.write):
+                try:
+                    close()
+                except Exception as problem:
+                    write(1, str(problem).encode())
+
+        late = Late()
+        held, watch = client.lock("lock"), client.watch("k")
+        threading.Thread(target=client.queue("queue").take, daemon=True).start()
+        client.put("k", "still usable")
+        next(watch)
+    """)
+    assert output(process) == ["still usable", "the interpreter is exiting"]
+    assert contenders(client) == 1  # A daemon thread may still have been using it.
+
+
+def test_dropping_a_watch_or_a_live_view_closes_its_connection(client):
+    for _ in client.watch("k", after=client.put("k", "v") - 1):
+        assert open_watches(client) == 1
+        break
+    assert next(client.config("config", str).changes()).values == {}
+    until(lambda: gc.collect() is not None and open_watches(client) == 0)
+
+
+# -- Renewal and loss ------------------------------------------------------------------
+
+
+def test_leases_are_renewed_while_the_thread_and_its_event_loop_block(client, run):
+    async def main(other):
+        with client.lease(4) as lease:
+            client.put("k", "v", lease=lease)
+            async with other.lock("lock", ttl=4) as held:
+                time.sleep(5)  # noqa: ASYNC251
+                assert (lease.is_held, held.is_held) == (True, True)
+                assert client.get("k") and client.get(held.key)
+
+    run(main)
+
+
+def test_blocking_holder_is_told_of_a_lost_lock(client):
+    with pytest.raises(LockLost, match="lock/"), client.lock("lock", ttl=2) as held:
+        revoke(client, held)
+        assert held.wait_lost(WAIT)
+        assert not held.is_held
+
+
+def test_paused_holder_sees_the_loss_before_any_timer_has_run(client):
+    with (
+        pytest.raises(LockLost, match="could not be renewed"),
+        client.lock("lock", ttl=2, margin_seconds=1) as held,
+        stalled(client),
+    ):
+        time.sleep(1)
+        assert not held.is_held
+
+
+def test_losing_a_lock_cancels_only_the_asyncio_block(client, run):
+    async def main(other):
+        with pytest.raises(LockLost):
+            async with other.lock("lock", ttl=2) as held:
+                revoke(client, held)
+                await asyncio.Future()
+        assert asyncio.current_task().cancelling() == 0
+        await other.put("k", "the task continues")
+
+    run(main)
