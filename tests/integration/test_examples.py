@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -12,9 +13,13 @@ import time
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from http.client import HTTPConnection
+from urllib.request import urlopen
 
 import pytest
 
+from kvd.client.sync import Client
+from kvd.client.v3 import prefix
+from tests.integration.conftest import run
 from tests.integration.pages import ROOT
 from tests.polling import WAIT_TIMEOUT_SECONDS, until
 from tests.servers import (
@@ -145,6 +150,61 @@ def _is_listening(port):
         c.connect()
         return True
     return False
+
+
+# -- The blocking and asyncio clients --------------------------------------------------
+
+
+def test_cron_job_runs_once_however_many_hosts_start_it(alone):
+    def start():
+        done = run(sys.executable, str(EXAMPLES / "cron_job.py"), alone.url)
+        assert (done.returncode, done.stderr) == (0, "")
+        return done.stdout
+
+    with Client([alone.url]) as client, client.lock("/jobs/report/lock"):
+        assert start().startswith("skipped: another client holds the lock")
+    first, second = start(), start()
+    assert first.startswith("writing the report")
+    assert second.startswith("skipped") or second > first  # unless midnight passed
+
+
+def test_fastapi_instances_register_elect_a_leader_and_follow_settings(programs, alone):
+    def fetch(address, path="", data=None):
+        with (
+            contextlib.suppress(OSError),
+            urlopen(f"http://{address}/{path}", data) as it,
+        ):
+            return json.load(it)
+        return {}
+
+    addresses = sorted(f"{HOST}:{port}" for port in free_ports(2))
+    for address in addresses:
+        server = ("-m", "uvicorn", "--app-dir", str(EXAMPLES), "fastapi_service:app")
+        port = f"--port={address.partition(':')[2]}"
+        programs.start(address, *server, port, ADDRESS=address, ENDPOINTS=alone.url)
+    for address in addresses:
+        until(lambda: fetch(address).get("instances") == addresses, programs.all_said)
+    leader = until(lambda: fetch(addresses[0])["leader"], programs.all_said)
+    (other,) = set(addresses) - {leader}
+    assert fetch(leader, "report", b"")["token"] < fetch(other, "report", b"")["token"]
+    with Client([alone.url]) as client:
+        client.put("/greeter/config/greeting", '"hi"')
+        assert programs.end(leader) in {0, -signal.SIGTERM}
+        # A clean shutdown does not leave its keys to expire.
+        assert client.range(prefix("/services/greeter/")).count == 1
+        assert client.range(prefix("/greeter/leader/")).count <= 1
+        expected = {"greeting": "hi", "instances": [other], "leader": other}
+        until(lambda: fetch(other) == expected, programs.all_said)
+        until(lambda: (kv := client.get("/greeter/swept-by")) and kv.text == other)
+    assert all("Traceback" not in programs.output(name) for name in addresses)
+
+
+def test_fixture_example_passes_with_each_client(tmp_path):
+    example = shutil.copy(EXAMPLES / "test_with_fixtures.py", tmp_path)
+    done = run(
+        sys.executable, "-m", "pytest", str(example), PYTEST_DISABLE_PLUGIN_AUTOLOAD="1"
+    )
+    assert "3 passed" in done.stdout, done
 
 
 # -- a pool of workers -----------------------------------------------------------------

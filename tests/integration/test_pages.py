@@ -44,6 +44,7 @@ FOLLOWED = (
     ("docs/proxy.rst", ""),
     ("docs/migrating.rst", ""),
     ("docs/embedding.rst", ""),
+    ("docs/client-wrappers.rst", ""),
     ("docs/recipes.rst", "Sharing a lock with Go and etcdctl"),
 )
 # Chapters that other tests run, with additional checks.
