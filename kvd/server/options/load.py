@@ -8,6 +8,7 @@ environment and a function that reads files.
 from __future__ import annotations
 
 import difflib
+import re
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
@@ -37,6 +38,11 @@ FILE_FLAGS: Final = ("config", "config-file")
 _FILE_VARIABLES: Final = ("KVD_CONFIG_FILE", "KVD_CONFIG", "ETCD_CONFIG_FILE")
 _OTHER_VARIABLES: Final = frozenset({*_FILE_VARIABLES, "ETCD_UNSUPPORTED_ARCH"})
 _PREFIXES: Final = ("ETCD_", "KVD_")
+_SERVICE_LINK: Final = re.compile(
+    r"\w+_(SERVICE_(HOST|PORT(_\w+)?)|PORT_\d+_(TCP|UDP|SCTP)(_PROTO|_PORT|_ADDR)?)=.*"
+    r"|\w+_PORT=(tcp|udp|sctp)://.*"
+)
+"""The variables that Kubernetes sets for each Service, such as one named ``kvd``."""
 _EXPERIMENTAL: Final = "experimental-"
 _DEFAULTS: Final = Config()
 
@@ -164,6 +170,7 @@ class _SettingsCollector:
                 not variable.startswith(_PREFIXES)
                 or not environ[variable]
                 or variable in _OTHER_VARIABLES
+                or _SERVICE_LINK.fullmatch(f"{variable}={environ[variable]}")
             ):
                 continue
             name = rest.lower().replace("_", "-")

@@ -117,6 +117,23 @@ def test_flags_override_environment_which_overrides_file():
     )
 
 
+@pytest.mark.parametrize("service", ["KVD", "KVD_CLIENT", "ETCD"])
+def test_variables_of_a_kubernetes_service_cause_no_warning(service):
+    links = {
+        "SERVICE_HOST": "10.0.0.1",
+        "SERVICE_PORT": "2379",
+        "SERVICE_PORT_CLIENT": "2379",
+        "PORT": "tcp://10.0.0.1:2379",
+        "PORT_2379_TCP": "tcp://10.0.0.1:2379",
+        "PORT_2379_TCP_PROTO": "tcp",
+        "PORT_2379_TCP_PORT": "2379",
+        "PORT_2379_TCP_ADDR": "10.0.0.1",
+    }
+    environ = {f"{service}_{name}": value for name, value in links.items()}
+    assert not load_config(environ=environ).warnings
+    assert load_config(environ={f"{service}_PORT": "2379"}).warnings  # a user's mistake
+
+
 def test_empty_variable_counts_as_unset():
     assert (
         load_config(environ={"ETCD_NAME": "", "KVD_NAME": ""}).config.name == "default"
