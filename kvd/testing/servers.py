@@ -138,12 +138,13 @@ class Server:
             )
 
     def wait_ready(self, index: int = 0) -> None:
-        """Wait until the server is healthy and its etcd index has reached ``index``."""
+        """Wait until the server is healthy and any v2 index has reached ``index``."""
+        has_v2 = self.options.get("enable-v2", True)
         deadline = time.monotonic() + START_SECONDS
         while time.monotonic() < deadline:
             if self._process is None or self._process.poll() is not None:
                 break
-            if self.healthy() and self.etcd_index() >= index:
+            if self.healthy() and (not has_v2 or self.etcd_index() >= index):
                 return
             time.sleep(0.02)
         raise ServerFailed(f"the server did not start:\n{self.log_tail()}")
