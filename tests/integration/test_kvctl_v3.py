@@ -319,6 +319,45 @@ def test_keys_of_the_chosen_api_are_completed(member):
         assert kvctl(member, *words)[1].startswith(first)
 
 
+def test_user_and_role_commands_match_etcdctl(member):
+    check_same_as_etcdctl(
+        member,
+        [
+            CommandCase("auth enable", 1),  # there is no root user
+            CommandCase("user add 7:pw"),
+            CommandCase("user add 7:pw", 1),
+            CommandCase("user add eve --no-password"),
+            CommandCase("user list"),
+            CommandCase("role add web"),
+            CommandCase("role grant-permission web read /a"),
+            CommandCase("role grant-permission web write /b /d"),
+            CommandCase("role grant-permission web readwrite /e/ --prefix"),
+            CommandCase("role grant-permission web read /z --from-key"),
+            CommandCase("role get web"),
+            CommandCase("role revoke-permission web /a"),
+            CommandCase("role revoke-permission web /e/ --prefix"),
+            CommandCase("role revoke-permission web /z --from-key"),
+            CommandCase("user grant-role 7 web"),
+            CommandCase("user get 7"),
+            CommandCase("user revoke-role 7 web"),
+            CommandCase("user get 7"),
+            CommandCase("user delete 7"),
+            CommandCase("user delete eve"),
+            CommandCase("role delete web"),
+            CommandCase("role get web", 1),
+        ],
+    )
+
+
+def test_v3_passwords_are_read_from_stdin_and_never_printed(member):
+    for line in ("user add zoe", "user passwd zoe"):
+        status, out, err = kvctl(member, "--debug", *line.split(), stdin="sesame\n")
+        assert (status, "sesame" in out + err, "cURL" in err) == (0, False, True)
+        assert kvctl(member, *line.split(), stdin="\n")[0] == 128
+    assert kvctl(member, "user", "delete", "zoe")[0] == 0
+    assert "Status: false" in kvctl(member, "auth", "status")[1]
+
+
 def test_authentication_matches_etcdctl(member):
     for line in (
         "user add root:pw",

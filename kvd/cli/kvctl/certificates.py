@@ -14,7 +14,7 @@ from kvd.cli.kvctl.errors import CommandError
 
 def run(context: Context) -> None:
     """Generate the certificates requested by the command's flags."""
-    from kvd.net.tls.generate import generate  # noqa: PLC0415 -- lazy import
+    from kvd.net.tls.generate import export_pkcs12, generate  # noqa: PLC0415 -- lazy import
 
     if len(context.args) > 1:
         raise CommandError("certificates: expected at most one directory")
@@ -23,16 +23,22 @@ def run(context: Context) -> None:
         written = generate(
             directory,
             hosts=context.texts("host"),
-            clients=context.texts("client"),
+            clients=[
+                *dict.fromkeys(context.texts("client") + context.texts("browser"))
+            ],
             revoked=context.texts("revoke"),
             days=context.number("days"),
             renew=context.is_set("renew"),
             now=datetime.now(UTC),
         )
+        exported = [export_pkcs12(directory, name) for name in context.texts("browser")]
     except (OSError, ValueError, TypeError, OverflowError) as error:
         raise CommandError(f"certificates: {error}") from None
     context.print_lines(
         f"wrote {', '.join(written)} to {directory}; keep ca.key private and do not "
-        "copy "
-        "it to any member"
+        "copy it to any member"
     )
+    for file_name, password in exported:
+        context.print_lines(
+            f"wrote {file_name} for a browser; its password is {password}"
+        )

@@ -20,6 +20,7 @@ from kvd.cli.kvctl.transport import JSON, EndpointResponse, HttpTransport, Reque
 
 ENDPOINTS_MAX: Final = 1024
 """Maximum number of endpoints, given or discovered."""
+_LEARNER_ERROR: Final = "rpc not supported for learner"
 
 Shuffle = Callable[[Sequence[Endpoint]], Sequence[Endpoint]]
 
@@ -58,6 +59,16 @@ class Cluster:
     def endpoints(self) -> tuple[str, ...]:
         """The endpoints' URLs, in the order in which they were shuffled."""
         return tuple(item.url for item in self._endpoints)
+
+    def restricted_to(self, url: str) -> Cluster:
+        """Return a cluster that uses only this one of the :attr:`endpoints`."""
+        return Cluster(
+            [parse_endpoint(url)],
+            self.transport,
+            total_seconds=self._total_seconds,
+            shuffle=self._shuffle,
+            clock=self._clock,
+        )
 
     def deadline(self) -> float:
         """
@@ -132,7 +143,9 @@ class Cluster:
         :raises NoEndpoints: if no member advertises a client URL.
         :raises ClusterError: if no member is reachable, or none returns a member list.
         """
-        members = parse_members(self.send(Request("GET", MEMBERS_PATH)))
+        response = self.send(Request("GET", MEMBERS_PATH))
+        documents.check_status(response, 200)
+        members = parse_members(documents.parse_object(response.body))
         urls = [url for item in members for url in item.client_urls]
         try:
             found = [parse_endpoint(url) for url in urls][:ENDPOINTS_MAX]
@@ -152,10 +165,13 @@ def _check_server_error(
     endpoint: Endpoint, response: EndpointResponse
 ) -> EndpointResponse:
     """
-    Return the response if its status is below 500.
+    Return the response, unless another endpoint might do better.
 
-    :raises EndpointFailed: if the server, or a proxy in front of it, reports an error.
+    :raises EndpointFailed: if the member is a learner that does not serve the request,
+        or if it, or a proxy in front of it, reports a server error.
     """
+    if response.status >= 400 and _LEARNER_ERROR.encode() in response.body:
+        raise EndpointFailed(endpoint.url, _LEARNER_ERROR, sent=False, responded=True)
     if response.status < 500:
         return response
     if b'"code":' in response.body:  # v3 error responses include a message
@@ -165,4 +181,4 @@ def _check_server_error(
     else:
         why = responses.get(response.status, "")
         message = f"client: etcd member {endpoint.url} returns server error [{why}]"
-    raise EndpointFailed(endpoint.url, message)
+    raise EndpointFailed(endpoint.url, message, responded=True)

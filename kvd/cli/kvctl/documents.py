@@ -8,7 +8,12 @@ from contextlib import suppress
 from http import HTTPStatus
 from typing import Any, Final, TypeVar
 
-from kvd.cli.kvctl.errors import ClusterError, CommandError, InvalidResponse
+from kvd.cli.kvctl.errors import (
+    V2_DISABLED_HINT,
+    ClusterError,
+    CommandError,
+    InvalidResponse,
+)
 from kvd.cli.kvctl.transport import EndpointResponse
 
 ObjectPairsHook = Callable[[list[tuple[str, Any]]], dict[str, Any]]  # JSON
@@ -127,5 +132,7 @@ def to_command_error(
         log in.
     """
     if isinstance(error, ErrorResponse) and error.status == HTTPStatus.UNAUTHORIZED:
-        hint = "use --username to authenticate as a user with the root role"
+        hint = "use --username to authenticate as a v2 user with the root role"
+    elif "404 page not found" in str(error):
+        hint = V2_DISABLED_HINT
     return CommandError(f"{prefix}{error}", hint=hint)

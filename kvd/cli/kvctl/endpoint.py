@@ -9,7 +9,8 @@ from kvd.base.gocompat import strings
 
 _URL_PATTERN: Final = re.compile(
     r"(?:(?P<scheme>[A-Za-z][A-Za-z0-9+.-]*):)?//"
-    r"(?P<host>[A-Za-z0-9._~-]*|\[[0-9a-fA-F:.]+\])(?::(?P<port>[0-9]*))?"
+    r"(?P<host>[A-Za-z0-9._~-]*|\[[0-9a-fA-F:.]+(?:%[A-Za-z0-9._~-]+)?\])"
+    r"(?::(?P<port>[0-9]*))?"
     r"(?P<path>/[A-Za-z0-9._~/-]*)?"
 )
 _SCHEME: Final = re.compile("[A-Za-z][A-Za-z0-9+.-]*")
@@ -22,7 +23,8 @@ class Endpoint(NamedTuple):
 
     :ivar url: the URL as it is displayed.
     :ivar scheme: ``http``, ``https``, ``unix``, ``unixs``, or an unsupported scheme.
-    :ivar host: the host without brackets or a trailing dot. It may be empty.
+    :ivar host: the host without brackets or a trailing dot. It may be empty. An IPv6
+        address may end with ``%`` and its zone.
     :ivar path: the API's path prefix, without a trailing slash.
     """
 
@@ -35,6 +37,11 @@ class Endpoint(NamedTuple):
     @property
     def secure(self) -> bool:
         return self.scheme in {"https", "unixs"}
+
+    @property
+    def server_name(self) -> str:
+        """The host without an IPv6 zone, which has meaning only on this machine."""
+        return self.host.partition("%")[0]
 
     @property
     def socket_path(self) -> str:
@@ -77,7 +84,7 @@ def parse_endpoint(text: str) -> Endpoint:
     return Endpoint(
         text if parts["scheme"] else f"http:{text}",
         scheme,
-        parts["host"].strip("[]").rstrip("."),
+        parts["host"].strip("[]").rstrip(".").replace("%25", "%"),  # RFC 6874
         int(parts["port"] or _PORTS.get(scheme, 0)),
         (parts["path"] or "").rstrip("/"),
     )

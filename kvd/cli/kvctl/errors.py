@@ -70,12 +70,20 @@ class EndpointFailed(ClusterError):
 
     :ivar endpoint: the endpoint's URL.
     :ivar sent: True if the endpoint may have executed the request anyway.
+    :ivar responded: True if the endpoint responded with an error.
     """
 
     def __init__(
-        self, endpoint: str, text: str, *, connection: bool = False, sent: bool = True
+        self,
+        endpoint: str,
+        text: str,
+        *,
+        connection: bool = False,
+        sent: bool = True,
+        responded: bool = False,
     ) -> None:
         super().__init__(text)
+        self.responded = responded
         self.sent = sent
         self.endpoint = endpoint
         self.connection = connection
@@ -132,6 +140,7 @@ NOT_JSON: Final = (
     "client: response is invalid json. "
     "The endpoint is probably not valid etcd cluster endpoint"
 )
+V2_DISABLED_HINT: Final = "if the v2 API is disabled on the server, use kvctl --api 3"
 EMPTY_BODY: Final = "client: response body is empty"
 
 
@@ -154,7 +163,7 @@ def etcdctl_error(error: KvdError, status: int = SERVER_ERROR) -> CommandError:
     message = error.with_endpoint if isinstance(error, EndpointFailed) else error
     text = f"Error:  {message}"
     if not isinstance(error, AllEndpointsFailed):
-        return CommandError(text, status)
+        return CommandError(text, status, V2_DISABLED_HINT if NOT_JSON in text else "")
     return CommandError(
         f"{text}\n{error.detail}", status, format_failure_hints(error.failures)
     )

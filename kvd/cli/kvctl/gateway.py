@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import json
+import re
 from base64 import b64encode
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from functools import partial
 from math import inf
 from typing import Any, Final, TypeAlias
@@ -30,14 +32,35 @@ BAD_ARGUMENTS: Final = 128
 Message: TypeAlias = dict[str, Any]
 """A v3 message as JSON, with the field names from etcd's ``rpc.proto``."""
 
-_STRING_FIELDS: Final = frozenset(
-    {"cancel_reason", "error", "key", "message", "token", "type", "value"}
-)
+_STRING_FIELDS: Final = frozenset({"key", "name", "range_end", "token", "value"})
+"""Fields whose strings may consist of digits. Other such strings are integers."""
+_INTEGER_PATTERN: Final = re.compile("-?[0-9]{1,20}")
 _TOKEN_ERRORS: Final = (
     "invalid auth token",
     "user name is empty",
     "revision of auth store is old",
 )
+_CERTIFICATE_REJECTED: Final = b"CommonName of client sending a request against gateway"
+# Fragments of the errors that deny a call, and the hint to show for each.
+_DENIAL_HINTS: Final = {
+    "v2 authentication is enabled": "pass --user with a v2 user that has the root role",
+    "user name is empty": (
+        "v3 authentication is enabled: pass --user NAME, or a client certificate whose "
+        "common name is a v3 user (etcd and kvd 1.0 need --user)"
+    ),
+    "user name not found": (
+        "the given name, or the client certificate's common name, is not a v3 user"
+    ),
+    "authentication failed": "--user must name a v3 user; v2 users are separate",
+    "permission denied": (
+        "the v3 user, named by --user or the client certificate, lacks a role that "
+        "permits this; see kvctl --api 3 user get NAME"
+    ),
+}
+
+
+class LoginFailed(ErrorResponse):
+    """The cluster rejected the user name or password."""
 
 
 class Gateway:
@@ -45,11 +68,21 @@ class Gateway:
     A client for a cluster's v3 JSON gateway.
 
     :ivar auth: the user name and password, or None.
+    :ivar token: the current auth token, or an empty string.
+    :param deadline: a result of :meth:`Cluster.deadline` that all requests share. By
+        default, each request gets the whole command timeout.
     """
 
-    def __init__(self, cluster: Cluster, auth: tuple[str, str] | None) -> None:
+    def __init__(
+        self,
+        cluster: Cluster,
+        auth: tuple[str, str] | None,
+        deadline: float | None = None,
+    ) -> None:
         self.cluster = cluster
         self.auth = auth
+        self.token = ""
+        self._deadline = deadline
 
     def call(
         self,
@@ -74,28 +107,45 @@ class Gateway:
         :raises CommandError: if the cluster rejects the call, or if no member responds.
             In the latter case, ``__cause__`` is set.
         """
+        with translate_errors(error):
+            return self.request(method, message, reads=reads, streamed=streamed)
+
+    def request(
+        self,
+        method: str,
+        message: Mapping[str, object],
+        *,
+        reads: bool = False,
+        streamed: bool = False,
+        log_in_first: bool = True,
+    ) -> Message:
+        """
+        Like :meth:`call`, but raise :class:`ClusterError` on failure.
+
+        :param log_in_first: False to log in only if the cluster requires it.
+        """
         # A write is sent only once, so it may use the whole command timeout.
         send = partial(
             self._post, method, message, long_poll=not reads, streamed=streamed
         )
-        try:
-            if streamed or not self.cluster.transport.authorization:
-                self.authenticate()
-            try:
-                return send()
-            except ErrorResponse as rejection:
-                # The call was not executed. Members forget their tokens on restart.
-                if not self.auth or not str(rejection).endswith(_TOKEN_ERRORS):
-                    raise
+        if log_in_first and (streamed or not self.token):
             self.authenticate()
+        try:
             return send()
         except ErrorResponse as rejection:
-            raise CommandError(f"Error: {error.format(rejection)}") from None
-        except InvalidResponse as problem:
-            hint = "check that enable-grpc-gateway is set on the member"
-            raise CommandError(f"Error: {problem}", hint=hint) from None
-        except ClusterError as problem:
-            raise etcdctl_error(problem, ERROR) from problem
+            # The call was not executed. Members forget their tokens on restart.
+            if not self.auth or not str(rejection).endswith(_TOKEN_ERRORS):
+                raise
+        self.authenticate()
+        return send()
+
+    def encode(
+        self, method: str, message: Mapping[str, object], **options: bool
+    ) -> Request:
+        """Build a call's HTTP request, with the current token and these options."""
+        body = json.dumps(message, default=lambda data: b64encode(data).decode())
+        target = f"/v3/{method}"
+        return Request("POST", target, body.encode(), JSON, token=self.token, **options)
 
     def _post(
         self, method: str, message: Mapping[str, object], **options: bool
@@ -106,12 +156,9 @@ class Gateway:
         :raises ClusterError: on failure, or its subclass :class:`ErrorResponse` if the
             cluster rejected the call.
         """
-        body = json.dumps(
-            message, default=lambda data: b64encode(data).decode()
-        ).encode("ascii")
-        request = Request("POST", f"/v3/{method}", body, JSON, **options)
+        request = self.encode(method, message, **options)
         # Only writes set long_poll, and writes must not be sent twice.
-        once, deadline = request.long_poll, self.cluster.deadline()
+        once, deadline = request.long_poll, self._deadline or self.cluster.deadline()
         response = self.cluster.send(request, once=once, deadline=deadline)
         if request.streamed and response.status == 200:
             return {
@@ -123,18 +170,54 @@ class Gateway:
         """
         Fetch a new auth token for later requests, if a user was specified.
 
-        :raises CommandError: if the user name or password is wrong.
+        :raises ClusterError: on failure, or its subclass :class:`LoginFailed` if the
+            user name or password is wrong.
         """
         if self.auth is None:
             return
         message = dict(zip(("name", "password"), self.auth, strict=True))
         try:
             found = self._post("auth/authenticate", message, anonymous=True)
-            self.cluster.transport.authorization = text_field(found, "token")
+            self.token = text_field(found, "token")
         except ErrorResponse as rejection:
             if not str(rejection).endswith("authentication is not enabled"):
-                raise CommandError(f"Error: {rejection}", BAD_CONNECTION) from None
+                raise LoginFailed(str(rejection), rejection.status) from None
             self.auth = None
+
+
+def is_denial(error: ClusterError) -> bool:
+    """Return whether an error of either API is about the caller's credentials."""
+    return isinstance(error, ErrorResponse) and (
+        error.status in {401, 403} or bool(_denial_hint(error))
+    )
+
+
+def _denial_hint(error: ErrorResponse) -> str:
+    return next(
+        (hint for text, hint in _DENIAL_HINTS.items() if text in str(error)), ""
+    )
+
+
+@contextmanager
+def translate_errors(template: str = "{}") -> Iterator[None]:
+    """
+    Convert a ``ClusterError`` to a ``CommandError`` with etcdctl 3's exit status.
+
+    :param template: format string for a rejection, with ``{}`` for its message.
+    """
+    try:
+        yield
+    except LoginFailed as rejection:
+        hint = _denial_hint(rejection)
+        raise CommandError(f"Error: {rejection}", BAD_CONNECTION, hint) from None
+    except ErrorResponse as rejection:
+        hint = _denial_hint(rejection)
+        raise CommandError(f"Error: {template.format(rejection)}", hint=hint) from None
+    except InvalidResponse as problem:
+        hint = "check that enable-grpc-gateway is set on the member"
+        raise CommandError(f"Error: {problem}", hint=hint) from None
+    except ClusterError as problem:
+        raise etcdctl_error(problem, ERROR) from problem
 
 
 def _parse_response(body: bytes, status: int) -> Message:
@@ -144,6 +227,12 @@ def _parse_response(body: bytes, status: int) -> Message:
     :raises ErrorResponse: if the response is an error.
     :raises InvalidResponse: if the response is malformed.
     """
+    if body.startswith(_CERTIFICATE_REJECTED):
+        raise InvalidResponse(
+            "with authentication enabled, etcd's JSON gateway rejects any client "
+            "certificate that has a common name; pass --user and a certificate without "
+            "one, or use etcdctl"
+        )
     document = parse_object(body, _convert_int64_strings)
     error = document.get("error")
     if status != 200 or error is not None:
@@ -173,7 +262,7 @@ def connect_gateway(context: Context, *formats: str) -> Gateway:
     dial_seconds = min(
         request_settings.dial_seconds, request_settings.request_seconds or inf
     )
-    transport_settings = request_settings._replace(auth=None, dial_seconds=dial_seconds)
+    transport_settings = request_settings._replace(dial_seconds=dial_seconds)
     return Gateway(
         connect(context, sync=False, request_settings=transport_settings),
         request_settings.auth,
@@ -184,7 +273,9 @@ def _convert_int64_strings(pairs: list[tuple[str, Any]]) -> Message:
     """Build a JSON object, converting 64-bit integers from strings to ints."""
     return {
         name: int(value)
-        if isinstance(value, str) and name not in _STRING_FIELDS
+        if isinstance(value, str)
+        and name not in _STRING_FIELDS
+        and _INTEGER_PATTERN.fullmatch(value)
         else value
         for name, value in pairs
     }

@@ -2,43 +2,33 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any, Final
 
 from kvd.cli.kvctl import documents
-from kvd.cli.kvctl.errors import (
-    InvalidResponse,
-)
-from kvd.cli.kvctl.transport import EndpointResponse
+from kvd.cli.kvctl.errors import InvalidResponse
 from kvd.frontend.checks.member import Member
 
 MEMBERS_PATH: Final = "/v2/members"
-V3_MEMBERS_PATH: Final = "/v3/cluster/member/list"
+_ID_PATTERN: Final = re.compile("[0-9a-f]{0,16}")
 
 
-def parse_members(response: EndpointResponse) -> list[Member]:
+def parse_members(document: dict[str, Any]) -> list[Member]:  # JSON
     """
     Parse a member list response. The server sorts members by ID.
 
-    :raises InvalidResponse: if the status is not 200 or the list is malformed.
+    :raises InvalidResponse: if the list is malformed.
     """
-    documents.check_status(response, 200)
-    listed = documents.list_field(
-        documents.parse_object(response.body), "members", dict
-    )
-    return [parse_member(document) for document in listed]
+    return list(map(parse_member, documents.list_field(document, "members", dict)))
 
 
-def _parse_v3_id(document: dict[str, Any]) -> str:  # JSON
-    """
-    Convert the decimal ``ID`` of a v3 member to hexadecimal, or return "" if absent.
-
-    :raises InvalidResponse: if the ID is not a number.
-    """
-    text = documents.text_field(document, "ID")
-    try:
-        return f"{int(text):x}" if text else ""
-    except ValueError:
-        raise InvalidResponse("a member ID in the response is not a number") from None
+def _parse_id(document: dict[str, Any]) -> str:  # JSON
+    """Return the hexadecimal ``id`` of a v2 member or the ``ID`` of a v3 member."""
+    found = document.get("ID", documents.text_field(document, "id"))
+    text = f"{found:x}" if isinstance(found, int) else str(found)
+    if not _ID_PATTERN.fullmatch(text):
+        raise InvalidResponse(f"the response has an invalid member ID: {text!r:.100}")
+    return text
 
 
 def parse_member(document: dict[str, Any]) -> Member:  # JSON
@@ -48,7 +38,7 @@ def parse_member(document: dict[str, Any]) -> Member:  # JSON
     :raises InvalidResponse: if a field has the wrong type.
     """
     return Member(
-        documents.text_field(document, "id") or _parse_v3_id(document),
+        _parse_id(document),
         documents.text_field(document, "name"),
         tuple(documents.list_field(document, "peerURLs", str)),
         tuple(documents.list_field(document, "clientURLs", str)),

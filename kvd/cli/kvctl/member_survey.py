@@ -5,16 +5,16 @@ from __future__ import annotations
 import json
 import time
 from collections.abc import Callable, Collection, Iterable, Sequence
-from http import HTTPStatus
 from typing import Any, Final, TypeVar
 
 import attrs
 
 from kvd.cli.kvctl import documents
 from kvd.cli.kvctl.cluster import Cluster
-from kvd.cli.kvctl.errors import ClusterError, InvalidResponse
+from kvd.cli.kvctl.errors import AllEndpointsFailed, ClusterError, InvalidResponse
 from kvd.cli.kvctl.jobs import JobPool
-from kvd.cli.kvctl.member_list import MEMBERS_PATH, V3_MEMBERS_PATH, parse_members
+from kvd.cli.kvctl.member_list import MEMBERS_PATH
+from kvd.cli.kvctl.membership import Membership
 from kvd.cli.kvctl.transport import EndpointResponse
 from kvd.cli.kvctl.tree import printable
 from kvd.frontend.checks.member import Member
@@ -51,7 +51,11 @@ class MemberListUnavailable(Exception):
     """
 
     def __init__(self, errors: dict[str, str]) -> None:
-        lines = [f"  {url}: {printable(why)}" for url, why in errors.items()]
+        lines = [
+            f"  {url}: {printable(line)}"
+            for url, why in errors.items()
+            for line in why.split("\n")
+        ]
         heading = "could not get the member list from any endpoint:"
         super().__init__("\n".join([heading, *lines]))
         self.errors = errors
@@ -69,6 +73,7 @@ class MemberSurvey:
     _cluster: Cluster
     _jobs: JobPool
     _clock: Callable[[], float] = attrs.field(default=time.monotonic, kw_only=True)
+    _memberships: dict[str, Membership] = attrs.field(factory=dict, init=False)
 
     def find(self) -> DiscoveredCluster:
         """
@@ -81,7 +86,8 @@ class MemberSurvey:
         lists = self._query_all(self._fetch_members, given, errors)
         if not lists:
             raise MemberListUnavailable(errors)
-        members = next(iter(lists.values()))
+        # Prefer a v3 list, which marks learners. A learner serves only the v2 list.
+        members = min(lists.values(), key=lambda listed: listed[0].learner is None)
         urls = dict.fromkeys(url for member in members for url in member.client_urls)
         urls |= dict.fromkeys(given)
         endpoints: dict[str, str] = {}
@@ -90,30 +96,6 @@ class MemberSurvey:
         ).items():
             endpoints.setdefault(member_id, url)
         return DiscoveredCluster(members, endpoints, errors)
-
-    def with_learners(self, found: DiscoveredCluster) -> DiscoveredCluster:
-        """
-        Mark which members are learners, if any member serves the v3 member list.
-
-        Learners do not serve that list, and neither does etcd with its gateway
-        disabled.
-        """
-
-        def fetch_learner_flags(url: str) -> dict[str, bool | None]:
-            members = parse_members(
-                self._cluster.query_endpoint(url, V3_MEMBERS_PATH, b"{}")
-            )
-            return {member.member_id: member.learner for member in members}
-
-        results = self._query_all(fetch_learner_flags, found.endpoints.values(), {})
-        learners = next(filter(None, results.values()), None)
-        if learners is None:
-            return found
-        members = [
-            member._replace(learner=learners.get(member.member_id))
-            for member in found.members
-        ]
-        return attrs.evolve(found, members=members)
 
     def observe(self, found: DiscoveredCluster) -> list[Observation]:
         """Fetch each member's status and metrics, in member list order."""
@@ -145,10 +127,12 @@ class MemberSurvey:
     # -- Queries to a single endpoint, which may raise ClusterError --------------------
 
     def _fetch_members(self, url: str) -> list[Member]:
-        response = self._cluster.query_endpoint(url, MEMBERS_PATH)
-        if response.status == HTTPStatus.NOT_FOUND:  # the v2 API is disabled
-            response = self._cluster.query_endpoint(url, V3_MEMBERS_PATH, b"{}")
-        members = parse_members(response)
+        if url not in self._memberships:  # reused, to log in only once
+            self._memberships[url] = Membership(self._cluster.restricted_to(url))
+        try:
+            members = self._memberships[url].members()
+        except AllEndpointsFailed as error:
+            raise error.failures[0] from None
         if not members:
             raise InvalidResponse("the endpoint returned an empty member list")
         return members
@@ -239,9 +223,18 @@ class MemberSurvey:
 
     def _fetch_version(self, url: str) -> dict[str, Any]:
         version = str(self._get_json(url, "/version").get("etcdserver", ""))
+        return {"version": version, "cluster_id": self._fetch_cluster_id(url)}
+
+    def _fetch_cluster_id(self, url: str) -> str:
+        """Return the hexadecimal cluster ID, or "" if guests may not read it."""
+        response = self._cluster.query_endpoint(url, "/v3/maintenance/status", b"{}")
+        if response.status == 200:
+            header = documents.field(
+                documents.parse_object(response.body), "header", dict
+            )
+            return f"{_parse_int(header.get('cluster_id')) or 0:x}"
         headers = self._cluster.query_endpoint(url, MEMBERS_PATH).headers
-        cluster_id = headers.get("x-etcd-cluster-id", "")
-        return {"version": version, "cluster_id": cluster_id}
+        return headers.get("x-etcd-cluster-id", "")
 
     def _get_json(self, url: str, target: str) -> dict[str, Any]:  # JSON
         return documents.parse_object(self._get(url, target).body)

@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Final
 from kvd.base.gocompat import strings
 from kvd.cli.kvctl import documents
 from kvd.cli.kvctl.command import CommandHandler, Context
-from kvd.cli.kvctl.endpoint import escape_path
 from kvd.cli.kvctl.errors import (
     NOT_HEALTHY,
     AllEndpointsFailed,
@@ -19,34 +18,18 @@ from kvd.cli.kvctl.errors import (
     InvalidResponse,
     etcdctl_error,
 )
-from kvd.cli.kvctl.member_list import MEMBERS_PATH, parse_member, parse_members
-from kvd.cli.kvctl.node import encode_json
-from kvd.cli.kvctl.transport import JSON, Request
+from kvd.cli.kvctl.membership import Membership
 from kvd.frontend.checks.member import Member
 
 if TYPE_CHECKING:
     from kvd.cli.kvctl.cluster import Cluster
 
-_LEADER: Final = f"{MEMBERS_PATH}/leader"
-_REMOVAL_DOCS_NOTE: Final = (
-    "For more details, read the documentation at https://github.com/etcd-io/etcd/blob/"
-    "master/Documentation/runtime-configuration.md#remove-a-member\n"
-)
 _REJECTED_CHANGE_HINT: Final = (
-    "this error is also returned when a membership change is rejected because too "
-    "few members would be running for a quorum (strict-reconfig-check)"
+    "a membership change is also rejected if too few members would be running for a "
+    "quorum (strict-reconfig-check); run kvctl check for details"
 )
 INTERVAL_SECONDS: Final = 10
 _HEALTH: Final = "/health"
-
-
-def list_members(cluster: Cluster, deadline: float | None = None) -> list[Member]:
-    """
-    Return all members, sorted by ID.
-
-    :raises ClusterError: if no member returns a valid list.
-    """
-    return parse_members(cluster.send(Request("GET", MEMBERS_PATH), deadline=deadline))
 
 
 def new_member_environment(
@@ -55,10 +38,13 @@ def new_member_environment(
     """
     Return the environment variables needed to start a newly added member.
 
+    Other members that have not started yet have no name, so their IDs stand in for it.
+    A joining member identifies the others by their peer URLs alone.
+
     :param name: the new member's name, which the cluster does not know yet.
     """
     initial_cluster = ",".join(
-        f"{name if member.member_id == added.member_id else member.name}={url}"
+        f"{name if member.member_id == added.member_id else member.shown}={url}"
         for member in listed
         for url in member.peer_urls
     )
@@ -80,62 +66,47 @@ def _format_member(member: Member, *, is_leader: bool) -> str:
     )
 
 
+def _connect(context: Context) -> Membership:
+    return Membership(context.cluster, context.cluster.deadline())
+
+
 def _list_command(context: Context) -> None:
     context.arguments(0, "No arguments accepted")
-    cluster = context.cluster
-    deadline = cluster.deadline()
-    listed = list_members(cluster, deadline)
-    with _as_command_error("Failed to get leader:  "):
-        response = cluster.send(Request("GET", _LEADER), deadline=deadline)
-        documents.check_status(response, 200)
-        leader = parse_member(documents.parse_object(response.body))
-    for member in listed:
-        context.print_lines(
-            _format_member(member, is_leader=member.member_id == leader.member_id)
-        )
+    membership = _connect(context)
+    listed = membership.members()
+    leader_id = ""
+    try:
+        with _as_command_error("Failed to get leader:  "):
+            leader_id = membership.leader_id()
+            if not leader_id:
+                raise InvalidResponse("the member has no leader")
+    finally:  # the list is needed most when the cluster is in trouble
+        for member in listed:
+            is_leader = member.member_id == leader_id
+            context.print_lines(_format_member(member, is_leader=is_leader))
 
 
 def _add_member(context: Context) -> None:
     name, url = context.arguments(2, "Provide a name and a single member peerURL")
-    cluster = context.cluster
-    deadline = cluster.deadline()
-    adding = Request("POST", MEMBERS_PATH, _encode_peer_urls(url), JSON)
+    membership = _connect(context)
+    peer_urls = _parse_peer_urls(url)
     with _as_command_error(changes=True):
-        response = cluster.send(adding, deadline=deadline)
-        documents.check_status(response, 201, 409)
-        documents.check_status_with_message(response, (201,))
-        added = parse_member(documents.parse_object(response.body))
+        added = membership.add(peer_urls)
         context.print_lines(
             f"Added member named {name} with ID {added.member_id} to cluster"
         )
-        listed = list_members(cluster, deadline)
+        listed = membership.members()
     context.print_lines("", *new_member_environment(name, added, listed))
 
 
 def _remove_member(context: Context) -> None:
-    (given,) = context.arguments(1, "Provide a single member ID")
-    cluster = context.cluster
-    deadline = cluster.deadline()
-    with _as_command_error("Error while verifying ID against known members: "):
-        listed = list_members(cluster, deadline)
-    for member in listed:
-        if member.name == given:
-            context.warn(
-                f"Found a member named {given}; if this is correct, please use its "
-                f"ID, eg:\n\t{context.path[0].name} member remove "
-                f"{member.member_id}\n{_REMOVAL_DOCS_NOTE}"
-            )
-    if given not in {member.member_id for member in listed}:
-        raise CommandError(
-            f"Couldn't find a member in the cluster with an ID of {given}."
-        )
-    problem = f"Received an error trying to remove member {given}: "
+    (given,) = context.arguments(1, "Provide a single member ID or name")
+    membership = _connect(context)
+    member = _find_member(membership, given)
+    problem = f"Received an error trying to remove member {member.member_id}: "
     with _as_command_error(problem, changes=True):
-        response = cluster.send(
-            Request("DELETE", _member_path(given)), deadline=deadline
-        )
-        documents.check_status(response, 204, 410)
-    context.print_lines(f"Removed member {given} from cluster")
+        membership.remove(member)
+    context.print_lines(f"Removed member {member.member_id} from cluster")
 
 
 def _update_member(context: Context) -> None:
@@ -144,27 +115,46 @@ def _update_member(context: Context) -> None:
         "Provide an ID and a list of comma separated peerURL "
         "(0xabcd http://example.com,http://example1.com)",
     )
-    cluster = context.cluster
-    moving = Request(
-        "PUT", _member_path(given), _encode_peer_urls(*urls.split(",")), JSON
-    )
+    membership = _connect(context)
+    peer_urls = _parse_peer_urls(*urls.split(","))
+    member = _find_member(membership, given)
     with _as_command_error(changes=True):
-        response = cluster.send(moving)
-        documents.check_status(response, 204, 404, 409)
-        documents.check_status_with_message(response, (204,))
-    context.print_lines(f"Updated member with ID {given} in cluster")
+        membership.update(member, peer_urls)
+    context.print_lines(f"Updated member with ID {member.member_id} in cluster")
 
 
-def _encode_peer_urls(*given: str) -> bytes:
+def _find_member(membership: Membership, given: str) -> Member:
     """
-    Encode a request body containing peer URLs.
+    Return the member with this ID, or else the only member with this name.
+
+    :raises CommandError: if there is no such member, or the name is ambiguous.
+    """
+    with _as_command_error("Error while verifying ID against known members: "):
+        listed = membership.members()
+    found = [
+        member for member in listed if member.member_id == given.lower().lstrip("0")
+    ]
+    found = found or [member for member in listed if member.shown == given]
+    if not found:
+        raise CommandError(
+            f"Couldn't find a member in the cluster with an ID of {given}."
+        )
+    if len(found) > 1:
+        ids = ", ".join(member.member_id for member in found)
+        raise CommandError(f"Several members are named {given}; use an ID: {ids}")
+    return found[0]
+
+
+def _parse_peer_urls(*given: str) -> Sequence[str]:
+    """
+    Validate and sort peer URLs.
 
     :raises CommandError: if a URL is invalid. The server would not give the reason.
     """
     from kvd.base.gocompat.urls import BadUrlError, peer_urls  # noqa: PLC0415 -- slow import
 
     try:
-        return encode_json({"peerURLs": peer_urls(given)}).encode()
+        return peer_urls(given)
     except BadUrlError as error:
         raise CommandError(str(error)) from None
 
@@ -174,8 +164,8 @@ def _as_command_error(before: str = "", *, changes: bool = False) -> Iterator[No
     """
     Convert a ``ClusterError`` in the block to a ``CommandError`` with a message prefix.
 
-    :param changes: True for a membership change. This adds a hint, because a rejected
-        change and a missing leader both return status 500.
+    :param changes: True for a membership change. This adds a hint, because the
+        server's error for a rejected change is not specific.
     """
     try:
         yield
@@ -185,10 +175,6 @@ def _as_command_error(before: str = "", *, changes: bool = False) -> Iterator[No
         )
         hint = _REJECTED_CHANGE_HINT if is_unclear else ""
         raise documents.to_command_error(error, before, hint) from None
-
-
-def _member_path(member_id: str) -> str:
-    return escape_path(f"{MEMBERS_PATH}/{member_id}")
 
 
 def _quote(text: str) -> str:
@@ -249,7 +235,7 @@ def _connect_and_list_members(context: Context) -> tuple[Cluster, Sequence[Membe
     """
     cluster = context.connect(sync=False)
     try:
-        return cluster, list_members(cluster)
+        return cluster, Membership(cluster).members()
     except ClusterError as error:
         context.print_lines("cluster may be unhealthy: failed to list members")
         raise etcdctl_error(error) from None

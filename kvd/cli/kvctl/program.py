@@ -24,9 +24,8 @@ NO_SUCH_COMMAND = 3
 INTERRUPTED = 128 + signal.SIGINT
 PIPE_CLOSED = 128 + signal.SIGPIPE
 _ONLY_ETCDCTL: Final = (
-    "alarm auth compaction defrag elect endpoint lock make-mirror migrate "
-    "move-leader role "
-    "snapshot txn user"
+    "alarm compaction defrag elect endpoint lock make-mirror migrate move-leader "
+    "snapshot txn"
 )
 _NAMES_IN_V3: Final = {"set": "put", "rm": "del"}
 

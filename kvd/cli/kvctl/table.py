@@ -103,9 +103,9 @@ exec-watch <key> <command> [args...]  run a command whenever a key changes
 member                        list, add, remove and update members
 member list                   list all members and the leader
 member add <name> <peerURL>   add a member; run this before starting it
-member remove <memberID>      remove a member, which then shuts down
-member update <memberID> <peerURLs>  change the peer URLs of a member
-user                          manage users
+member remove <member>        remove a member, given by ID or name; it then shuts down
+member update <member> <peerURLs>  change the peer URLs of a member, given by ID or name
+user                          manage v2 users; use --api 3 for v3 users
 user add <user>[:password]    create a user, or set the password of an existing one
 user get <user>               show a user's roles
 user list                     list all users
@@ -115,7 +115,7 @@ user grant <user>             grant roles to a user
 user revoke <user>            revoke roles from a user
     --roles role...           role name; may be repeated
 user passwd <user>            change a user's password
-role                          manage roles and their permissions
+role                          manage v2 roles and their permissions
 role add <role>               create a role, without permissions
 role get <role>               show a role's permissions
 role list                     list all roles
@@ -124,7 +124,7 @@ role grant <role>             grant a role permission to read or write a path
 {_PERMISSION}
 role revoke <role>            revoke a role's permission to read or write a path
 {_PERMISSION}
-auth                          enable or disable authentication
+auth                          enable or disable v2 authentication
 auth enable                   enable authentication; the user root must exist
 auth disable                  disable authentication; all clients get full access
 top                           show the live status and load of all members
@@ -135,7 +135,7 @@ check                         diagnose the cluster: members, disks, clocks, DNS,
     --config file             validate a member's configuration file; the cluster is checked only if --endpoints is also given
 
     The exit status is 1 if a problem is found. Warnings do not affect it.
-bench [put|get|quorum-get|mixed]  measure v2 throughput and latency
+bench [put|get|quorum-get|mixed]  measure the throughput and latency of the selected API
     --clients number=64       number of concurrent clients
     --total number=10000      number of requests
     --seconds duration        run for this long, such as 30s, instead of --total requests
@@ -184,6 +184,7 @@ completion <bash|zsh|fish>    print a completion script for a shell
 certificates [directory]      generate a CA and TLS certificates for members and clients
     --host host...            host name or IP address of a member, in addition to localhost; may be repeated
     --client name...          generate a client certificate with this common name; may be repeated
+    --browser name...         like --client, and also write client-NAME.p12 for import into a web browser
     --revoke name...          permanently revoke the certificate client-NAME.pem; may be repeated
     --days days=365           validity period of the certificates
     --renew                   renew the member certificates and those named by --client

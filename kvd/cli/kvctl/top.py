@@ -32,8 +32,15 @@ if TYPE_CHECKING:
 MIN_REFRESH_SECONDS: Final = 0.1
 # Columns to drop on a narrow terminal, starting from the end of this tuple.
 _OPTIONAL_COLUMNS: Final = ("MEMORY", "TERM", "WATCHES", "APPLIED", "INDEX", "SNAPSHOT")
-_READS: Final = ("GET", "QGET", "HEAD")
-_WRITES: Final = ("PUT", "POST", "DELETE")
+# The HTTP methods of the v2 API, and the gRPC methods of the v3 API.
+_REQUEST_METHODS: Final = {
+    "reads": (("GET", "QGET", "HEAD"), ("Range", "RangeStream")),
+    "writes": (("PUT", "POST", "DELETE"), ("Put", "DeleteRange", "Txn")),
+}
+_WATCHER_METRICS: Final = (
+    "etcd_debugging_store_watchers",
+    "etcd_debugging_mvcc_watcher_total",
+)
 
 
 # -- the table -----------------------------------------------------------------------
@@ -89,17 +96,28 @@ def _note_cell(observed: Observation) -> str:
     return observed.problem
 
 
-def _rate_cell(
-    observed: Observation, before: Observation | None, methods: Sequence[str]
-) -> str:
+def _count_requests(observed: Observation, kind: str) -> float | None:
+    """Return the number of reads or writes that a member has received in both APIs."""
+    v2_methods, v3_methods = _REQUEST_METHODS[kind]
+    v2 = observed.total("etcd_http_received_total", method=v2_methods)
+    v3 = observed.total("grpc_server_started_total", grpc_method=v3_methods)
+    return None if v2 is None or v3 is None else v2 + v3
+
+
+def _rate_cell(observed: Observation, before: Observation | None, kind: str) -> str:
     if before is None:
         return NOTHING
-    newer = observed.total("etcd_http_received_total", method=methods)
-    older = before.total("etcd_http_received_total", method=methods)
+    newer, older = _count_requests(observed, kind), _count_requests(before, kind)
     seconds = observed.at_seconds - before.at_seconds
     if newer is None or older is None or seconds <= 0 or newer < older:
         return NOTHING  # newer < older means that the member restarted
     return f"{(newer - older) / seconds:.1f}"
+
+
+def _watches_cell(observed: Observation) -> str:
+    counts = [observed.int_metric(name) for name in _WATCHER_METRICS]
+    known = [count for count in counts if count is not None]
+    return str(sum(known)) if known else NOTHING
 
 
 def _number_cell(value: int | None) -> str:
@@ -114,11 +132,9 @@ _COLUMNS: Final[dict[str, Callable[..., str]]] = {
     "TERM": lambda observed, *_: _number_cell(observed.term),
     "APPLIED": lambda observed, *_: _number_cell(observed.applied),
     "LAG": lambda observed, now, _: _number_cell(replication_lag(observed, now)),
-    "READS/S": lambda observed, _, before: _rate_cell(observed, before, _READS),
-    "WRITES/S": lambda observed, _, before: _rate_cell(observed, before, _WRITES),
-    "WATCHES": lambda observed, *_: _number_cell(
-        observed.int_metric("etcd_debugging_store_watchers")
-    ),
+    "READS/S": lambda observed, _, before: _rate_cell(observed, before, "reads"),
+    "WRITES/S": lambda observed, _, before: _rate_cell(observed, before, "writes"),
+    "WATCHES": lambda observed, *_: _watches_cell(observed),
     "INDEX": lambda observed, *_: _number_cell(observed.int_metric("kvd_store_index")),
     "SNAPSHOT": lambda observed, *_: format_bytes(
         observed.metric("kvd_snapshot_bytes")

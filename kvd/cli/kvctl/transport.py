@@ -26,6 +26,8 @@ from kvd.cli.kvctl.tls import TlsFiles
 
 FORM: Final = "application/x-www-form-urlencoded"
 JSON: Final = "application/json"
+CLIENT_CERTIFICATE_OPTION: Final = "kvd-client-certificate"
+"""See :mod:`kvd.net.http.headers`, which is too slow to import here."""
 
 KEEPALIVE_SECONDS: Final = 30
 """
@@ -34,6 +36,8 @@ Idle time before TCP keepalive probes start, so that a watch detects a dead memb
 PORT_MAX: Final = 65_535
 
 _READ_BYTES: Final = 1 << 20
+_PASSWORD_METHODS: Final = ("/authenticate", "/auth/user/add", "/auth/user/changepw")
+"""The v3 methods whose requests contain a password, which must not be printed."""
 
 DebugLog = Callable[[str], object]
 
@@ -48,6 +52,7 @@ class Request(NamedTuple):
         timeout.
     :ivar streamed: True if a 200 response is an endless stream of lines.
     :ivar anonymous: True to send no credentials.
+    :ivar token: the auth token of a v3 request, or an empty string.
     """
 
     method: str
@@ -57,6 +62,7 @@ class Request(NamedTuple):
     long_poll: bool = False
     anonymous: bool = False
     streamed: bool = False
+    token: str = ""
 
 
 class EndpointResponse(NamedTuple):
@@ -104,7 +110,7 @@ class Connection(HTTPConnection):
     def __init__(
         self, endpoint: Endpoint, tls: ssl.SSLContext | None, server_name: str
     ) -> None:
-        super().__init__(endpoint.host or "localhost", endpoint.port)
+        super().__init__(endpoint.server_name or "localhost", endpoint.port)
         self.default_port = 443 if endpoint.secure else 80
         self._endpoint = endpoint
         self._tls = tls
@@ -126,7 +132,9 @@ class Connection(HTTPConnection):
         elif endpoint.port > PORT_MAX:  # the OS would truncate it to 16 bits
             raise OSError(errno.EINVAL, f"invalid port {endpoint.port}")
         else:
-            super().connect()
+            address = endpoint.host, endpoint.port
+            self.sock = socket.create_connection(address, self.timeout)
+            self.sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             self._enable_keepalive()
         if self._tls is not None:
             self.sock = self._tls.wrap_socket(
@@ -168,8 +176,7 @@ class HttpTransport:
 
     :param debug_log: if given, called with each request formatted as a curl command
         line.
-    :ivar authorization: the ``Authorization`` header for requests that are not
-        anonymous, or empty.
+    :ivar auth: the user name and password, or None.
     """
 
     def __init__(
@@ -185,11 +192,27 @@ class HttpTransport:
         # Idle connections by URL. Their number is bounded by the peak concurrency.
         self._idle: dict[str, list[Connection]] = {}
         self._tls: ssl.SSLContext | None = None
-        self.authorization = ""
-        if settings.auth is not None:
-            named = ":".join(settings.auth).encode("utf-8", "surrogateescape")
-            basic = base64.b64encode(named).decode("ascii")
-            self.authorization = f"Basic {basic}"
+        self.auth = settings.auth
+
+    def credential_headers(self, request: Request) -> dict[str, str]:
+        """
+        Return the headers that identify the caller of a request.
+
+        The v2 API takes the password itself. The v3 API takes a token, or else the
+        client certificate if no user name was given.
+        """
+        if request.anonymous:
+            return {}
+        if request.token:
+            return {"Authorization": request.token}
+        is_v3 = request.target.startswith("/v3/")
+        if self.auth is None:
+            is_identity = is_v3 and self._settings.files.certificate
+            return {"Connection": CLIENT_CERTIFICATE_OPTION} if is_identity else {}
+        if is_v3:
+            return {}
+        named = ":".join(self.auth).encode("utf-8", "surrogateescape")
+        return {"Authorization": f"Basic {base64.b64encode(named).decode('ascii')}"}
 
     def send(
         self, endpoint: Endpoint, request: Request, deadline: float | None
@@ -313,7 +336,7 @@ class HttpTransport:
         return Connection(
             endpoint,
             self._tls if endpoint.secure else None,
-            self._settings.files.server_name or endpoint.host,
+            self._settings.files.server_name or endpoint.server_name,
         )
 
     def _apply_deadline(self, connection: Connection, due: float) -> None:
@@ -330,9 +353,7 @@ class HttpTransport:
     def _send_request(
         self, connection: Connection, endpoint: Endpoint, request: Request
     ) -> HTTPResponse:
-        headers = {"User-Agent": "kvctl"}
-        if self.authorization and not request.anonymous:
-            headers["Authorization"] = self.authorization
+        headers = {"User-Agent": "kvctl", **self.credential_headers(request)}
         if request.content_type:
             headers["Content-Type"] = request.content_type
         try:
@@ -384,7 +405,6 @@ def _too_large_error(bytes_max: int) -> InvalidResponse:
 def curl_command(endpoint: Endpoint, request: Request) -> str:
     """The request as the curl command line that ``--debug`` prints."""
     line = f"curl -X {request.method} {endpoint.url.rstrip('/')}{request.target}"
-    # An authentication request's body contains a password.
-    if request.body is not None and not request.target.endswith("/authenticate"):
+    if request.body is not None and not request.target.endswith(_PASSWORD_METHODS):
         line += f" -d {quote(request.body)}"
     return f"cURL Command: {line}"

@@ -5,6 +5,7 @@ Generates a CA and a cluster's certificates, for ``kvctl certificates``. ::
     DIR/server.pem  server.key            for client ports
     DIR/peer.pem  peer.key                for inbound and outbound peer connections
     DIR/client-NAME.pem  client-NAME.key  for each client
+    DIR/client-NAME.p12                   the same for a web browser, on request
     DIR/crl.pem                           all client certificates ever revoked
     DIR/.gitignore                        keeps the keys out of version control
 """
@@ -12,6 +13,7 @@ Generates a CA and a cluster's certificates, for ``kvctl certificates``. ::
 from __future__ import annotations
 
 import os
+import secrets
 from collections.abc import Callable, Sequence
 from datetime import datetime
 from functools import partial
@@ -20,6 +22,7 @@ from typing import Final
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import pkcs12
 
 from kvd.net.certificate_names import certificate_hosts
 from kvd.net.tls.certificates import (
@@ -92,6 +95,29 @@ def generate(
     return sorted(files.written, key=_REVOKED.__eq__)
 
 
+def export_pkcs12(directory: str, client: str) -> tuple[str, str]:
+    """
+    Write a client's certificate and key as a PKCS #12 file, which browsers can import.
+
+    The file gets a new random password, because some browsers reject an empty one.
+
+    :returns: the file's name and its password.
+    :raises OSError: a file cannot be written or read.
+    """
+    files = _CertificateDirectory(directory)
+    found = files.read(f"client-{client}")
+    password = secrets.token_hex(12)
+    data = pkcs12.serialize_key_and_certificates(
+        f"kvd {client}".encode(),
+        found.key,
+        found.certificate,
+        None,
+        serialization.BestAvailableEncryption(password.encode()),
+    )
+    files.write(f"client-{client}.p12", data)
+    return f"client-{client}.p12", password
+
+
 class _CertificateDirectory:
     """
     Reads and atomically writes the files in a directory of generated certificates.
@@ -115,7 +141,7 @@ class _CertificateDirectory:
         """
         is_there = self.has(name)
         if is_there and not replace:
-            return self._read(name)
+            return self.read(name)
         created = make()
         if is_there:  # the old certificate would not match the new key
             os.remove(self._path(f"{name}.pem"))
@@ -142,7 +168,7 @@ class _CertificateDirectory:
         if name.endswith(".pem"):
             self.written.append(name)
 
-    def _read(self, name: str) -> CertificateWithKey:
+    def read(self, name: str) -> CertificateWithKey:
         with open(self._path(f"{name}.key"), "rb") as file:
             key = serialization.load_pem_private_key(file.read(), None)
         if not isinstance(key, ec.EllipticCurvePrivateKey):

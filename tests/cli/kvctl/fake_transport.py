@@ -46,12 +46,14 @@ class FakeTransport:
     def __init__(self, responses):
         self.responses = list(responses)
         self.sent = []
-        self.authorization = ""
+        self.auth = None
+        self.tokens = []
         self.endpoints = []
         self.anonymous = []
 
     def send(self, endpoint, request, deadline):
         self.endpoints.append(endpoint.url)
+        self.tokens.append(request.token)
         self.anonymous.append(request.anonymous)
         body = (request.body or b"").decode()
         self.sent.append((request.method, request.target, body))

@@ -5,6 +5,8 @@ from __future__ import annotations
 import json
 from functools import partial
 
+from kvd.cli.kvctl.cluster import Cluster
+from kvd.cli.kvctl.endpoint import parse_endpoint
 from kvd.cli.kvctl.errors import EndpointFailed
 from kvd.cli.kvctl.member_survey import MemberSurvey
 from kvd.cli.kvctl.transport import EndpointResponse
@@ -61,18 +63,20 @@ def json_response(document, status=200, **headers):
     return EndpointResponse("", status, headers, body)
 
 
-class FakeCluster:
-    """A fake cluster that looks up responses by endpoint and request target."""
+class LookupTransport:
+    """A fake transport that looks up responses by endpoint and request target."""
 
-    def __init__(self, answers, *endpoints):
-        self.answers = answers
-        self.endpoints = endpoints
+    auth = None
 
-    def query_endpoint(self, url, target, body=None):
-        response = self.answers.get((url, target))
-        if response is None:
-            raise EndpointFailed(url, f"{url}{target}: connection refused")
-        return response
+    def __init__(self, responses):
+        self.responses = responses
+
+    def send(self, endpoint, request, _deadline):
+        url = endpoint.url
+        if not any(known == url for known, _ in self.responses):
+            raise EndpointFailed(url, f"{url}{request.target}: connection refused")
+        missing = json_response(b"404 page not found", 404)
+        return self.responses.get((url, request.target), missing)
 
 
 class SynchronousJobs:
@@ -85,8 +89,10 @@ class SynchronousJobs:
         return partial(job, *args)
 
 
-def make_survey(answers, *given):
+def make_survey(responses, *given):
     """Return a survey of a fake cluster with these responses, with the clock at 7 s."""
-    return MemberSurvey(
-        FakeCluster(answers, *given), SynchronousJobs(), clock=lambda: 7.0
+    endpoints = [parse_endpoint(url) for url in given]
+    cluster = Cluster(
+        endpoints, LookupTransport(responses), total_seconds=5, shuffle=list
     )
+    return MemberSurvey(cluster, SynchronousJobs(), clock=lambda: 7.0)

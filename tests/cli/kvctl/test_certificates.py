@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 
+from cryptography.hazmat.primitives.serialization import Encoding, pkcs12
+
 from tests.cli.kvctl.fake_transport import run
 
 
@@ -32,3 +34,15 @@ def test_certificate_generation_errors_print_one_line(tmp_path):
         assert result.status == 1
         assert result.err.startswith("certificates: ")
         assert result.err.count("\n") == 1
+
+
+def test_browser_flag_writes_a_private_pkcs12_file_with_the_printed_password(tmp_path):
+    result = run(f"certificates {tmp_path} --client anna --browser anna")
+    file = tmp_path / "client-anna.p12"
+    password = result.out.split()[-1].encode()
+    key, certificate, _ = pkcs12.load_key_and_certificates(file.read_bytes(), password)
+    assert (
+        certificate.public_bytes(Encoding.PEM) == file.with_suffix(".pem").read_bytes()
+    )
+    assert key.public_key() == certificate.public_key()
+    assert file.stat().st_mode & 0o077 == 0

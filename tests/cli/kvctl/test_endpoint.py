@@ -14,6 +14,10 @@ from kvd.cli.kvctl.endpoint import escape_path, parse_endpoint
         ("HTTPS://h", "HTTPS://h", ("https", "h", 443)),
         ("http://h:", "http://h:", ("http", "h", 80)),
         ("http://[::1]:5", "http://[::1]:5", ("http", "::1", 5)),
+        *(
+            (url, url, ("http", "fe80::1%eth0", 5))
+            for url in ("http://[fe80::1%25eth0]:5", "http://[fe80::1%eth0]:5")
+        ),
         ("http://m1.example.:5", "http://m1.example.:5", ("http", "m1.example", 5)),
         ("//h:1", "http://h:1", ("http", "h", 1)),
         ("h", "http://h", ("http", "h", 80)),

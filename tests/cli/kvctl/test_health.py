@@ -62,7 +62,7 @@ def test_all_members_healthy_exits_zero():
         "cluster is healthy\n"
     )
     assert [target for _, target, _ in result.sent] == [
-        "/v2/members",
+        "/v3/cluster/member/list",
         "/health",
         "/health",
     ]
@@ -85,7 +85,7 @@ def test_first_responding_url_determines_member_health():
 
 
 def test_unreachable_and_unpublished_members_are_reported():
-    document = {"members": [TWO["members"][0], {"id": "n"}]}
+    document = {"members": [TWO["members"][0], {"id": "c"}]}
     result = run("cluster-health", document, DeadlineExceeded(), b"?")
     assert result.status == 5
     assert result.out.splitlines() == [
@@ -99,7 +99,7 @@ def test_unreachable_and_unpublished_members_are_reported():
             "not valid JSON: b'?'"
         ),
         "member a is unreachable: [http://a:1 http://a:2] are all unreachable",
-        "member n is unreachable: no available published client urls",
+        "member c is unreachable: no available published client urls",
         "cluster is unavailable",
     ]
 
@@ -121,8 +121,9 @@ def test_health_without_a_list_of_members_fails():
         "Error:  client: etcd cluster is unavailable or misconfigured; "
         f"{refused}{refused}"
     )
-    result = run("cluster-health", (404, b""))
-    assert (result.status, result.err) == (4, "Error:  unexpected status code 404\n")
+    result = run("cluster-health", (404, b""), (404, b""))
+    assert result.status == 4
+    assert result.err == "Error:  the response is not valid JSON: b''\n"
 
 
 def interrupted_after(rounds, pauses):

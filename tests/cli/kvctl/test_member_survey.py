@@ -10,6 +10,7 @@ from kvd.cli.kvctl.member_survey import MemberListUnavailable
 from tests.cli.kvctl.observations import json_response, make_survey
 
 M1, M2, M3, PROXY = (f"http://10.0.0.{number}:2379" for number in (1, 2, 3, 9))
+V3_LIST = "/v3/cluster/member/list"
 LIST = {
     "members": [
         {"id": "a1", "name": "m1", "peerURLs": ["http://p1"], "clientURLs": [M1]},
@@ -44,13 +45,17 @@ def test_each_member_is_queried_at_its_own_client_url():
     assert seen[2].problem == "the member has not been started yet"
 
 
-def test_survey_falls_back_to_v3_member_list():
+def test_survey_works_without_the_v2_api():
     listed = {"ID": str(0xA1), "name": "m1", "clientURLs": [M1]}
     responses = member_responses(M1, "a1") | {
         (M1, "/v2/members"): json_response(b"404 page not found", 404),
         (M1, "/v3/cluster/member/list"): json_response({"members": [listed]}),
+        (M1, "/v3/maintenance/status"): json_response(
+            {"header": {"cluster_id": "255"}}
+        ),
     }
     (seen,) = observe(responses, M1)
+    assert seen.cluster_id == "ff"
     assert (seen.member.member_id, seen.endpoint) == ("a1", M1)
 
 
@@ -73,43 +78,26 @@ def test_advertised_url_is_preferred_over_proxy_endpoint():
     assert found.endpoints == {"a1": M1}
 
 
-def test_learner_flags_come_from_any_member_that_serves_them():
+def test_member_list_that_marks_learners_is_preferred():
     responses = member_responses(M1, "a1") | member_responses(M2, "a2")
-    member_survey = make_survey(responses, M1)
-    assert [
-        item.learner
-        for item in member_survey.with_learners(member_survey.find()).members
-    ] == [
-        None,
-        None,
-        None,
-    ]
-    # Lists a1 and a3 only, as a member would that has not yet learned of a2.
-    listed = {"members": [{"ID": "161"}, {"ID": "163", "isLearner": True}]}
-    refused = json_response({"error": "etcdserver: rpc not supported for learner"}, 400)
-    responses |= {
-        (M1, "/v3/cluster/member/list"): refused,
-        (M2, "/v3/cluster/member/list"): json_response(listed),
+    assert {item.learner for item in make_survey(responses, M1).find().members} == {
+        None
     }
-    members = member_survey.with_learners(member_survey.find()).members
-    assert [item.learner for item in members] == [False, None, True]
-
-
-def test_non_numeric_v3_member_id_leaves_learner_flag_unknown():
-    listed = json_response({"members": [{"ID": "a1"}]})
-    member_survey = make_survey(
-        member_responses(M1, "a1") | {(M1, "/v3/cluster/member/list"): listed}, M1
+    listed = {"members": [{"ID": "161", "isLearner": True}, {"ID": "162"}]}
+    rejected = json_response(
+        {"error": "etcdserver: rpc not supported for learner"}, 400
     )
-    assert member_survey.with_learners(member_survey.find()).members[0].learner is None
+    responses |= {(M1, V3_LIST): rejected, (M2, V3_LIST): json_response(listed)}
+    members = make_survey(responses, M1, M2).find().members
+    assert [item.learner for item in members] == [True, False]
 
 
 def test_survey_failure_lists_each_endpoints_error():
     with pytest.raises(MemberListUnavailable) as raised:
-        make_survey({(M2, "/v2/members"): json_response(b"", 404)}, M1, M2, M3).find()
+        make_survey({(M2, "/health"): json_response({})}, M1, M2).find()
     assert raised.value.errors == {
-        M1: f"{M1}/v2/members: connection refused",
-        M2: f"{M2}/v3/cluster/member/list: connection refused",
-        M3: f"{M3}/v2/members: connection refused",
+        M1: f"{M1}{V3_LIST}: connection refused",
+        M2: "the response is not valid JSON: b'404 page not found'",
     }
 
 

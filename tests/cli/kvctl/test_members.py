@@ -5,110 +5,131 @@ import pytest
 from kvd.cli.kvctl.errors import EndpointFailed
 from kvd.cli.kvctl.members import new_member_environment
 from kvd.frontend.checks.member import Member
-from tests.cli.kvctl.fake_transport import run
+from tests.cli.kvctl.fake_transport import make_context, run, run_command
 
 ONE = {
-    "id": "a1",
+    "ID": "161",
     "name": "one",
     "peerURLs": ["http://a:1", "http://a:2"],
     "clientURLs": ["http://a:3"],
 }
-NEW = {"id": "b2", "name": "", "peerURLs": ["http://b:1"], "clientURLs": []}
+NEW = {"ID": "178", "peerURLs": ["http://b:1"]}
 BOTH = {"members": [ONE, NEW]}
+V2_NEW = {"id": "b2", "name": "", "peerURLs": ["http://b:1"]}
+V2_LIST = {"members": [V2_NEW]}
+NOT_SERVED = (404, b"404 page not found")
+NO_USER = (400, {"message": "etcdserver: user name is empty", "code": 3})
+V2_DENIED = (401, {"message": "Insufficient credentials"})
+LISTED = (
+    "a1: name=one peerURLs=http://a:1,http://a:2 clientURLs=http://a:3 isLeader={}\n"
+    "b2[unstarted]: peerURLs=http://b:1\n"
+)
+
+
+def targets(result):
+    return [target for _, target, _ in result.sent]
 
 
 def test_member_list_shows_leader_and_unstarted_members():
-    said = run("member list", BOTH, ONE)
-    assert said.out == (
-        "a1: name=one peerURLs=http://a:1,http://a:2 clientURLs=http://a:3 "
-        "isLeader=true\n"
-        "b2[unstarted]: peerURLs=http://b:1\n"
+    result = run("member list", BOTH, {"leader": "161", "version": "3.6.0"})
+    assert (result.status, result.out) == (0, LISTED.format("true"))
+    assert targets(result) == ["/v3/cluster/member/list", "/v3/maintenance/status"]
+
+
+def test_member_list_without_a_leader_lists_the_members_and_fails():
+    result = run("member list", BOTH, {})
+    assert (result.status, result.out) == (1, LISTED.format("false"))
+    assert result.err.startswith("Failed to get leader:")
+
+
+def test_member_list_logs_in_only_if_the_server_requires_it():
+    context = make_context(
+        "member list", NO_USER, {"token": "t"}, BOTH, {"leader": "1"}
     )
-    assert [target for _, target, _ in said.sent] == [
-        "/v2/members",
-        "/v2/members/leader",
-    ]
-    assert "isLeader=false" in run("member list", BOTH, {"id": "c3"}).out
+    context.transport.auth = "ann", "sesame"
+    assert run_command(context).status == 0
+    assert context.transport.tokens == ["", "", "t", "t"]
 
 
 @pytest.mark.parametrize(
-    ("responses", "said"),
+    "unusable",
     [
-        ([(404, b"")], "unexpected status code 404"),
-        ([(401, {"message": "no"})], "unexpected status code 401"),
-        ([b""], "the response is not valid JSON: b''"),
-        ([b"<html>"], "the response is not valid JSON: b'<html>'"),
-        ([b"404 page"], "the response is not valid JSON: b'404 page'"),
-        ([b"[]"], "the response is not a JSON object: []"),
-        ([{"members": 5}], "response field members is not of type list: 5"),
-        (
-            [{"members": [5]}],
-            "response field members is not a list of objects: [5]",
-        ),
-        ([{"members": [{"id": 1}]}], "response field id is not of type string: 1"),
-        (
-            [{"members": [{"peerURLs": [1]}]}],
-            "response field peerURLs is not a list of strings: [1]",
-        ),
-        ([BOTH, (404, b"")], "Failed to get leader:  unexpected status code 404"),
-        (
-            [BOTH, (503, {"message": "During election"})],
-            (
-                "Failed to get leader:  client: etcd cluster is unavailable or "
-                "misconfigured"
-                "; error #0: client: etcd member http://m1:2379 has no leader\n"
-            ),
-        ),
-        (
-            [(502, b"")],
-            (
-                "client: etcd cluster is unavailable or misconfigured; error #0: "
-                "client: "
-                "etcd member http://m1:2379 returns server error [Bad Gateway]\n"
-            ),
-        ),
+        NOT_SERVED,
+        NO_USER,
+        (403, {"message": "etcdserver: permission denied", "code": 7}),
+        (400, {"message": "etcdserver: rpc not supported for learner", "code": 9}),
+        (400, b"CommonName of client sending a request against gateway"),
+        (501, b""),  # a read-only proxy
+        (503, {"message": "transport is closing", "code": 14}),
     ],
 )
-def test_member_list_failure_reports_the_reason(responses, said):
-    result = run("member list", *responses)
-    assert (result.status, result.out, result.err) == (1, "", f"{said}\n")
+def test_member_commands_use_v2_if_the_gateway_is_unusable(unusable):
+    listing = unusable, V2_LIST
+    for line, responses, request in (
+        ("list", [*listing, unusable, V2_NEW], ("GET", "/v2/members/leader")),
+        (
+            "add two http://b:1",
+            [unusable, (201, V2_NEW), BOTH],
+            ("POST", "/v2/members"),
+        ),
+        (
+            "update b2 http://b:2",
+            [*listing, unusable, (204, b"")],
+            ("PUT", "/v2/members/b2"),
+        ),
+        ("remove b2", [*listing, unusable, (204, b"")], ("DELETE", "/v2/members/b2")),
+    ):
+        result = run(f"member {line}", *responses)
+        assert (result.status, result.err) == (0, "")
+        assert request in [sent[:2] for sent in result.sent]
 
 
-@pytest.mark.parametrize("document", [{}, None, {"members": None}, {"members": []}])
-def test_empty_member_list_is_not_an_error(document):
-    result = run("member list", document, {})
-    assert (result.status, result.out, result.err) == (0, "", "")
+@pytest.mark.parametrize(
+    ("v2_responses", "api"),
+    [
+        ([NOT_SERVED, NOT_SERVED], "v3"),
+        ([V2_DENIED, {"enabled": False}], "v3"),
+        ([V2_DENIED, {"enabled": True}], "v2"),
+    ],
+)
+def test_denied_membership_change_says_which_credentials_it_needs(v2_responses, api):
+    result = run("member add two http://b:1", NO_USER, *v2_responses)
+    assert result.status == 1
+    assert f"needs a {api} user with the root role: pass --user" in result.err
 
 
-def test_new_member_environment_lists_all_peer_urls():
+def test_new_member_environment_names_every_member_and_peer_url():
     listed = [
         Member("a1", "one", ("http://a:1", "http://a:2")),
         Member("b2", "", ("http://b:1",)),
+        Member("c3", "", ("http://c:1",)),
     ]
     assert new_member_environment('t"o', listed[1], listed) == [
         'ETCD_NAME="t\\"o"',
-        'ETCD_INITIAL_CLUSTER="one=http://a:1,one=http://a:2,t\\"o=http://b:1"',
+        'ETCD_INITIAL_CLUSTER="one=http://a:1,one=http://a:2,t\\"o=http://b:1,c3=http://c:1"',
         'ETCD_INITIAL_CLUSTER_STATE="existing"',
     ]
 
 
 def test_member_add_prints_startup_environment():
-    result = run("member add two http://b:1", (201, NEW), BOTH)
+    result = run("member add two http://b:1", {"member": NEW}, BOTH)
     first, empty, *environ = result.out.splitlines()
     assert (result.status, first) == (0, "Added member named two with ID b2 to cluster")
     assert (empty, environ[0]) == ("", 'ETCD_NAME="two"')
-    assert result.sent[0] == ("POST", "/v2/members", '{"peerURLs":["http://b:1"]}')
+    assert result.sent[0][1:] == (
+        "/v3/cluster/member/add",
+        '{"peerURLs": ["http://b:1"]}',
+    )
 
 
 def test_member_add_reports_success_even_if_listing_fails():
-    result = run("member add two http://b:1", (201, NEW), (404, b""))
+    result = run("member add two http://b:1", {"member": NEW}, NOT_SERVED, NOT_SERVED)
     assert result.status == 1
     assert result.out == "Added member named two with ID b2 to cluster\n"
-    assert result.err == "unexpected status code 404\n"
 
 
 @pytest.mark.parametrize(
-    ("line", "said"),
+    ("line", "message"),
     [
         ("member add two", "Provide a name and a single member peerURL"),
         ("member add two b:1", "expected a peer URL like http://host:port"),
@@ -119,81 +140,75 @@ def test_member_add_reports_success_even_if_listing_fails():
         ("member list all", "No arguments accepted"),
     ],
 )
-def test_invalid_member_arguments_send_no_request(line, said):
+def test_invalid_member_arguments_send_no_request(line, message):
     result = run(line)
     assert (result.status, result.sent) == (1, [])
-    assert result.err.startswith(said)
+    assert result.err.startswith(message)
+
+
+def test_invalid_membership_change_is_not_repeated_through_v2():
+    message = "etcdserver: Peer URLs already exists"
+    result = run("member add two http://b:1", (400, {"message": message}))
+    assert (result.status, result.out, result.err) == (1, "", f"{message}\n")
+
+
+def test_v2_rejection_is_reported_if_the_gateway_is_disabled():
+    message = "membership: peerURL exists"
+    result = run("member add two http://b:1", NOT_SERVED, (409, {"message": message}))
+    assert (result.status, result.out, result.err) == (1, "", f"{message}\n")
+
+
+@pytest.mark.parametrize("given", ["a1", "0A1", "one"])
+def test_member_update_and_remove_accept_an_id_or_a_name(given):
+    result = run(f"member update {given} http://b:2,http://b:1", BOTH, {})
+    assert result.out == "Updated member with ID a1 in cluster\n"
+    assert (
+        result.sent[1][2] == '{"ID": "161", "peerURLs": ["http://b:1", "http://b:2"]}'
+    )
+    result = run(f"member remove {given}", BOTH, {})
+    assert result.out == "Removed member a1 from cluster\n"
+    assert result.sent[1][1:] == ("/v3/cluster/member/remove", '{"ID": "161"}')
+
+
+def test_member_id_takes_precedence_over_an_equal_name():
+    listed = {"members": [{**ONE, "name": "b2"}, NEW]}
+    assert run("member remove b2", listed, {}).sent[1][2] == '{"ID": "178"}'
 
 
 @pytest.mark.parametrize(
-    ("response", "said"),
+    ("given", "message"),
     [
-        (
-            (409, {"message": "membership: peerURL exists"}),
-            "membership: peerURL exists",
-        ),
-        ((409, {}), ""),
-        ((400, {"message": "bad"}), "unexpected status code 400"),
+        ("one", "Several members are named one; use an ID: a1, c3"),
+        ("two", "Couldn't find a member in the cluster with an ID of two."),
+        ("''", "Couldn't find a member in the cluster with an ID of ."),
     ],
 )
-def test_rejected_member_add_or_update_prints_error(response, said):
-    for line in ("member add two http://b:1", "member update b2 http://b:1"):
-        result = run(line, response)
-        assert (result.status, result.out, result.err) == (1, "", f"{said}\n")
+def test_member_remove_rejects_an_ambiguous_or_unknown_name(given, message):
+    result = run(
+        f"member remove {given}", {"members": [ONE, NEW, {**ONE, "ID": "195"}]}
+    )
+    assert (result.status, result.err) == (1, f"{message}\n")
 
 
-def test_member_update_sorts_urls_and_cleans_id_path():
-    result = run("member update b2/../b3 http://b:2,http://b:1", (204, b""))
-    assert result.out == "Updated member with ID b2/../b3 in cluster\n"
-    assert result.sent == [
-        ("PUT", "/v2/members/b3", '{"peerURLs":["http://b:1","http://b:2"]}')
-    ]
-
-
-@pytest.mark.parametrize("status", [204, 410])
-def test_member_remove_succeeds_if_already_removed(status):
-    result = run("member remove b2", BOTH, (status, b""))
+@pytest.mark.parametrize(
+    "responses",
+    [[(404, {"message": "etcdserver: member not found"})], [NOT_SERVED, (410, {})]],
+)
+def test_member_remove_succeeds_if_already_removed(responses):
+    result = run("member remove b2", BOTH, *responses)
     assert (result.status, result.out) == (0, "Removed member b2 from cluster\n")
-    assert result.sent[1][:2] == ("DELETE", "/v2/members/b2")
 
 
-def test_rejected_member_remove_prints_error():
-    result = run("member remove b2", BOTH, (404, b""))
-    assert (result.status, result.out) == (1, "")
-    assert result.err == (
-        "Received an error trying to remove member b2: unexpected status code 404\n"
-    )
-    result = run("member remove b2", (404, b""))
-    assert result.err == (
-        "Error while verifying ID against known members: unexpected status code 404\n"
-    )
-
-
-def test_member_remove_by_name_suggests_matching_ids():
-    twice = {"members": [ONE, {**ONE, "id": "c3"}]}
-    result = run("member remove one", twice)
+@pytest.mark.parametrize("v2_response", [NOT_SERVED, (500, {})])
+def test_unsafe_membership_change_reports_the_v3_reason_and_a_hint(v2_response):
+    unhealthy = 503, {"message": "etcdserver: unhealthy cluster", "code": 14}
+    result = run("member remove b2", BOTH, unhealthy, v2_response)
     assert result.status == 1
-    assert result.err.count("Found a member named one") == 2
-    assert "\tkvctl member remove a1\n" in result.err
-    assert "\tkvctl member remove c3\n" in result.err
-    assert result.err.endswith(
-        "Couldn't find a member in the cluster with an ID of one.\n"
-    )
-
-
-@pytest.mark.parametrize(
-    ("line", "before"),
-    [
-        ("member add two http://b:1", []),
-        ("member update b2 http://b:1", []),
-        ("member remove b2", [BOTH]),
-    ],
-)
-def test_status_500_on_membership_change_hints_at_strict_reconfig_check(line, before):
-    result = run(line, *before, (500, {"message": "Internal Server Error"}))
-    assert result.status == 1
-    assert "has no leader" in result.err
+    assert "unhealthy cluster" in result.err
     assert "strict-reconfig-check" in result.hint
-    nobody = EndpointFailed("http://m1:2379", "dial tcp: no", connection=True)
-    assert run(line, *before, nobody).hint == ""
-    assert run(line, *before, (400, {})).hint == ""
+
+
+def test_unreachable_cluster_is_not_tried_again_through_v2():
+    nobody = EndpointFailed("http://m1:2379", "connection refused", connection=True)
+    result = run("member add two http://b:1", nobody)
+    assert (result.status, result.hint) == (1, "")

@@ -84,10 +84,10 @@ def test_unknown_api_version_is_rejected(kvctl):
             ),
         ),
         (
-            "--api 3 user",
+            "--api 3 alarm",
             (
-                "kvctl does not implement the v3 command user; use: ETCDCTL_API=3 "
-                "etcdctl user"
+                "kvctl does not implement the v3 command alarm; use: ETCDCTL_API=3 "
+                "etcdctl alarm"
             ),
         ),
     ],

@@ -8,8 +8,8 @@ from collections.abc import Callable, Iterator, Sequence
 from itertools import islice, takewhile
 from random import Random
 from typing import TYPE_CHECKING, Final
-from urllib.parse import quote, urlencode
 
+from kvd.cli.kvctl.bench.keyspaces import Keyspace, V2Keys, V3Keys
 from kvd.cli.kvctl.bench.load import LoadGenerator, LoadResult
 from kvd.cli.kvctl.bench.report import build_report, format_report
 from kvd.cli.kvctl.endpoint import parse_endpoint
@@ -46,6 +46,9 @@ def run(context: Context) -> int:
     """
     kind, seconds = _validate_flags(context)
     cluster = context.cluster
+    keyspace = (V3Keys if context.text("api") == "3" else V2Keys)(
+        cluster, f"/kvctl-bench-{secrets.token_hex(8)}"
+    )
     setting = {
         "kind": kind,
         "clients": context.number("clients"),
@@ -53,20 +56,20 @@ def run(context: Context) -> int:
         "sizeBytes": context.number("size"),
         "endpoints": len(cluster.endpoints),
     }
-    prefix = f"/kvctl-bench-{secrets.token_hex(8)}"
     context.warn(
-        f"{_WARNING}; it writes keys under {prefix} and removes them when it finishes"
+        f"{_WARNING}; it writes keys under {keyspace.prefix} and removes them when it "
+        "finishes"
     )
     result = LoadResult()
     interrupted = False
     try:
-        _run_benchmark(context, kind, prefix, seconds, result)
+        _run_benchmark(context, kind, keyspace, seconds, result)
     except KeyboardInterrupt:
         if not result.done:
             raise
         interrupted = True
     finally:
-        remove_keys(context, prefix)
+        remove_keys(context, keyspace)
     stats = build_report(setting, result)
     if context.output == "json":
         context.print_lines(encode_json(stats))
@@ -98,7 +101,7 @@ def _validate_flags(context: Context) -> tuple[str, float]:
 
 
 def _run_benchmark(
-    context: Context, kind: str, prefix: str, seconds: float, result: LoadResult
+    context: Context, kind: str, keyspace: Keyspace, seconds: float, result: LoadResult
 ) -> None:
     """
     Preload the keys, then run the measured workload.
@@ -106,7 +109,7 @@ def _run_benchmark(
     :param seconds: duration of the measurement, or 0 to send ``--total`` requests.
     """
     keys = context.number("keys")
-    writes = build_writes(prefix, keys=keys, size=context.number("size"))
+    writes = keyspace.writes(keys, b"v" * context.number("size"))
     for _ in range(_PRELOAD_ATTEMPTS_MAX):
         preload = LoadResult()
         _run_load(context, "writing the keys", keys, iter(writes), preload)
@@ -115,7 +118,8 @@ def _run_benchmark(
         for reason, count in preload.errors.most_common():
             context.warn(f"kvctl: {count} keys could not be written: {reason}")
     # The choice of keys does not need cryptographic randomness.
-    requests = generate_requests(kind, writes, Random())  # noqa: S311
+    reads = keyspace.reads(keys, linearizable=kind == "quorum-get")
+    requests = generate_requests(kind, writes, reads, Random())  # noqa: S311
     if seconds:
         end_seconds = time.monotonic() + seconds
         requests = takewhile(lambda _: time.monotonic() < end_seconds, requests)
@@ -125,35 +129,16 @@ def _run_benchmark(
     _run_load(context, kind, total, requests, result, timed=seconds > 0)
 
 
-def build_writes(prefix: str, *, keys: int, size: int) -> list[Request]:
-    """
-    Build one PUT request per benchmark key.
-
-    :param prefix: directory that holds the benchmark's keys and is used by no other
-        client.
-    :param size: size of each value in bytes.
-    """
-    form = urlencode({"value": "v" * size}).encode()
-    return [
-        Request("PUT", f"/v2/keys{quote(prefix)}/{number}", form)
-        for number in range(keys)
-    ]
-
-
 def generate_requests(
-    workload: str, writes: Sequence[Request], random: Random
+    workload: str, writes: Sequence[Request], reads: Sequence[Request], random: Random
 ) -> Iterator[Request]:
     """
     Generate an endless random sequence of requests for a workload.
 
-    :param writes: one PUT request per key.
     :param random: chooses the next key, and whether it is read or written.
     """
-    query = "?quorum=true" if workload == "quorum-get" else ""
     while True:
-        write = random.choice(writes)
-        is_write = random.random() < WORKLOADS[workload]
-        yield write if is_write else Request("GET", f"{write.target}{query}")
+        yield random.choice(writes if random.random() < WORKLOADS[workload] else reads)
 
 
 def _run_load(
@@ -185,28 +170,21 @@ def _run_load(
 
 
 def remove_keys(
-    context: Context, prefix: str, pause: Callable[[float], object] = time.sleep
+    context: Context, keyspace: Keyspace, pause: Callable[[float], object] = time.sleep
 ) -> None:
     """
     Delete the benchmark's keys, retrying if timed-out writes recreate them.
 
     If that fails, print the command with which the operator can delete them.
     """
-    cluster, target = context.cluster, f"/v2/keys{quote(prefix)}"
     reason = "writes still in flight keep recreating it"
-    for _ in range(_CLEANUP_ATTEMPTS_MAX):
-        try:
-            response = cluster.send(
-                Request("DELETE", f"{target}?recursive=true&dir=true")
-            )
-            if response.status not in {200, 404}:
-                reason = response.body.decode("utf-8", "replace").strip()
-                break
+    try:
+        for _ in range(_CLEANUP_ATTEMPTS_MAX):
+            keyspace.delete()
             pause(_LATE_WRITE_SECONDS)
-            if cluster.send(Request("GET", f"{target}?quorum=true")).status == 404:
+            if keyspace.is_empty():
                 return
-        except ClusterError as error:
-            reason = str(error).strip()
-            break
-    context.warn(f"kvctl: {prefix} could not be removed: {reason}")
-    context.warn(f"kvctl: remove it with: kvctl rm --recursive {prefix}")
+    except ClusterError as error:
+        reason = str(error).strip()
+    context.warn(f"kvctl: {keyspace.prefix} could not be removed: {reason}")
+    context.warn(f"kvctl: remove it with: {keyspace.delete_command} {keyspace.prefix}")

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import re
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing
 from itertools import cycle, islice
 from multiprocessing.pool import ThreadPool
@@ -118,7 +119,9 @@ class LoadGenerator:
             request = self._next_request()
             if request is None:
                 return
-            headers = encode_common_headers(endpoint, self._transport.authorization)
+            headers = encode_common_headers(
+                endpoint, self._transport.credential_headers(request)
+            )
             try:
                 with closing(self._transport.new_connection(endpoint)) as connection:
                     connection.set_timeout(self._timeout_seconds or None)
@@ -159,17 +162,16 @@ def send_and_read_status(connection: socket, request: bytes) -> int:
     return parser.get_status_code()
 
 
-def encode_common_headers(endpoint: Endpoint, authorization: str) -> bytes:
+def encode_common_headers(endpoint: Endpoint, credentials: Mapping[str, str]) -> bytes:
     """Encode the HTTP headers shared by all requests to an endpoint."""
-    host = urlsplit(endpoint.url).netloc or "localhost"
+    host = re.sub(r"%.*(?=\])", "", urlsplit(endpoint.url).netloc) or "localhost"
     headers = f"Host: {host}\r\nUser-Agent: kvctl\r\n"
-    if authorization:
-        headers += f"Authorization: {authorization}\r\n"
+    headers += "".join(f"{name}: {value}\r\n" for name, value in credentials.items())
     return headers.encode("ascii")
 
 
 def encode_request(request: Request, headers: bytes) -> bytes:
-    """Encode an HTTP/1.1 request. The body, if any, must be a URL-encoded form."""
+    """Encode an HTTP/1.1 request. The v3 gateway ignores the content type."""
     first = f"{request.method} {request.target} HTTP/1.1\r\n".encode("ascii")
     if not request.body:
         return b"%b%b\r\n" % (first, headers)

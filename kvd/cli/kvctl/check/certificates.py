@@ -226,7 +226,7 @@ def _fetch_peer_certificate(
     url: str, files: TlsFiles, context: ssl.SSLContext
 ) -> bytes:
     endpoint = parse_endpoint(url)
-    name = files.server_name or endpoint.host
+    name = files.server_name or endpoint.server_name
     try:
         plain = socket.create_connection(
             (endpoint.host, endpoint.port), HANDSHAKE_SECONDS

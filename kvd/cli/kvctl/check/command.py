@@ -62,12 +62,15 @@ def _check_cluster(context: Context, jobs: JobPool) -> Iterator[Finding]:
         return
     survey = MemberSurvey(cluster, jobs)
     try:
-        found = survey.with_learners(survey.find())
+        found = survey.find()
     except MemberListUnavailable as error:
-        for url, reason in error.errors.items():
+        for url, text in error.errors.items():
+            # The second line of a denial says which credentials are needed.
+            reason, _, credentials = text.partition("\n")
             silent = "exceeded header timeout" in reason
             hint = _NO_QUORUM_HINT if silent else _UNREACHABLE_HINT
-            yield problem("quorum", f"{url} is not responding: {reason}", hint)
+            state = "denied access" if credentials else "is not responding"
+            yield problem("quorum", f"{url} {state}: {reason}", credentials or hint)
         yield from _check_server_certificates(cluster.endpoints, files, jobs)
         return
     seen = survey.observe(found)

@@ -177,9 +177,9 @@ async def _run_migration(
     for flag, side in zip(flags, (source, target), strict=False):
         await check_reachable(flag, side)
     leases = LeaseMirror(source, target)
-    stores = await _store_pairs(context, source, target, leases)
+    stores = await select_stores(context, source, target, leases)
     move = Migration(
-        [StoreMigrator(*item, reactor) for item in stores],
+        [StoreMigrator(*pair, reactor) for pairs in stores.values() for pair in pairs],
         leases,
         reactor,
         source.report,
@@ -189,7 +189,7 @@ async def _run_migration(
     )
     await move.claim_target(delete_others=context.is_set("delete-others"))
     for api, copy in (("2", copy_v2_accounts), ("3", copy_v3_accounts)):
-        if source is not target and context.text("only") in {"", api}:
+        if source is not target and api in stores:
             await copy(source, target)
     if not context.is_set("when-equal"):
         context.warn("kvctl: press Enter to start the switchover")
@@ -218,14 +218,14 @@ async def check_reachable(flag: str, side: ClusterClients) -> None:
         return
 
 
-async def _store_pairs(
+async def select_stores(
     context: Context,
     source: ClusterClients,
     target: ClusterClients,
     leases: LeaseMirror,
-) -> list[tuple[Store, Store]]:
+) -> dict[str, list[tuple[Store, Store]]]:
     """
-    Return the (source, target) pairs of stores to migrate, according to the flags.
+    Return the (source, target) pairs of stores to migrate, by API version.
 
     :raises CommandError: if a cluster does not serve a selected API, or the
         ``--v2-to-v3`` key is not a directory.
@@ -235,23 +235,35 @@ async def _store_pairs(
         if not (await source.send(source.v2.get, top)).node.dir:
             raise CommandError(f"move: --v2-to-v3: {top} is not a directory")
         keys = V3Store(target, leases, top.rstrip("/").encode() + b"/")
-        return [(MigratedStore(source, top), keys)]
+        return {"2": [(MigratedStore(source, top), keys)]}
     tops = ("/", *map(normalize_prefix, context.texts("hidden")))
     wanted: dict[str, list[tuple[Store, Store]]] = {
         "3": [(V3Store(source, leases), V3Store(target, leases))],
         "2": [(V2Store(source, top), V2Store(target, top)) for top in tops],
     }
-    stores: list[tuple[Store, Store]] = []
+    if only := context.text("only"):
+        wanted = {only: wanted[only]}
+    elif not context.texts("hidden") and (why := await _why_skip_v2(source, target)):
+        source.report(f"migrating only the v3 API, because {why}")
+        del wanted["2"]
     for api, pairs in wanted.items():
-        if context.text("only") not in {"", api}:
-            continue
         for side, store in zip((source, target), pairs[0], strict=True):
             if not await _has_api(store):
                 problem = f"move: the {side.name} does not serve the v{api} API"
                 other = "2" if api == "3" else "3"
                 raise CommandError(f"{problem}; use --only {other} to skip it")
-        stores += pairs
-    return stores
+    return wanted
+
+
+async def _why_skip_v2(source: ClusterClients, target: ClusterClients) -> str:
+    """Say why the v2 API can be skipped without losing keys, or return ""."""
+    if not await _has_api(V2Store(source)):
+        return "the source does not serve the v2 API"
+    if await _has_api(V2Store(target)):
+        return ""
+    if (await source.send(source.v2.get, "/", quorum=True)).node.nodes:
+        return ""
+    return "the target does not serve the v2 API and the source has no v2 keys"
 
 
 async def _has_api(store: Store) -> bool:

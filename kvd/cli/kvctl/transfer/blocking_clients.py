@@ -28,7 +28,7 @@ from kvd import client
 from kvd.cli.kvctl.cluster import Cluster
 from kvd.cli.kvctl.command import Context
 from kvd.cli.kvctl.errors import NOT_JSON, InvalidResponse
-from kvd.cli.kvctl.gateway import connect_gateway
+from kvd.cli.kvctl.gateway import connect_gateway, translate_errors
 from kvd.cli.kvctl.transfer.clients import ClusterClients, P
 from kvd.cli.kvctl.transport import Request
 from kvd.client.v3 import Client as V3Client
@@ -68,8 +68,6 @@ class ClusterHttp:
         :raises ClusterError: if no endpoint responds.
         """
         target, headers = url.removeprefix(_URL), options["headers"]
-        if "Authorization" in headers:
-            self._cluster.transport.authorization = headers["Authorization"]
         request = Request(
             method,
             target,
@@ -77,6 +75,7 @@ class ClusterHttp:
             headers.get("Content-Type", ""),
             long_poll=self._seconds > 0,
             anonymous=target.endswith("/authenticate"),
+            token=headers.get("Authorization", ""),
         )
         deadline = time.monotonic() + self._seconds if self._seconds else None
         http_response = self._cluster.send(request, deadline=deadline)
@@ -111,7 +110,8 @@ def connect_cluster(context: Context) -> tuple[Cluster, tuple[str, str] | None]:
     if context.text("api") == "2":
         return context.cluster, None
     gateway = connect_gateway(context)
-    gateway.authenticate()
+    with translate_errors():
+        gateway.authenticate()
     return gateway.cluster, gateway.auth
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import re
 from base64 import b64decode
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 from kvd.base.gocompat.strings import quote
@@ -95,27 +95,29 @@ def delete(context: Context) -> None:
     print_response(context, response, [str(response.get("deleted", 0))])
 
 
-def key_range_fields(context: Context) -> Message:
+def key_range_fields(context: Context, args: Sequence[str] | None = None) -> Message:
     """
     Build a request's ``key`` and ``range_end`` from the arguments and flags.
 
+    :param args: the key and the optional range end. The default is all arguments.
     :raises CommandError: if the arguments and flags are inconsistent.
     """
+    args = context.args if args is None else args
     is_prefix, is_open = context.is_set("prefix"), context.is_set("from-key")
     if is_prefix and is_open:
         raise usage_error(
             "`--prefix` and `--from-key` cannot be set at the same time, choose one"
         )
-    if not 1 <= len(context.args) <= 2:
+    if not 1 <= len(args) <= 2:
         raise usage_error(
             f"{context.path[-1].name} command needs one argument as key and an "
             "optional "
             "argument as range_end"
         )
-    key, end = (*map(as_bytes, context.args), b"")[:2]
+    key, end = (*map(as_bytes, args), b"")[:2]
     if not is_prefix and not is_open:
         return {"key": key, "range_end": end}
-    if len(context.args) > 1:
+    if len(args) > 1:
         raise usage_error(
             "too many arguments, only accept one argument when `--prefix` or "
             "`--from-key` is set"

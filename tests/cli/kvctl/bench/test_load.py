@@ -19,7 +19,8 @@ from kvd.cli.kvctl.transport import Request
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
 GET = Request("GET", "/v2/keys/a")
 SECONDS = 30
-HEADERS = encode_common_headers(parse_endpoint("http://m1"), "Basic eA==")
+CREDENTIALS = {"Authorization": "Basic eA=="}
+HEADERS = encode_common_headers(parse_endpoint("http://m1"), CREDENTIALS)
 
 
 class FakeConnection:
@@ -64,7 +65,8 @@ class FakeTransport:
     A fake transport that hands out prepared connections and records the endpoints.
     """
 
-    authorization = "Basic eA=="
+    def credential_headers(self, _request):
+        return CREDENTIALS
 
     def __init__(self, *connections):
         self.connections = list(connections)
@@ -205,9 +207,9 @@ def test_encoded_request_has_host_auth_and_content_headers():
         b"Content-Type: application/x-www-form-urlencoded\r\n"
         b"Content-Length: 7\r\n\r\nvalue=1"
     )
-    assert encode_common_headers(parse_endpoint("http://[::1]:2379"), "") == (
+    assert encode_common_headers(parse_endpoint("http://[::1%25lo]:2379"), {}) == (
         b"Host: [::1]:2379\r\nUser-Agent: kvctl\r\n"
     )
-    assert encode_common_headers(parse_endpoint("unix:///run/kvd"), "").startswith(
+    assert encode_common_headers(parse_endpoint("unix:///run/kvd"), {}).startswith(
         b"Host: localhost\r\n"
     )

@@ -6,14 +6,17 @@ from collections import Counter
 from itertools import islice
 from random import Random
 
-from kvd.cli.kvctl.bench.command import build_writes, generate_requests
+from kvd.cli.kvctl.bench.command import generate_requests
+from kvd.cli.kvctl.bench.keyspaces import V2Keys
 from kvd.cli.kvctl.transport import Request
 
-WRITES = build_writes("/bench", keys=3, size=4)
+KEYS = V2Keys(None, "/bench")
+WRITES = KEYS.writes(3, b"vvvv")
 
 
 def sample_requests(kind, count, writes=WRITES):
-    return list(islice(generate_requests(kind, writes, Random(1)), count))
+    reads = KEYS.reads(len(writes), linearizable=kind == "quorum-get")
+    return list(islice(generate_requests(kind, writes, reads, Random(1)), count))
 
 
 def test_preload_has_one_put_per_key():

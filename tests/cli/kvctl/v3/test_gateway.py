@@ -38,9 +38,9 @@ def test_auth_token_is_reused_until_it_is_rejected():
     v3, transport = make_gateway(first, {}, {}, OLD, second, {"header": HEADER})
     for _ in range(2):
         v3.call("kv/range", {}, reads=True)
-    assert transport.authorization == "one"
+    assert transport.tokens[-1] == "one"
     assert v3.call("kv/range", {}) == {"header": {"revision": 9007199254740993}}
-    assert transport.authorization == "two"
+    assert transport.tokens[-1] == "two"
     assert logins(transport) == [{"name": "ann", "password": "sesame"}] * 2
 
 
@@ -77,3 +77,33 @@ def test_non_v3_server_error_hints_at_gateway_option():
     ) as caught:
         v3.call("kv/range", {})
     assert "enable-grpc-gateway" in caught.value.hint
+
+
+@pytest.mark.parametrize(
+    ("message", "hint"),
+    [
+        ("etcdserver: user name is empty", "pass --user NAME, or a client certificate"),
+        ("etcdserver: permission denied", "lacks a role"),
+        ("etcdserver: permission denied: v2 authentication is enabled", "a v2 user"),
+    ],
+)
+def test_denied_v3_call_hints_at_the_needed_credentials(message, hint):
+    v3, _ = make_gateway((400, {"message": message}), auth=None)
+    with pytest.raises(CommandError) as caught:
+        v3.call("kv/range", {})
+    assert hint in caught.value.hint
+
+
+@pytest.mark.parametrize("status", [400, 503])
+def test_write_that_a_learner_rejects_is_sent_to_the_next_endpoint(status):
+    rejected = {"message": "etcdserver: rpc not supported for learner", "code": 9}
+    v3, transport = make_gateway((status, rejected), {}, auth=None)
+    v3.call("kv/put", {})
+    assert transport.endpoints == ["http://m1", "http://m2"]
+
+
+def test_etcd_gateway_rejecting_a_client_certificate_is_explained():
+    body = b"CommonName of client sending a request against gateway will be ignored"
+    v3, _ = make_gateway((400, body), auth=None)
+    with pytest.raises(CommandError, match="pass --user and a certificate without"):
+        v3.call("kv/range", {})
