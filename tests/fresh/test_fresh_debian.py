@@ -21,6 +21,7 @@ import pytest
 
 from tests import polling
 from tests.fresh.machines import Machines
+from tests.fresh.runbook import follow_runbook
 from tests.integration.docs_runner import PORTS, DocsRunner
 from tests.integration.pages import ROOT, Commands, Line, steps
 from tests.integration.terminals import BackgroundProcess, Terminal
@@ -153,7 +154,8 @@ def test_readme_works_for_a_regular_user(newcomer):
 
 def test_install_guide_works_as_root(newcomer, root):
     reader = newcomer("root")
-    reader.follow(steps("docs/install.rst"))
+    for chapter in ("Installing the Debian package", "Adding certificates"):
+        reader.follow(steps("docs/install.rst", chapter))
     # Run the systemd unit's command on a single machine.
     configuration = root / "etc/kvd/kvd.yml"
     text = configuration.read_text(encoding="utf-8")
@@ -188,49 +190,13 @@ def test_disaster_recovery_guide_works(newcomer, machines, root):
                 Line(f"apt-get install -y ./dist/{package.name}", "...\n"),
                 Line(f"cp conf/machines-tls/kvd{number}.yml /etc/kvd/kvd.yml"),
                 Line("echo 'audit-log: /var/log/kvd/audit.log' >> /etc/kvd/kvd.yml"),
+                Line("echo 'enable-v2: false' >> /etc/kvd/kvd.yml"),
                 Line("systemctl start --no-block kvd"),
             ]
         )
     for item in (one, two, three):
         item.type([Line("systemctl start kvd")])
-    (client, replace, join, healthy, alone, add, aside, restore, put_back) = steps(
-        "docs/emergencies.rst"
-    )
-
-    def lose(*readers: FreshInstallReader) -> None:
-        lost = "systemctl kill -s KILL kvd; systemctl stop kvd; rm -r /var/lib/kvd"
-        for reader in readers:
-            reader.type([Line(lost)])
-
-    def go_on() -> None:
-        one.do(alone)
-        one.do(add)
-        two.do(join)
-        three.do(join)
-        one.do(healthy)
-
-    one.do(client)
-    one.type([Line("kvctl set /day worst", "worst\n")])
-    one.type(
-        [
-            Line("kvctl --api 3 put /app/limit 100", "OK\n"),
-            Line("kvctl --api 3 del /app/limit", "1\n"),
-        ]
-    )
-    one.do(put_back)
-    lose(three)
-    one.do(replace)
-    three.do(join)
-    one.do(healthy)
-    lose(two, three)
-    go_on()
-    one.type([Line("kvctl set /day better", "better\n")])
-    for item in (one, two, three):
-        item.do(aside)
-    one.do(restore)
-    go_on()
-    three.type([Line("systemctl restart kvd")])
-    one.type([Line("kvctl get /day", "worst\n")])
+    follow_runbook(one, two, three)
 
 
 def test_package_downgrade_restores_the_previous_version(newcomer, machines):
