@@ -47,7 +47,7 @@ listen-client-http-urls: ""
 advertise-client-urls: http://localhost:2379
 
 # URLs to listen on for peer traffic; the host must be an IP address or
-# localhost
+# localhost; unix://host:port is a Unix socket in the current directory
 listen-peer-urls: http://localhost:2380
 
 # URLs at which the other members can reach this member; used only at
@@ -82,6 +82,35 @@ discovery-srv: ""
 # suffix of the SRV service name to query, as in _etcd-server-NAME
 discovery-srv-name: ""
 
+# client URLs of the v3 discovery service, which is an etcd or kvd cluster
+discovery-endpoints: ""
+
+# name of the new cluster in the v3 discovery service
+discovery-token: ""
+
+# use plain HTTP for discovery-endpoints without a scheme, unless a discovery
+# certificate option is set
+discovery-insecure-transport: true
+
+# do not verify the certificate of the v3 discovery service
+discovery-insecure-skip-tls-verify: false
+
+# client certificate for the v3 discovery service
+discovery-cert: ""
+
+# unencrypted private key for discovery-cert
+discovery-key: ""
+
+# CA certificates used to verify the v3 discovery service; empty uses the
+# system's
+discovery-cacert: ""
+
+# user for the v3 discovery service, as NAME or NAME:PASSWORD
+discovery-user: ""
+
+# password of discovery-user
+discovery-password: ""
+
 # origins that may read and write through cross-origin (CORS) requests; * lets
 # any origin read; empty allows none
 cors: ""
@@ -103,6 +132,10 @@ log-package-levels: ""
 # object per line
 logger: capnslog
 
+# log format: json is the same as logger zap, and console as logger capnslog;
+# overrides logger
+log-format: ""
+
 # where to write the server log: default (standard error, or twistd's
 # --logfile), stdout, stderr, systemd/journal (same as stderr) or file paths
 log-outputs: default
@@ -121,6 +154,10 @@ metrics: basic
 
 # reject membership changes that would cause loss of quorum
 strict-reconfig-check: true
+
+# maximum number of learners that wait to be promoted explicitly; the value on
+# the member that receives the request applies
+max-learners: 1
 
 # run Raft's pre-vote phase before an election, so that a member rejoining
 # after a network partition does not disrupt the cluster
@@ -270,6 +307,12 @@ peer-cert-allowed-cn: ""
 # allowed host names; peer certificates must be valid for one of them; empty
 # allows any
 peer-cert-allowed-hostname: ""
+
+# TLS certificate for outgoing peer connections; empty uses peer-cert-file
+peer-client-cert-file: ""
+
+# unencrypted private key for peer-client-cert-file
+peer-client-key-file: ""
 
 # allowed TLS 1.2 cipher suites, using Go's names; empty allows those with
 # forward secrecy and AEAD

@@ -106,17 +106,28 @@ class Config:
     discovery_proxy: str = ""
     discovery_srv: str = ""
     discovery_srv_name: str = ""
+    discovery_endpoints: tuple[str, ...] = ()
+    discovery_token: str = ""
+    discovery_insecure_transport: bool = True
+    discovery_insecure_skip_tls_verify: bool = False
+    discovery_cert: str = ""
+    discovery_key: str = ""
+    discovery_cacert: str = ""
+    discovery_user: str = attrs.field(default="", repr=False)  # may have a password
+    discovery_password: str = attrs.field(default="", repr=False)
     cors: tuple[str, ...] = ()
     host_whitelist: tuple[str, ...] = ("*",)
     log_level: str = "info"
     debug: bool = False  # overrides log_level
     log_package_levels: tuple[tuple[str, str], ...] = ()  # package, level
     logger: str = "capnslog"
+    log_format: str = ""  # overrides logger
     log_outputs: tuple[str, ...] = ("default",)
     force_new_cluster: bool = False
     listen_metrics_urls: tuple[str, ...] = ()
     metrics: str = "basic"
     strict_reconfig_check: bool = True
+    max_learners: int = 1
     pre_vote: bool = True
     enable_v2: bool = True
     enable_grpc_gateway: bool = True
@@ -158,6 +169,8 @@ class Config:
     peer_crl_file: str = ""
     peer_cert_allowed_cn: tuple[str, ...] = ()
     peer_cert_allowed_hostname: tuple[str, ...] = ()
+    peer_client_cert_file: str = ""  # empty: peer_cert_file
+    peer_client_key_file: str = ""
     cipher_suites: tuple[str, ...] = ()  # using Go's names
     tls_min_version: str = ""
     tls_max_version: str = ""
@@ -203,6 +216,13 @@ class Config:
     reported_etcd_version: str = "3.5.33"
     join_as_voter: bool = False  # False: new members start as learners
     hang_timeout: int = 60_000  # ms the reactor may be blocked, 0: no limit
+
+    @property
+    def discovery_service(self) -> str:
+        """The v2 or v3 discovery service and token, for messages; empty if none."""
+        if not self.discovery_endpoints:
+            return self.discovery
+        return f"{','.join(self.discovery_endpoints)} with token {self.discovery_token}"
 
     @property
     def client_urls(self) -> tuple[str, ...]:

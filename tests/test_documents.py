@@ -69,9 +69,7 @@ def etcd_default(option: UnsupportedOption) -> str:
 
 def if_changed(option: UnsupportedOption) -> str:
     """Return how kvd reacts if an unsupported option is set to a non-default value."""
-    if option.harmless:
-        return "notice"
-    return "error" if option.is_fatal else "warning"
+    return "notice" if option.harmless else "warning"
 
 
 def sentence(text: str) -> str:

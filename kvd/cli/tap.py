@@ -57,6 +57,8 @@ _SWITCHES: Final = {
     **{option.name: option.boolean for option in UNSUPPORTED},
 }
 
+_LOGGERS = {"json": "zap", "console": "capnslog"}  # by log-format
+
 
 class Options(usage.Options):
     """
@@ -216,7 +218,7 @@ def makeService(options: Options) -> IService:
             logs=Logs(
                 level="debug" if config.debug else config.log_level,
                 package_levels=config.log_package_levels,
-                form=config.logger,
+                form=_LOGGERS.get(config.log_format, config.logger),
                 outputs=config.log_outputs,
             ),
             connections_max=config.connections_max,

@@ -1,4 +1,4 @@
-"""Tests for clients that connect over a Unix socket."""
+"""Tests for clients and peers that connect over a Unix socket."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ import pytest
 from kvd.store.mvcc import messages as pb
 from kvd.testing import ServerFailed
 from tests.polling import WAIT_TIMEOUT_SECONDS
-from tests.servers import Implementation, kill_all, single_member, start_all
+from tests.servers import Implementation, cluster, kill_all, single_member, start_all
 
 
 class UnixConnection(HTTPConnection):
@@ -106,3 +106,29 @@ def test_grpc_works_over_unix_socket(server, monkeypatch):
             pb.PutRequest(key=b"a").SerializeToString(), timeout=WAIT_TIMEOUT_SECONDS
         )
     assert pb.PutResponse.FromString(answer).header.revision == 2
+
+
+def test_peers_replicate_over_unix_sockets_and_log_json(tmp_path):
+    members = cluster(Implementation.KVD, tmp_path, 2, **{"log-format": "json"})
+    for own, other in ((0, 1), (1, 0)):
+        members[own].options |= {
+            "listen-peer-urls": f"unix://peer:{own}",
+            "initial-advertise-peer-urls": f"unix://peer:{own}",
+            "initial-cluster": "m1=unix://peer:0,m2=unix://peer:1",
+        }
+        # Each member looks for the sockets in its own working directory.
+        directory = members[own].location.directory
+        directory.mkdir(exist_ok=True)
+        name = f"peer:{other}"
+        (directory / name).symlink_to(members[other].location.directory / name)
+    start_all(members)
+    try:
+        put_large = members[0].fetch("/v2/keys/a", "PUT", f"value={'x' * 1_000_000}")
+        assert put_large[0] == 201
+        assert members[1].fetch("/v2/keys/a?quorum=true")[0] == 200
+    finally:
+        kill_all(members)
+    assert all(
+        json.loads(line)["msg"]
+        for line in (tmp_path / "m1/log").read_text().splitlines()
+    )

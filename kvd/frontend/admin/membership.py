@@ -48,20 +48,25 @@ class Membership:
         return attrs.evolve(self, observer=observer)
 
     def add(
-        self, peer_urls: tuple[str, ...], *, stays_learner: bool = False
+        self,
+        peer_urls: tuple[str, ...],
+        *,
+        stays_learner: bool = False,
+        learners_max: int = 1,
     ) -> Deferred[MembershipResult]:
         """
         Add a member. As in etcd, its ID is derived from its URLs and the current time.
 
         :param stays_learner: keep the member a learner until it is promoted explicitly.
             Requires feature level ``STAYING_LEARNERS``.
+        :param learners_max: the limit on such learners; see :func:`encode_record`.
         """
         seconds = self._wall_time_ns() // _SECOND_NS
         member_id = member_id_of(peer_urls, str(seconds))
         votes = self._join_as_voter and not stays_learner
         kind = ChangeKind.ADD_VOTER if votes else ChangeKind.ADD_LEARNER
         record = MemberRecord(member_id, "", peer_urls, (), stays_learner=stays_learner)
-        return self._change(kind, record)
+        return self._change(kind, record, learners_max)
 
     def move(
         self, member_id: int, peer_urls: tuple[str, ...]
@@ -80,12 +85,12 @@ class Membership:
         return self._change(ChangeKind.ADD_VOTER, MemberRecord(member_id, "", (), ()))
 
     def _change(
-        self, kind: ChangeKind, record: MemberRecord
+        self, kind: ChangeKind, record: MemberRecord, learners_max: int = 1
     ) -> Deferred[MembershipResult]:
         """Propose a configuration change, including ``record`` if it has peer URLs."""
         if not record.member_id:  # no member has the id 0
             return succeed(RejectedChange(RejectionReason.NOT_FOUND, 0))
-        context = encode_record(record) if record.peer_urls else b""
+        context = encode_record(record, learners_max) if record.peer_urls else b""
         change = ConfigChange(kind, record.member_id, context)
         return self._member.reconfigure(change, self._observer).addCallback(
             _membership_result

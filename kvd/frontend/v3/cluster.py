@@ -12,7 +12,7 @@ from kvd.base.gocompat import urls
 from kvd.frontend.admin.membership import Membership, MembershipResult
 from kvd.frontend.v3.calls import Caller, Encoded
 from kvd.frontend.v3.context import ServiceContext
-from kvd.store.membership.feature_level import STAYING_LEARNERS
+from kvd.store.membership.feature_level import LEARNER_LIMIT, STAYING_LEARNERS
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.membership.members import MemberRecord, RejectionReason
 from kvd.store.mvcc import messages as pb
@@ -48,9 +48,12 @@ class Cluster:
         stays_learner = request.isLearner
         if stays_learner and self._cluster.feature_level < STAYING_LEARNERS:
             raise RequestRejected(rpc_errors.NOT_CAPABLE)
+        learners_max = 1
+        if stays_learner and self._cluster.feature_level >= LEARNER_LIMIT:
+            learners_max = self._context.config.max_learners
         added = _raise_if_rejected(
             await self._membership_for(caller).add(
-                peer_urls, stays_learner=stays_learner
+                peer_urls, stays_learner=stays_learner, learners_max=learners_max
             )
         )
         if stays_learner:

@@ -15,6 +15,7 @@ from twisted.internet.endpoints import (
     HostnameEndpoint,
     TCP4ClientEndpoint,
     TCP6ClientEndpoint,
+    UNIXClientEndpoint,
 )
 from twisted.internet.error import CannotListenError
 from twisted.internet.interfaces import IAddress, IStreamClientEndpoint
@@ -196,11 +197,13 @@ def endpoint(
     reactor: Reactor, url: str, *, seconds: float = CONNECT_SECONDS
 ) -> IStreamClientEndpoint:
     """
-    Return a client endpoint for an http URL, which resolves names on each attempt.
+    Return a client endpoint for an http or unix URL. It resolves names on each attempt.
 
     :param seconds: the connection timeout.
-    :raises ValueError: the URL lacks a host or port, or its scheme is not http.
+    :raises ValueError: the URL lacks a host or port, or has another scheme.
     """
+    if url.startswith(PREFIX):
+        return UNIXClientEndpoint(reactor, socket_path(url), seconds)  # type: ignore[no-untyped-call]
     if urlsplit(url).scheme != "http":
         raise ValueError(f"expected an http URL: {url}")
     host, port = _address(url)

@@ -67,7 +67,7 @@ class PortTls:
             TlsPort(
                 port_settings,
                 what=what,
-                read_file=_read_file,
+                read_file=read_tls_file,
                 clock=self._reactor,
                 handshake_seconds=config.tls_handshake_timeout / 1000,
                 pending_max=config.tls_handshakes_max,
@@ -78,7 +78,9 @@ class PortTls:
             {
                 what: port
                 for what, port in zip(_NAMES, (self.client, self.peer), strict=True)
-                if port.settings.is_set or port.settings.trusted_ca_file
+                if port.settings.is_set
+                or port.settings.client_cert_file
+                or port.settings.trusted_ca_file
             },
             clock=self._reactor,
             now=self._now,
@@ -232,6 +234,7 @@ def _host_of(url: str) -> str:
     return (urlsplit(url).hostname or "").partition("%")[0]
 
 
-def _read_file(path: str) -> bytes:
+def read_tls_file(path: str) -> bytes:
+    """Read a TLS file, up to one byte more than its size limit."""
     with open(path, "rb") as file:
         return file.read(FILE_BYTES_MAX + 1)

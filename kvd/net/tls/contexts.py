@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final, TypeAlias, cast
 
+import attrs
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from OpenSSL import SSL, crypto
@@ -61,8 +62,12 @@ def outbound_context(settings: TlsSettings, material: TlsMaterial) -> SSL.Contex
     none is configured. ``auto-tls`` certificates have no common CA, so those
     connections are encrypted but not authenticated, as in etcd.
     """
+    if material.client_chain:
+        material = attrs.evolve(
+            material, chain=material.client_chain, key=material.client_key
+        )
     context = _base_context(settings, material)
-    if settings.auto_tls_dir:
+    if not settings.verifies_servers:
         context.set_verify(SSL.VERIFY_NONE)
         return context
     if not material.authorities:

@@ -35,12 +35,15 @@ class TlsMaterial:
 
     :ivar chain: the port's certificate followed by its intermediates. Empty if the port
         has no certificate.
+    :ivar client_chain: the chain for outbound connections, if they have their own.
     :ivar revoked: the issuer and serial number of each revoked certificate.
     :ivar fingerprint: a hash that changes whenever one of the files changes.
     """
 
     chain: tuple[x509.Certificate, ...] = ()
     key: PrivateKeyTypes | None = attrs.field(default=None, repr=False)
+    client_chain: tuple[x509.Certificate, ...] = ()
+    client_key: PrivateKeyTypes | None = attrs.field(default=None, repr=False)
     authorities: tuple[x509.Certificate, ...] = ()
     revoked: frozenset[tuple[NameKey, int]] = frozenset()
     next_crl: datetime | None = None
@@ -50,7 +53,7 @@ class TlsMaterial:
         """Return the name and expiry time of each certificate, including the CAs."""
         return [
             (display_name(certificate), certificate.not_valid_after_utc)
-            for certificate in (*self.chain, *self.authorities)
+            for certificate in (*self.chain, *self.client_chain, *self.authorities)
         ]
 
 
@@ -62,19 +65,19 @@ def read_material(settings: TlsSettings, read_file: ReadFile) -> TlsMaterial:
     :raises ConfigError: with the option, path and problem of each invalid file.
     """
     reader = _MaterialReader(settings, read_file)
-    chain = reader.certificates("cert-file", settings.cert_file)
-    key = reader.key(settings.key_file)
+    chain, key = reader.key_pair("", settings.cert_file, settings.key_file)
+    client_chain, client_key = reader.key_pair(
+        "client-", settings.client_cert_file, settings.client_key_file
+    )
     authorities = reader.certificates("trusted-ca-file", settings.trusted_ca_file)
     revocations = reader.revocations(settings.crl_file, authorities)
-    if chain and key is not None and not _key_matches(chain[0], key):
-        reader.add_problem(
-            "key-file", settings.key_file, "does not match the certificate in cert-file"
-        )
     if reader.problems:
         raise ConfigError(reader.problems)
     return TlsMaterial(
         chain=chain,
         key=key,
+        client_chain=client_chain,
+        client_key=client_key,
         authorities=authorities,
         revoked=frozenset(
             (issuer, entry.serial_number)
@@ -99,6 +102,8 @@ def read_fingerprint(settings: TlsSettings, read_file: ReadFile) -> str:
     for path in (
         settings.cert_file,
         settings.key_file,
+        settings.client_cert_file,
+        settings.client_key_file,
         settings.trusted_ca_file,
         settings.crl_file,
     ):
@@ -143,18 +148,29 @@ class _MaterialReader:
             return ()
         return found
 
-    def key(self, path: str) -> PrivateKeyTypes | None:
-        data = self.read("key-file", path)
+    def key_pair(
+        self, prefix: str, cert_path: str, key_path: str
+    ) -> tuple[tuple[x509.Certificate, ...], PrivateKeyTypes | None]:
+        """Read a chain and its key, whose option names start with ``prefix``."""
+        chain = self.certificates(f"{prefix}cert-file", cert_path)
+        key = self.key(f"{prefix}key-file", key_path)
+        if chain and key is not None and not _key_matches(chain[0], key):
+            why = f"does not match the certificate in {prefix}cert-file"
+            self.add_problem(f"{prefix}key-file", key_path, why)
+        return chain, key
+
+    def key(self, option: str, path: str) -> PrivateKeyTypes | None:
+        data = self.read(option, path)
         if data is None:
             return None
         try:
             key = serialization.load_pem_private_key(data, None)
         except TypeError:
             self.add_problem(
-                "key-file", path, "is encrypted; use a private key without a password"
+                option, path, "is encrypted; use a private key without a password"
             )
         except (ValueError, SSL.Error, UnsupportedAlgorithm):
-            self.add_problem("key-file", path, "contains no PEM private key")
+            self.add_problem(option, path, "contains no PEM private key")
         else:
             return key
         return None

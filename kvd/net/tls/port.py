@@ -116,7 +116,7 @@ class TlsPort:
         if material.chain:
             inbound = inbound_context(self.settings, material)
         current = _LoadedContexts(self.settings, material, inbound)
-        if material.chain or material.authorities:
+        if material.chain or material.client_chain or material.authorities:
             _ = current.outbound  # report an unusable file now, not on first use
         self._current = current
         return True
@@ -138,6 +138,7 @@ class TlsPort:
             )
             for option, certificates in (
                 ("cert-file", material.chain),
+                ("client-cert-file", material.client_chain),
                 ("trusted-ca-file", material.authorities),
             )
             if certificates
@@ -280,7 +281,7 @@ class TlsPort:
         """Return the handshake policy for an outbound connection to this host."""
 
         def check(connection: SSL.Connection) -> None:
-            if not self.settings.auto_tls_dir:
+            if self.settings.verifies_servers:
                 check_host(connection, host)
 
         return HandshakePolicy(

@@ -21,6 +21,9 @@ class TlsSettings:
     :ivar prefix: the prefix of the option names in error messages, ``peer-`` or "".
     :ivar auto_tls_dir: the directory for the ``auto-tls`` certificate, or "" if none is
         generated.
+    :ivar client_cert_file: the certificate for outbound connections, if it is not
+        ``cert_file``.
+    :ivar skips_verification: true to accept any server certificate.
     :ivar client_cert_auth: true if clients must present a certificate signed by a CA in
         ``trusted_ca_file``. As in etcd, setting that file also requires one.
     :ivar allowed_cn: the allowed common names of client certificates. Empty allows any.
@@ -35,6 +38,9 @@ class TlsSettings:
     prefix: str = ""
     cert_file: str = ""
     key_file: str = ""
+    client_cert_file: str = ""
+    client_key_file: str = ""
+    skips_verification: bool = False
     trusted_ca_file: str = ""
     crl_file: str = ""
     auto_tls_dir: str = ""
@@ -50,6 +56,11 @@ class TlsSettings:
         return self.client_cert_auth or bool(self.trusted_ca_file)
 
     @property
+    def verifies_servers(self) -> bool:
+        """Whether outbound connections check the server's certificate."""
+        return not (self.auto_tls_dir or self.skips_verification)
+
+    @property
     def is_set(self) -> bool:
         """Whether the port has a certificate, either configured or generated."""
         return bool(self.cert_file or self.key_file or self.auto_tls_dir)
@@ -58,6 +69,8 @@ class TlsSettings:
         """Return an option's name for this port, such as ``peer-cert-file``."""
         if name == "crl-file":
             return f"{self.prefix or 'client-'}{name}"
+        if self.prefix == "discovery-":
+            name = name.removesuffix("-file").replace("trusted-ca", "cacert")
         return self.prefix + name
 
 
@@ -83,6 +96,8 @@ def _settings_of(port: str, prefix: str, config: Config) -> TlsSettings:
         prefix=prefix,
         cert_file=cert_file,
         key_file=key_file,
+        client_cert_file=config.peer_client_cert_file if port == "peer" else "",
+        client_key_file=config.peer_client_key_file if port == "peer" else "",
         trusted_ca_file=option_value(f"{prefix}trusted-ca-file") or old_ca_file,
         crl_file=option_value(f"{port}-crl-file"),
         auto_tls_dir=auto_tls_dir,

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Any
 
 from twisted.internet.defer import Deferred, fail
-from twisted.internet.interfaces import IDelayedCall, IReactorTime
+from twisted.internet.interfaces import IDelayedCall, IReactorTime, IUNIXTransport
 from twisted.internet.protocol import connectionDone
 from twisted.logger import Logger
 from twisted.protocols import amp
@@ -105,6 +105,12 @@ class BoxConnection(amp.BinaryBoxProtocol, amp.BoxDispatcher, amp.CommandLocator
         """
         Called at the interval set by :meth:`start_ticks` while the peer is responsive.
         """
+
+    def set_tcp_options(self) -> None:
+        """Disable Nagle's algorithm and enable keepalives, except on a Unix socket."""
+        if not IUNIXTransport.providedBy(self.transport):
+            self.transport.setTcpNoDelay(True)
+            self.transport.setTcpKeepAlive(True)
 
     # -- Sending -----------------------------------------------------------------------
 

@@ -134,8 +134,7 @@ class InboundConnection(MessageConnection):
         return f"{host}:{peer.port}" if host is not None else str(peer)
 
     def connectionMade(self) -> None:
-        self.transport.setTcpNoDelay(True)
-        self.transport.setTcpKeepAlive(True)
+        self.set_tcp_options()
         self.transport.registerProducer(self, True)
         self._hello_call = self._clock.callLater(
             self._settings.hello_seconds,

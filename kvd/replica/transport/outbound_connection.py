@@ -99,8 +99,7 @@ class OutboundConnection(MessageConnection):
         self.on_round_trip: Callable[[float], None] | None = None
 
     def connectionMade(self) -> None:
-        self.transport.setTcpNoDelay(True)
-        self.transport.setTcpKeepAlive(True)
+        self.set_tcp_options()
         _limit_unsent_bytes(self.transport)
         self.transport.registerProducer(self, True)
         self.callRemote(
@@ -228,7 +227,11 @@ def _limit_unsent_bytes(transport: object) -> None:
     get_handle = getattr(transport, "getHandle", None)
     handle = get_handle() if get_handle is not None else None
     option = getattr(socket, "TCP_NOTSENT_LOWAT", None)
-    if option is not None and isinstance(handle, socket.socket):
+    if (
+        option is not None
+        and isinstance(handle, socket.socket)
+        and handle.family != socket.AF_UNIX
+    ):
         handle.setsockopt(socket.IPPROTO_TCP, option, UNSENT_BYTES)
 
 

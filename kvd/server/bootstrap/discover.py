@@ -22,7 +22,7 @@ from kvd.server.discovery.failures import (
 )
 from kvd.server.discovery.registry import Fetch, Registry
 from kvd.server.discovery.srv import DnsLookup, SrvDiscovery
-from kvd.server.discovery.token import TokenDiscovery
+from kvd.server.discovery.token import MemberRegistry, TokenDiscovery
 from kvd.server.options.values import Members
 from kvd.store.membership.members import member_id_of
 
@@ -55,8 +55,8 @@ class InitialMemberDiscovery:
         :raises DiscoveryFailed: discovery found no cluster that includes this member.
         """
         config = self._config
-        if config.discovery:
-            registration = f"{self._member_id()} at {config.discovery}"
+        if config.discovery_service:
+            registration = f"{self._member_id()} at {config.discovery_service}"
             is_retry = is_retry or await registrations.has_registered(registration)
             discovery = self._make_token_discovery(
                 is_retry=is_retry, before=partial(registrations.register, registration)
@@ -74,7 +74,7 @@ class InitialMemberDiscovery:
         """
         discovery: TokenDiscovery | SrvDiscovery = (
             self._make_token_discovery()
-            if self._config.discovery
+            if self._config.discovery_service
             else self._make_srv_discovery()
         )
         try:
@@ -92,31 +92,43 @@ class InitialMemberDiscovery:
         is_retry: bool = False,
         before: Callable[[], Deferred[None]] = lambda: succeed(None),
     ) -> TokenDiscovery:
-        # Imported lazily, because few members need Twisted's HTTP client.
-        from kvd.server.discovery.fetch import HttpFetch, make_agent  # noqa: PLC0415
-
         config = self._config
-        urls, proxy = config.initial_advertise_peer_urls, config.discovery_proxy
-        fetch = self._fetch or HttpFetch(
-            agent=make_agent(self._reactor, proxy),
-            clock=self._reactor,
-            is_proxied=bool(proxy),
-        )
+        urls = config.initial_advertise_peer_urls
+        proxy = config.discovery_proxy if config.discovery else ""
         self._log.info(
             "discovering the other initial members through the discovery service "
             "{url}{proxy}",
-            url=config.discovery,
+            url=config.discovery_service,
             proxy=f" via proxy {proxy}" if proxy else "",
         )
         return TokenDiscovery(
-            registry=Registry(url=config.discovery, fetch=fetch),
+            registry=self._make_registry(),
             clock=self._reactor,
-            url=config.discovery,
+            url=config.discovery_service,
             member_id=self._member_id(),
             value=Members().show(((config.name, tuple(sorted(urls))),)),
             parse_members=Members().read,
             may_be_registered=is_retry,
             before_register=before,
+        )
+
+    def _make_registry(self) -> MemberRegistry:
+        # Imported lazily, because few members need Twisted's HTTP client.
+        from kvd.server.discovery import fetch, registry_v3  # noqa: PLC0415
+
+        config, proxy = self._config, self._config.discovery_proxy
+        if config.discovery_endpoints:
+            agent = registry_v3.make_agent(self._reactor, config)
+            http = fetch.HttpFetch(agent=agent, clock=self._reactor)
+            return registry_v3.RegistryV3(config, http, self._reactor)
+        return Registry(
+            url=config.discovery,
+            fetch=self._fetch
+            or fetch.HttpFetch(
+                agent=fetch.make_agent(self._reactor, proxy),
+                clock=self._reactor,
+                is_proxied=bool(proxy),
+            ),
         )
 
     def _make_srv_discovery(self) -> SrvDiscovery:
@@ -149,7 +161,7 @@ def describe_discovery_failure(error: DiscoveryFailed, config: Config) -> list[s
 
     The wording matches etcd's.
     """
-    url = config.discovery
+    url = config.discovery_service
     if not url:
         return [f"discovery-srv: {error}"]
     if isinstance(error, AlreadyRegistered):

@@ -60,7 +60,7 @@ def initial_member_records(
 
 def cluster_token(config: Config) -> str:
     """Return the token that distinguishes clusters with the same peer URLs."""
-    return config.discovery or config.initial_cluster_token
+    return config.discovery or config.discovery_token or config.initial_cluster_token
 
 
 def identity_of(config: Config, members: Sequence[MemberRecord]) -> Identity:

@@ -109,11 +109,11 @@ class Bootstrap:
         for note in recovered.notes:
             self._log.warn("{note}", note=note)
         if recovered.identity is not None and (recovered.snapshot or recovered.entries):
-            if self._config.discovery:
+            if self._config.discovery_service:
                 self._log.warn(
                     "discovery: ignoring {url} because this member already belongs to "
                     "a cluster",
-                    url=self._config.discovery,
+                    url=self._config.discovery_service,
                 )
             return await self._recover(opened, recovered.identity, read_seconds)
         if self._config.force_new_cluster:
@@ -249,9 +249,13 @@ class Bootstrap:
             )
         except DiscoveryFailed as failed:
             # Fall back to proxy mode only if the cluster is full and its peer URLs are
-            # known.
+            # known. As in etcd, v3 discovery has no fallback.
             is_full = isinstance(failed, ClusterIsFull) and failed.initial_members
-            if is_full and self._config.discovery_fallback == "proxy":
+            if (
+                is_full
+                and self._config.discovery
+                and self._config.discovery_fallback == "proxy"
+            ):
                 raise
             raise ConfigError(
                 describe_discovery_failure(failed, self._config)

@@ -36,6 +36,7 @@ from kvd.net.http_client import (
     connection_pool,
     describe_failure,
 )
+from kvd.net.tls.port import HandshakeError
 from kvd.server.discovery.failures import DiscoveryFailed, TimedOut, Unreachable
 from kvd.server.discovery.registry import FetchResponse
 
@@ -96,8 +97,28 @@ class HttpFetch:
     is_proxied: bool = False
 
     def __call__(
-        self, method: str, url: str, *, form: str = "", seconds: float
+        self,
+        method: str,
+        url: str,
+        *,
+        form: str = "",
+        seconds: float,
+        json: str = "",
+        token: str = "",
     ) -> Deferred[FetchResponse]:
+        """
+        See :class:`Fetch`.
+
+        :param json: a JSON body to send instead of a form. It may contain credentials,
+            so redirects are not followed.
+        :param token: the v3 authentication token, if any.
+        """
+        headers = Headers({b"accept": [b"application/json"]})
+        if form:
+            headers.addRawHeader(b"content-type", b"application/x-www-form-urlencoded")
+        if token:
+            headers.addRawHeader(b"authorization", token.encode())
+
         def on_timeout(_: object, seconds: float) -> NoReturn:
             raise TimedOut(f"no response within {seconds:g} s")
 
@@ -107,27 +128,26 @@ class HttpFetch:
                 f"discovery: redirected to an invalid URL: {failure.value}"
             )
 
-        fetching = Deferred.fromCoroutine(self._follow_redirects(method, url, form))
+        fetching = Deferred.fromCoroutine(
+            self._request(method, url, headers, form or json, redirects=not json)
+        )
         fetching.addErrback(on_invalid_redirect)
         return fetching.addTimeout(seconds, self.clock, on_timeout)
 
-    async def _follow_redirects(
-        self, method: str, url: str, form: str
+    async def _request(
+        self, method: str, url: str, headers: Headers, text: str, *, redirects: bool
     ) -> FetchResponse:
-        headers = Headers({b"accept": [b"application/json"]})
-        if form:
-            headers.addRawHeader(b"content-type", b"application/x-www-form-urlencoded")
         for _ in range(REDIRECTS_MAX + 1):
             pending = self.agent.request(
                 method.encode("ascii"),
                 url.encode("ascii"),
                 headers,
-                BytesProducer(form.encode("ascii")) if form else None,
+                BytesProducer(text.encode("ascii")) if text else None,
             )
             response = await cancellable(pending, _classify_failure)
             collected = collect_body(response, bytes_max=BYTES_MAX)
             body = await cancellable(collected, _classify_failure)
-            if response.code not in _REDIRECT_CODES:
+            if not redirects or response.code not in _REDIRECT_CODES:
                 return FetchResponse(response.code, _etcd_index(response), body)
             url = urljoin(url, _header(response, b"location"))
             scheme, moved = urlsplit(url).scheme, f"discovery: redirected to {url}"
@@ -145,7 +165,9 @@ def _classify_failure(failure: Failure) -> Failure:
     if failure.check(ResponseTooLargeError):
         why = f"discovery: bad discovery endpoint: {failure.value}"
         return Failure(DiscoveryFailed(why))
-    if failure.check(ConnectError, ConnectionClosed, DNSLookupError, ResponseFailed):
+    if failure.check(
+        ConnectError, ConnectionClosed, DNSLookupError, ResponseFailed, HandshakeError
+    ):
         return Failure(Unreachable(describe_failure(failure)))
     return failure
 

@@ -114,14 +114,7 @@ class Registry:
         response = await self._request("GET", "/_config/size")
         if response.status != 200:
             raise _error_from_response(response, "discovery: size key not found")
-        text = _string_field(_response_node(response), "value")
-        size = int(text) if _DIGITS.fullmatch(text) else 0
-        if not 1 <= size <= SIZE_MAX:
-            raise DiscoveryFailed(
-                f"discovery: size key is bad: expected a whole number from 1 to "
-                f'{SIZE_MAX}, got "{_sanitize_for_log(text)}"'
-            )
-        return size
+        return parse_size(_string_field(_response_node(response), "value"))
 
     async def entries(self) -> RegistrySnapshot:
         """Return all registrations under the token."""
@@ -130,7 +123,7 @@ class Registry:
             raise _error_from_response(response, "discovery: token not found")
         nodes = _response_node(response).get("nodes", [])
         if not isinstance(nodes, list):
-            raise _bad_endpoint_error(response)
+            raise bad_endpoint_error(response)
         entries = [
             Registration(
                 _string_field(node, "key").rpartition("/")[2],
@@ -176,12 +169,26 @@ class Registry:
         response = await self._fetch(
             method, f"{self._token_url}{path}", form=form, seconds=seconds
         )
-        if response.status >= 500:
-            words = _sanitize_for_log(_error_text(response))
-            raise Unreachable(
-                f"the server returned HTTP status {response.status}: {words}"
-            )
+        check_available(response)
         return response
+
+
+def parse_size(text: str) -> int:
+    """:raises DiscoveryFailed: the value of the size key is not a valid size."""
+    size = int(text) if _DIGITS.fullmatch(text) else 0
+    if not 1 <= size <= SIZE_MAX:
+        raise DiscoveryFailed(
+            f"discovery: size key is bad: expected a whole number from 1 to "
+            f'{SIZE_MAX}, got "{_sanitize_for_log(text)}"'
+        )
+    return size
+
+
+def check_available(response: FetchResponse) -> None:
+    """:raises Unreachable: the response reports a temporary failure."""
+    if response.status >= 500:
+        words = _sanitize_for_log(_error_text(response))
+        raise Unreachable(f"the server returned HTTP status {response.status}: {words}")
 
 
 def _error_from_response(response: FetchResponse, not_found: str) -> DiscoveryFailed:
@@ -190,10 +197,11 @@ def _error_from_response(response: FetchResponse, not_found: str) -> DiscoveryFa
         return DiscoveryFailed(not_found)
     if _error_code(response):
         return DiscoveryFailed(f"discovery: {_sanitize_for_log(_error_text(response))}")
-    return _bad_endpoint_error(response)
+    return bad_endpoint_error(response)
 
 
-def _bad_endpoint_error(response: FetchResponse) -> DiscoveryFailed:
+def bad_endpoint_error(response: FetchResponse) -> DiscoveryFailed:
+    """Return the error for a response that is not from a discovery service."""
     return DiscoveryFailed(
         f"discovery: bad discovery endpoint: HTTP status {response.status}, "
         f'"{_sanitize_for_log(_error_text(response))}"'
@@ -211,7 +219,7 @@ def _parse_json(response: FetchResponse) -> dict[str, object]:
 def _response_node(response: FetchResponse) -> dict[str, object]:
     node = _parse_json(response).get("node")
     if not isinstance(node, dict):
-        raise _bad_endpoint_error(response)
+        raise bad_endpoint_error(response)
     return node
 
 

@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Final
+from typing import Final, Protocol
 
 import attrs
 from twisted.internet.defer import Deferred, succeed
@@ -21,11 +21,23 @@ from kvd.server.discovery.failures import (
     DuplicateName,
     InitialMembers,
 )
-from kvd.server.discovery.registry import Registration, Registry, RegistrySnapshot
+from kvd.server.discovery.registry import Registration, RegistrySnapshot
 from kvd.server.discovery.retries import retry_until_reachable
 
 REREAD_DELAY_SECONDS: Final = 1.0
 """Delay before reading the keys again after a watch returned without a change."""
+
+
+class MemberRegistry(Protocol):
+    """The keys of a discovery token, in the v2 or the v3 API. See ``Registry``."""
+
+    async def size(self) -> int: ...
+
+    async def entries(self) -> RegistrySnapshot: ...
+
+    async def register(self, member_id: str, value: str) -> int: ...
+
+    async def wait(self, since: int) -> None: ...
 
 
 @attrs.define(kw_only=True, eq=False)
@@ -59,7 +71,7 @@ class TokenDiscovery:
 
     _log = Logger()
 
-    _registry: Registry
+    _registry: MemberRegistry
     _clock: IReactorTime
     _url: str
     _member_id: str

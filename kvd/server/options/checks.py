@@ -25,7 +25,8 @@ _ELECTION_TIMEOUT_MAX_MS: Final = 50_000  # as in etcd
 _HANG_TIMEOUT_MIN_MS: Final = 1_000  # a shorter stall may be ordinary work
 _HEARTBEATS_MIN: Final = 5  # minimum heartbeats per election timeout, as in etcd
 _NONE: Final[frozenset[str]] = frozenset()
-_BOOTSTRAP_OPTIONS: Final = ("initial-cluster", "discovery", "discovery-srv")
+DISCOVERY_OPTIONS: Final = ("discovery", "discovery-srv", "discovery-endpoints")
+_BOOTSTRAP_OPTIONS: Final = ("initial-cluster", *DISCOVERY_OPTIONS)
 
 
 def cross_option_problems(
@@ -50,6 +51,7 @@ def cross_option_problems(
             source=listens,
         )
     yield from _discovery_problems(config, given)
+    yield from _pair_problems(given)
     yield from _timeout_problems(config, given, unreliable)
     yield from scheme_problems(config, given)
     if config.tls_min_version > (config.tls_max_version or "TLS1.3"):
@@ -64,15 +66,14 @@ def cross_option_problems(
 
 
 def _discovery_problems(config: Config, given: Mapping[str, Setting]) -> Iterator[str]:
-    methods = [
-        name for name in _BOOTSTRAP_OPTIONS if name in given and given[name].text
-    ]
+    methods = [name for name in _BOOTSTRAP_OPTIONS if _is_set(given, name)]
     if len(methods) > 1:
+        service = "discovery-endpoints" if config.discovery_endpoints else "discovery"
         yield format_problem(
             given,
             methods[1],
             "multiple discovery or bootstrap flags are set. Choose one of "
-            '"initial-cluster", "discovery" or "discovery-srv"',
+            f'"initial-cluster", "{service}" or "discovery-srv"',
         )
     if config.discovery_proxy and config.discovery.startswith("https:"):
         yield format_problem(
@@ -81,6 +82,23 @@ def _discovery_problems(config: Config, given: Mapping[str, Setting]) -> Iterato
             "https through a proxy is not supported; use an http discovery URL",
             source="discovery",
         )
+
+
+def _pair_problems(given: Mapping[str, Setting]) -> Iterator[str]:
+    """Yield an error for each option that is set without its counterpart."""
+    for pair in (
+        ("discovery-endpoints", "discovery-token"),
+        ("discovery-cert", "discovery-key"),
+        ("peer-client-cert-file", "peer-client-key-file"),
+    ):
+        for present, missing in (pair, pair[::-1]):
+            if _is_set(given, present) and not _is_set(given, missing):
+                message = f"must be set together with {present}"
+                yield format_problem(given, missing, message, source=present)
+
+
+def _is_set(given: Mapping[str, Setting], option: str) -> bool:
+    return option in given and bool(given[option].text)
 
 
 def _listen_conflict_problems(
@@ -159,10 +177,10 @@ def bootstrap_problems(
             "data directory or a backup, or omit force-new-cluster for a first start",
         )
         return
-    if config.discovery and config.initial_cluster_state == "existing":
+    if config.discovery_service and config.initial_cluster_state == "existing":
         yield format_problem(
             given,
-            "discovery",
+            "discovery" if config.discovery else "discovery-endpoints",
             "discovery URL should not be set when joining existing initial cluster",
         )
     if "initial-cluster" in unreliable or not config.initial_cluster:

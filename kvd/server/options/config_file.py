@@ -24,6 +24,12 @@ _NULL: Final = "tag:yaml.org,2002:null"
 _EMPTY_VALUES: Final = frozenset({"", "false", "[]", "{}"})
 _DIGITS_MAX: Final = 19
 
+_DISCOVERY_KEYS: Final = (
+    "endpoints request-timeout dial-timeout keepalive-time keepalive-timeout"
+)
+_DISCOVERY_TLS_KEYS: Final = (
+    "cert key cacert insecure-transport insecure-skip-tls-verify"
+)
 _TLS_KEYS: Final = (
     "cert-file",
     "key-file",
@@ -58,7 +64,16 @@ SECTIONS: Final = {
         "reuse-port": "socket-reuse-port",
         "reuse-address": "socket-reuse-address",
     },
-    "discovery-config": {"token": "discovery-token", "client": "discovery-endpoints"},
+    "discovery-config": {"token": "discovery-token", "client": "discovery-client"},
+    "discovery-client": {
+        "secure": "discovery-secure",
+        "auth": "discovery-auth",
+        **{key: f"discovery-{key}" for key in _DISCOVERY_KEYS.split()},
+    },
+    "discovery-secure": {
+        key: f"discovery-{key}" for key in _DISCOVERY_TLS_KEYS.split()
+    },
+    "discovery-auth": {"username": "discovery-user", "password": "discovery-password"},
 }
 
 

@@ -17,7 +17,11 @@ import attrs
 from kvd.config import Config
 from kvd.errors import ConfigError
 from kvd.server.options.advertised_urls import with_reachable_urls
-from kvd.server.options.checks import bootstrap_problems, cross_option_problems
+from kvd.server.options.checks import (
+    DISCOVERY_OPTIONS,
+    bootstrap_problems,
+    cross_option_problems,
+)
 from kvd.server.options.config_file import parse_config_file
 from kvd.server.options.option import Setting, format_problem, quote_for_log
 from kvd.server.options.schemes import scheme_warnings
@@ -140,7 +144,7 @@ class _SettingsCollector:
         # The defaults of these two options are derived from the member name.
         if "name" in unreliable:
             unreliable |= {"data-dir", "initial-cluster"} - self.given.keys()
-        if unreliable & {"discovery", "discovery-srv"}:
+        if unreliable & {*DISCOVERY_OPTIONS}:
             unreliable |= {"initial-cluster"} - self.given.keys()
         return frozenset(unreliable)
 
@@ -228,14 +232,11 @@ class _SettingsCollector:
                 _flag_text(option.kind, given)
             ):
                 return
-            if not option.is_fatal:
-                read(option.kind, given)
+            read(option.kind, given)
         except ValueError as error:
             self.reject_value(name, error, given)
             return
-        if option.is_fatal:
-            self.problems.append(format_problem({name: given}, name, option.why))
-        elif option.harmless:
+        if option.harmless:
             self._ignored[name] = given
         else:
             self.warnings.append(
@@ -286,7 +287,7 @@ def _build_config(collector: _SettingsCollector) -> Config:
     urls: object = _DEFAULTS.initial_advertise_peer_urls
     if name != _DEFAULTS.name:  # as in etcd, setting only the name is valid
         urls = values.get("initial_advertise_peer_urls", urls)
-    discovered = values.get("discovery") or values.get("discovery_srv")
+    discovered = any(values.get(BY_NAME[option].field) for option in DISCOVERY_OPTIONS)
     values.setdefault("initial_cluster", () if discovered else ((name, urls),))
     return Config(**values)  # type: ignore[arg-type]  # validated by each ValueType
 

@@ -85,7 +85,8 @@ def unauthenticated_peer_urls(config: Config) -> tuple[str, ...]:
     return tuple(
         url
         for url in config.listen_peer_urls
-        if not _is_loopback(urlsplit(url).hostname or "")
+        if not url.startswith("unix:")
+        and not _is_loopback(urlsplit(url).hostname or "")
         and not (url.startswith("https:") and tls.asks_for_certificates)
     )
 

@@ -5,7 +5,13 @@ from __future__ import annotations
 from typing import Final
 
 from kvd.config import DEPRECATED_FIELDS
-from kvd.server.options.discovery_types import DiscoveryUrl, Domain, ProxyUrl, SrvSuffix
+from kvd.server.options.discovery_types import (
+    V3_DISCOVERY,
+    DiscoveryUrl,
+    Domain,
+    ProxyUrl,
+    SrvSuffix,
+)
 from kvd.server.options.kvd_options import KVD_OPTIONS
 from kvd.server.options.option import Option, in_bytes, in_milliseconds
 from kvd.server.options.tls import TLS
@@ -109,19 +115,19 @@ OPTIONS: Final = (
     ),
     Option(
         "advertise-client-urls",
-        Urls(unix=True),
+        Urls(unix=True, any_port=True),
         "URLs at which clients can reach this member; required if listen-client-urls "
         "is set",
     ),
     Option(
         "listen-peer-urls",
-        Urls(bind=True),
+        Urls(bind=True, peer=True),
         "URLs to listen on for peer traffic; the host must be an IP address or "
-        "localhost",
+        "localhost; unix://host:port is a Unix socket in the current directory",
     ),
     Option(
         "initial-advertise-peer-urls",
-        Urls(),
+        Urls(peer=True),
         "URLs at which the other members can reach this member; used only at bootstrap",
     ),
     Option(
@@ -171,6 +177,7 @@ OPTIONS: Final = (
         SrvSuffix(),
         "suffix of the SRV service name to query, as in _etcd-server-NAME",
     ),
+    *V3_DISCOVERY,
     Option(
         "cors",
         StringList(),
@@ -203,6 +210,13 @@ OPTIONS: Final = (
         Choice(("capnslog", "zap"), unknown="unknown logger option"),
         "log format: capnslog for plain text in twistd's format, or zap for one JSON "
         "object per line",
+    ),
+    Option(
+        "log-format",
+        Choice(("", "json", "console")),
+        "log format: json is the same as logger zap, and console as logger capnslog; "
+        "overrides logger",
+        difference="The default in etcd 3.6 and later is json",
     ),
     Option(
         "log-outputs",
@@ -240,6 +254,14 @@ OPTIONS: Final = (
         "strict-reconfig-check",
         Boolean(),
         "reject membership changes that would cause loss of quorum",
+    ),
+    Option(
+        "max-learners",
+        Integer(0, 1000),
+        "maximum number of learners that wait to be promoted explicitly; the value on "
+        "the member that receives the request applies",
+        difference="This option does not exist in etcd 3.4",
+        reached="etcdserver: too many learner members in cluster",
     ),
     Option(
         "pre-vote",

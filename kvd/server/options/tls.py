@@ -92,6 +92,16 @@ TLS: Final = (
         auth="require certificates from peers (mutual TLS)",
     ),
     Option(
+        "peer-client-cert-file",
+        _FILE,
+        "TLS certificate for outgoing peer connections; empty uses peer-cert-file",
+    ),
+    Option(
+        "peer-client-key-file",
+        _FILE,
+        "unencrypted private key for peer-client-cert-file",
+    ),
+    Option(
         "cipher-suites",
         CipherSuites(),
         "allowed TLS 1.2 cipher suites, using Go's names; empty allows those with "

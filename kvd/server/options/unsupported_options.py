@@ -25,8 +25,6 @@ class UnsupportedOption:
 
     :ivar inert: values with which etcd behaves like kvd. They cause no warning.
     :ivar kind: the type of the value. Like etcd, kvd rejects a value that is invalid.
-    :ivar is_fatal: True if ignoring the option would be unsafe, so the member refuses
-        to start.
     :ivar harmless: True if the option can safely be ignored. A single warning lists all
         such options.
     """
@@ -36,7 +34,6 @@ class UnsupportedOption:
     inert: tuple[str, ...] = ("",)
     boolean: bool = False
     kind: ValueType = _ANY
-    is_fatal: bool = False
     harmless: bool = False
 
     def is_no_op_value(self, text: str) -> bool:
@@ -52,9 +49,6 @@ class UnsupportedOption:
 
 NO_SUCH_FEATURE: Final = "ignored, because kvd has no such feature"
 _USE_STATE_CHECK = "use state-check-interval to schedule corruption checks"
-_NO_V3_DISCOVERY = (
-    "v3 discovery is not supported; use initial-cluster, discovery or discovery-srv"
-)
 _STALL_WARNING_INSTEAD = (
     "kvd instead logs a warning when its event loop is blocked for a quarter of "
     "election-timeout"
@@ -139,19 +133,10 @@ UNSUPPORTED: Final = (
     _missing_feature("next-cluster-version-compatible", Boolean(), "false"),
     _missing_feature("raft-read-timeout", _DURATION, "5s"),
     _missing_feature("raft-write-timeout", _DURATION, "5s"),
-    UnsupportedOption("discovery-endpoints", _NO_V3_DISCOVERY, is_fatal=True),
-    UnsupportedOption("discovery-token", _NO_V3_DISCOVERY, is_fatal=True),
     _missing_feature("discovery-dial-timeout", _DURATION, "2s"),
     _missing_feature("discovery-request-timeout", _DURATION, "5s"),
     _missing_feature("discovery-keepalive-time", _DURATION, "2s"),
     _missing_feature("discovery-keepalive-timeout", _DURATION, "6s"),
-    _missing_feature("discovery-insecure-transport", Boolean(), "true"),
-    _missing_feature("discovery-insecure-skip-tls-verify", Boolean(), "false"),
-    _missing_feature("discovery-cert", _ANY),
-    _missing_feature("discovery-key", _ANY),
-    _missing_feature("discovery-cacert", _ANY),
-    _missing_feature("discovery-user", _ANY),
-    _missing_feature("discovery-password", _ANY),
     UnsupportedOption(
         "grpc-keepalive-min-time",
         "clients may ping at any rate below the flood limit",
@@ -177,23 +162,8 @@ UNSUPPORTED: Final = (
     UnsupportedOption(
         "corrupt-check-time", _USE_STATE_CHECK, ("", "0s"), kind=_DURATION
     ),
-    UnsupportedOption(
-        "max-learners",
-        "the cluster allows one learner at a time",
-        ("", "1"),
-        kind=_COUNT,
-    ),
     _unsupported_boolean(
         "memory-mlock", "kvd does not lock its memory; run it without swap"
-    ),
-    *(
-        UnsupportedOption(
-            f"peer-client-{name}-file",
-            "kvd uses peer-cert-file for outgoing peer connections too, so that "
-            "certificate must also be valid for client authentication",
-            is_fatal=True,
-        )
-        for name in ("cert", "key")
     ),
     _unsupported_boolean(
         "peer-skip-client-san-verification",
@@ -223,11 +193,6 @@ UNSUPPORTED: Final = (
         "unsafe-no-fsync", "kvd always fsyncs a write before acknowledging it"
     ),
     _unsupported_boolean("enable-pprof", "pprof profiles only Go programs"),
-    UnsupportedOption(
-        "log-format",
-        "use the logger option: zap for JSON, capnslog for plain text",
-        kind=Choice(("json", "console")),
-    ),
     _unsupported_boolean("enable-log-rotation", _USE_LOGROTATE),
     UnsupportedOption(
         "log-rotation-config-json",

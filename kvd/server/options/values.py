@@ -372,11 +372,15 @@ class Urls(ValueType):
 
     :ivar bind: True for listen URLs, whose host must be an IP address or localhost.
     :ivar unix: True if Unix socket URLs are allowed.
+    :ivar peer: True to allow Unix socket URLs only in the form ``unix://host:port``.
+    :ivar any_port: True to allow port 0 even in a URL that is not bound.
     :ivar empty: True if the list may be empty.
     """
 
     bind: bool = False
     unix: bool = False
+    peer: bool = False
+    any_port: bool = False
     empty: bool = False
     metavar: str = "URLS"
 
@@ -387,8 +391,10 @@ class Urls(ValueType):
         for url in urls:
             if self.unix and url.startswith(PREFIX):
                 check_unix_url(url)
+            elif self.peer:
+                check_peer_url(url, bind=self.bind)
             else:
-                check_url(url, bind=self.bind)
+                check_url(url, bind=self.bind, any_port=self.any_port)
         if len(set(urls)) != len(urls):
             raise ValueError("the list contains the same URL more than once")
         return urls
@@ -411,7 +417,7 @@ class Members(ValueType):
                 raise ValueError(
                     f'expected a member in the form name=url, not "{item}"'
                 )
-            check_url(url.strip(), bind=False)
+            check_peer_url(url.strip(), bind=False)
             members.setdefault(MemberName().read(name), []).append(url.strip())
         if not members:
             raise ValueError("expected at least one member in the form name=url")
@@ -421,7 +427,7 @@ class Members(ValueType):
         return ",".join(f"{name}={url}" for name, urls in value for url in urls)
 
 
-def check_url(url: str, *, bind: bool) -> None:
+def check_url(url: str, *, bind: bool, any_port: bool = False) -> None:
     """Raise ValueError for a URL that etcd rejects or that kvd does not support."""
     if _CONTROL.search(url) or " " in url:
         raise ValueError("expected a URL without spaces or control characters")
@@ -453,8 +459,18 @@ def check_url(url: str, *, bind: bool) -> None:
         raise UnusableValueError(f'must be "host:port" (unexpected empty host ({url}))')
     if not normalize_ip(host) and not _HOST.fullmatch(host):
         raise ValueError(f"expected a host name or an IP address in URL: {url}")
-    if port == 0 and not bind:
+    if port == 0 and not (bind or any_port):
         raise ValueError(f"expected a port from 1 to {_PORT_MAX} in URL: {url}")
+
+
+def check_peer_url(url: str, *, bind: bool) -> None:
+    """Like :func:`check_url`, but also accept ``unix://host:port``."""
+    if not url.startswith(PREFIX):
+        check_url(url, bind=bind)
+    elif socket_path(url).startswith("/"):  # The members API accepts no paths.
+        raise ValueError(f"a peer's Unix socket must be named unix://host:port: {url}")
+    else:
+        check_unix_url(url)
 
 
 def check_unix_url(url: str) -> None:
@@ -471,6 +487,6 @@ def check_unix_url(url: str) -> None:
             f"contain no control characters: {url}"
         )
     if not path.startswith("/"):
-        check_url(f"http://{path}", bind=False)
+        check_url(f"http://{path}", bind=False, any_port=True)
     elif path.endswith("/"):
         raise ValueError(f"a Unix socket URL must name a file, not a directory: {url}")

@@ -123,9 +123,23 @@ def load(data: bytes) -> Any:  # noqa: ANN401
         ) from None
 
 
-def encode_record(record: MemberRecord) -> bytes:
-    """Encode a member record for :attr:`kvd.raft.messages.ConfigChange.context`."""
-    return dump(record_as_json(record))
+def encode_record(record: MemberRecord, learners_max: int = 1) -> bytes:
+    """
+    Encode a member record for :attr:`kvd.raft.messages.ConfigChange.context`.
+
+    :param learners_max: the ``max-learners`` that all members must apply to this
+        change. Other values than 1 need feature level ``LEARNER_LIMIT``.
+    """
+    limit = {} if learners_max == 1 else {"maxLearners": learners_max}
+    return dump(record_as_json(record) | limit)
+
+
+def decode_learners_max(data: bytes) -> int:
+    """Return the limit on learners in a valid result of :func:`encode_record`."""
+    match load(data):
+        case {"maxLearners": int(limit)}:
+            return limit
+    return 1
 
 
 def decode_record(data: bytes) -> MemberRecord:

@@ -8,7 +8,8 @@ level  features added
 2      the ``v3`` state machine
 3      learners that are not promoted automatically
 4      v3 users and roles
-5      key imports with revisions; lease owners; revision bumps after restore
+5      key imports with revisions; lease owners; revision bumps after restore;
+       ``max-learners``
 =====  ======================================================================
 
 A cluster uses the highest level that all of its members support
@@ -31,6 +32,8 @@ IMPORTS: Final = 5
 LEASE_OWNERS: Final = 5
 
 REVISION_BUMP: Final = 5
+
+LEARNER_LIMIT: Final = 5
 
 NEWEST: Final = IMPORTS
 """The highest feature level that this release supports."""

@@ -134,7 +134,12 @@ class ClusterMachine(InternalWriterMachine):
         taken = {url for other in others for url in other.peer_urls}
         if not taken.isdisjoint(record.peer_urls):
             return RejectedChange(RejectionReason.PEER_URL_EXISTS, id_)
-        if record.stays_learner and any(other.stays_learner for other in others):
+        if (
+            old is None
+            and record.stays_learner
+            and sum(other.stays_learner for other in others)
+            >= codec.decode_learners_max(change.context)
+        ):
             return RejectedChange(RejectionReason.TOO_MANY_LEARNERS, id_)
         return self._store_member(record, "create" if old is None else "update")
 

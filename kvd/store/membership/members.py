@@ -51,7 +51,7 @@ class RejectionReason(Enum):
     # HTTP 500 in the v2 API
     LAST_VOTER = "the cluster would have no voting members left"
     UNDECODABLE = "the request cannot be decoded"  # HTTP 500 in the v2 API
-    TOO_MANY_LEARNERS = "the cluster already has a learner"  # v3 only
+    TOO_MANY_LEARNERS = "the cluster already has max-learners learners"  # v3 only
 
 
 @attrs.frozen

@@ -9,7 +9,7 @@ from kvd.frontend.v3.cluster import Cluster
 from kvd.frontend.v3.coroutine_calls import coroutine_rpcs
 from kvd.raft.messages import ChangeKind, ChangeRejection, ConfigChange
 from kvd.store.membership.codec import encode_level, encode_publish, encode_record
-from kvd.store.membership.feature_level import STAYING_LEARNERS
+from kvd.store.membership.feature_level import LEARNER_LIMIT, STAYING_LEARNERS
 from kvd.store.membership.members import MemberRecord
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
@@ -20,8 +20,8 @@ ONE = MemberRecord(1, "", ("http://a:1",), ())
 
 
 @pytest.fixture
-def harness():
-    harness = ServiceHarness()
+def harness(request):
+    harness = ServiceHarness(**getattr(request, "param", {}))
     member = harness.member
     membership = Membership(
         member=member, wall_time_ns=lambda: NOW_NS, join_as_voter=False
@@ -143,3 +143,30 @@ def test_adding_a_learner_requires_the_feature_level(harness):
     request = pb.MemberAddRequest(peerURLs=["http://b:1"], isLearner=True)
     assert harness.call("MemberAdd", request) == rpc_errors.NOT_CAPABLE
     assert len(harness.member.cluster.members()) == 1
+
+
+@pytest.mark.parametrize(
+    ("harness", "level", "allowed"),
+    [
+        ({"max_learners": 0}, LEARNER_LIMIT, 0),
+        ({"max_learners": 3}, LEARNER_LIMIT, 3),
+        ({"max_learners": 3}, LEARNER_LIMIT - 1, 1),  # Older members allow one.
+    ],
+    indirect=["harness"],
+)
+def test_max_learners_limits_permanent_learners(harness, level, allowed):
+    def add(number, is_learner=True):
+        urls = [f"http://new-{number}:1"]
+        request = pb.MemberAddRequest(peerURLs=urls, isLearner=is_learner)
+        return harness.call("MemberAdd", request)
+
+    publish(harness, 1, level)
+    harness.member.cluster.apply(index=0, time_ns=0, body=encode_level(level))
+    learners = [add(number).member.ID for number in range(allowed)]
+    assert add(allowed) == rpc_errors.TOO_MANY_LEARNERS
+    assert add(allowed, is_learner=False).member.ID
+    for member_id in learners:
+        update = pb.MemberUpdateRequest(
+            ID=member_id, peerURLs=[f"http://{member_id}:1"]
+        )
+        assert harness.call("MemberUpdate", update).members

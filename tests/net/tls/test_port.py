@@ -589,3 +589,23 @@ def test_client_that_abandons_its_handshake_is_not_reported_as_rejected(
         wire.end()
     assert [event["log_level"].name for event in events] == ["debug"]
     assert port.rejected == 0
+
+
+def test_outbound_connection_presents_and_reloads_its_own_certificate(certificates):
+    settings = certificates.settings(
+        "server",
+        trusted_ca_file="ca.pem",
+        client_cert_file="out.pem",
+        client_key_file="out.key",
+        allowed_cn=("second",),
+    )
+    port = certificates.port(settings, Clock())
+    for name, output in (("first", False), ("second", True)):
+        certificates.add("out", certificates.issue(name, usage=CLIENT))
+        assert port.load()
+        assert not port.load()
+        assert bool(TlsSession(port, port).output) is output
+    assert "client-cert-file" in dict(port.files())
+    certificates.put("out.key", certificates.read("server.key"))
+    with pytest.raises(ConfigError, match=r"client-key-file: out\.key does not match"):
+        port.load()

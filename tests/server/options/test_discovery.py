@@ -185,3 +185,33 @@ def test_default_route_address_does_not_override_discovery():
     assert config.initial_advertise_peer_urls == ("http://10.0.0.7:2380",)
     assert config.initial_cluster == ()
     assert "default route" in line
+
+
+def test_v3_discovery_is_read_from_etcd_nested_file_sections():
+    result = load_config(
+        file="""
+discovery-config:
+  token: t
+  client:
+    endpoints: [a:1, b:2]
+    secure: {cacert: ca.pem, insecure-transport: false}
+    auth: {username: ann, password: secret}
+"""
+    )
+    config = result.config
+    assert not result.warnings
+    assert config.discovery_service == "a:1,b:2 with token t"
+    assert (config.discovery_cacert, config.discovery_password) == ("ca.pem", "secret")
+    assert "secret" not in repr(config)
+
+
+@pytest.mark.parametrize(
+    "other",
+    [
+        ("initial-cluster", "default=http://localhost:2380"),
+        ("initial-cluster-state", "existing"),
+    ],
+)
+def test_v3_discovery_excludes_other_ways_to_bootstrap(other):
+    flags = [("discovery-endpoints", "a:1"), ("discovery-token", "t"), other]
+    assert problems(flags=flags)[0].startswith("discovery-endpoints: ")

@@ -1,5 +1,5 @@
 """
-Every flag of etcd 3.4 to 3.7 is supported, rejected, or ignored with a warning.
+Every flag of etcd 3.4 to 3.7 is supported, or ignored with a warning.
 
 The flags are those of 3.4.45, 3.5.33, 3.6.14 and 3.7.1. Most dropped their
 ``experimental-`` prefix in 3.6, and 3.7 accepts only the new names.
@@ -15,7 +15,12 @@ import pytest
 from kvd.cli.tap import split_flags
 from kvd.config import Config
 from kvd.server.options.load import current_option_name
-from tests.server.options.test_load import REQUIRED_SETTINGS, load_config, problems
+from tests.server.options.test_load import (
+    OPTION_PAIRS,
+    REQUIRED_SETTINGS,
+    load_config,
+    problems,
+)
 
 # Supported options, which behave as in etcd.
 SUPPORTED = """
@@ -35,10 +40,15 @@ cors x
 data-dir x
 debug true
 discovery http://127.0.0.1:7/t
+discovery-cacert x
 discovery-fallback exit
+discovery-insecure-skip-tls-verify true
+discovery-insecure-transport false
+discovery-password x
 discovery-proxy 127.0.0.1:7
 discovery-srv kvd.example
 discovery-srv-name x
+discovery-user x
 election-timeout 5000
 enable-grpc-gateway false
 experimental-enable-lease-checkpoint true
@@ -58,12 +68,14 @@ listen-client-http-urls http://127.0.0.1:7
 listen-client-urls http://127.0.0.1:7
 listen-metrics-urls http://127.0.0.1:7
 listen-peer-urls http://127.0.0.1:7
+log-format console
 log-level warn
 log-output stderr
 log-outputs stderr
 log-package-levels etcdserver=WARNING
 logger zap
 max-concurrent-streams 7
+max-learners 7
 max-request-bytes 7
 max-snapshots 7
 max-txn-ops 7
@@ -119,17 +131,10 @@ compact-hash-check-time 7s
 compaction-batch-limit 7
 compaction-sleep-interval 7s
 corrupt-check-time 7s
-discovery-cacert x
-discovery-cert x
 discovery-dial-timeout 7s
-discovery-insecure-skip-tls-verify true
-discovery-insecure-transport false
 discovery-keepalive-time 7s
 discovery-keepalive-timeout 7s
-discovery-key x
-discovery-password x
 discovery-request-timeout 7s
-discovery-user x
 distributed-tracing-address x
 distributed-tracing-instance-id x
 distributed-tracing-sampling-rate 7
@@ -157,9 +162,7 @@ experimental-txn-mode-write-with-shared-buffer false
 experimental-warning-apply-duration 7s
 experimental-warning-unary-request-duration 7s
 grpc-keepalive-min-time 7s
-log-format console
 log-rotation-config-json {"maxsize": 7}
-max-learners 7
 memory-mlock true
 next-cluster-version-compatible true
 peer-skip-client-san-verification true
@@ -185,14 +188,6 @@ v 7
 vv 7
 test.coverprofile 7
 test.outputdir 7
-"""
-
-# Options that are rejected, because ignoring them would be unsafe.
-REJECTED = """
-discovery-endpoints x
-discovery-token x
-peer-client-cert-file x
-peer-client-key-file x
 """
 
 
@@ -254,11 +249,14 @@ def test_ignored_etcd_option_causes_a_warning(name, text):
         assert re.match(r"these options are ignored, because|option .* \(\w", line)
 
 
-@pytest.mark.parametrize(("name", "text"), rows(REJECTED))
-def test_etcd_option_that_is_unsafe_to_ignore_is_rejected(name, text):
-    for sources in set_in_each_way(name, text):
-        line, *_ = problems(**sources)
-        assert line.startswith(f"{name}: ")
+@pytest.mark.parametrize("pair", OPTION_PAIRS, ids=" ".join)
+def test_paired_etcd_options_take_effect_only_together(pair):
+    config = load_config(flags=list(pair.items())).config
+    for name, other in (pair, reversed(pair)):
+        assert getattr(config, name.replace("-", "_"))
+        for sources in set_in_each_way(name, pair[name]):
+            (line,) = (item for item in problems(**sources) if "warning" not in item)
+            assert line.startswith(f"{other}: must be set together with {name}")
 
 
 @pytest.mark.parametrize(

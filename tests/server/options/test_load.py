@@ -523,9 +523,6 @@ def test_unsupported_options_are_never_silently_ignored(option):
     file = f"{option.name}: {text}"
     if not text:
         assert option.inert == ("", "false", "true")
-    elif option.is_fatal:
-        (line,) = problems(file)
-        assert line.startswith(f"{option.name}: {option.why}")
     elif option.harmless:
         (line,) = load_config(file).warnings
         assert line == f"these options are {option.why}: {option.name} (kvd.yml:1)"
@@ -723,6 +720,12 @@ REQUIRED_SETTINGS = {
     "peer-key-file": "k",
     "peer-trusted-ca-file": "a",
 }
+# Options that are valid only together.
+OPTION_PAIRS = [
+    {"discovery-endpoints": "a:1,https://b:2", "discovery-token": "t"},
+    {"discovery-cert": "c", "discovery-key": "k"},
+    {"peer-client-cert-file": "c", "peer-client-key-file": "k"},
+]
 
 
 @pytest.mark.parametrize("option", OPTIONS, ids=lambda option: option.name)
@@ -765,6 +768,9 @@ def test_every_option_can_be_set_by_each_source(option):
         "discovery": "http://d.example/token",
         "discovery-fallback": "exit",
         "discovery-proxy": "p.example:3128",
+        "discovery-endpoints": "a:1",
+        "discovery-insecure-transport": "false",
+        "log-format": "json",
         "discovery-srv": "example.com",
         "discovery-srv-name": "blue",
         "name-servers": "10.0.0.2,10.0.0.3:5353",
@@ -785,6 +791,9 @@ def test_every_option_can_be_set_by_each_source(option):
     want = option.kind.read(text)
     assert want != getattr(Config(), option.field)
     base = {"advertise-client-urls": "http://127.0.0.1:9", **REQUIRED_SETTINGS}
+    for pair in OPTION_PAIRS:
+        if option.name in pair:
+            base |= pair
     base.pop(option.name, None)
     variable = "KVD_" + option.name.upper().replace("-", "_")
     file = yaml.safe_dump({option.name: text, **base})

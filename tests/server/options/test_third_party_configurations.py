@@ -310,7 +310,7 @@ CASES = (
     Case(
         "founders that find each other through the v3 API",
         "--discovery-token=t --discovery-endpoints=http://10.0.0.1:2379",
-        rejected_option="discovery-endpoints",
+        sets={"discovery_token": "t", "initial_cluster": ()},
     ),
 )
 

@@ -200,3 +200,16 @@ def test_jwt_auth_token_settings_are_parsed():
 def test_invalid_jwt_auth_token_settings_are_rejected(text, expected):
     with pytest.raises(ValueError, match=expected):
         AuthToken().read(text)
+
+
+def test_peer_unix_socket_must_have_the_host_and_port_form():
+    assert Urls(peer=True).read("unix://m1:0") == ("unix://m1:0",)
+    assert Members().read("a=unix://m1:1") == (("a", ("unix://m1:1",)),)
+    with pytest.raises(ValueError, match="must be named unix://host:port"):
+        Urls(peer=True).read("unix:///run/peer.sock")
+
+
+def test_only_a_client_url_may_advertise_port_zero():
+    assert BY_NAME["advertise-client-urls"].kind.read("http://a:0") == ("http://a:0",)
+    with pytest.raises(ValueError, match="expected a port from 1"):
+        BY_NAME["initial-advertise-peer-urls"].kind.read("http://a:0")
