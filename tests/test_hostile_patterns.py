@@ -204,7 +204,7 @@ def test_every_regex_has_a_worst_case_input():
             "slow, make each byte match in only one way: use possessive quantifiers "
             "(*+, ++, ?+), and start alternatives with different characters"
         )
-    assert set(WORST) <= set(PATTERNS), "patterns that are gone"
+    assert set(WORST) <= set(PATTERNS), "WORST lists patterns that no longer exist"
 
 
 @pytest.mark.parametrize("name", sorted(set(PATTERNS) & set(WORST)))

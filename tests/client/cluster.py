@@ -154,7 +154,7 @@ def result(deferred):
     """The result of a Deferred, which must have fired."""
     got = []
     deferred.addBoth(got.append)
-    assert got, "it is still waiting"
+    assert got, "the Deferred has not fired"
     if isinstance(got[0], Failure):
         got[0].raiseException()
     return got[0]

@@ -53,7 +53,7 @@ PASSWORD = '"pw"'
 OFF = [
     # This row must run first, before anything has been written.
     row(
-        "at first there is nobody, and role root",
+        "initially there are no users and only the root role",
         f"GET {USERS}",
         f"GET {USERS}/",
         f"GET {USERS}/nobody",
@@ -67,7 +67,7 @@ OFF = [
         "GET $/x",
     ),
     row(
-        "a removal in vain is a first write, too",
+        "a failed removal also counts as the first write",
         f"DELETE {USERS}/nobody",
         "PUT $/x value=1",
         f"DELETE {ROLES}/nobody",
@@ -99,7 +99,7 @@ OFF = [
         f"DELETE {ROLES}",
     ),
     row(
-        "a broken query is told in lists and for a user, but not for a role",
+        "a malformed query is an error for lists and users, but not for a role",
         f"GET {USERS}?a=%zz",
         f"GET {ROLES}?a=%zz",
         f"GET {ROLES}?a=1;b",
@@ -152,7 +152,7 @@ OFF = [
         "PUT $/x value=1",
     ),
     row(
-        "role root sticks to user root",
+        "the root user always has the root role",
         user("root", password=PASSWORD),
         f"GET {USERS}/root",
         user("root"),
@@ -164,7 +164,7 @@ OFF = [
         f"DELETE {USERS}/root",
     ),
     row(
-        "names are what they are, hidden ones are not listed",
+        "names are kept verbatim, and hidden ones are not listed",
         user("_h", password=PASSWORD),
         f"GET {USERS}/_h",
         role("_h"),
@@ -181,7 +181,7 @@ OFF = [
         "DELETE /v2/auth/users/%C3%A9%3C",
     ),
     row(
-        "a body is read as Go reads it",
+        "a body is parsed as in Go",
         *(
             f"PUT {USERS}/j1 {body}"
             for body in (
@@ -239,7 +239,7 @@ OFF = [
         "PUT $/x value=1",
     ),
     row(
-        "a role is granted to and revoked from",
+        "a role's permissions are granted and revoked",
         role("r5", grant=kv('["/a"]')),
         role("r5", permissions=kv('["/z", "/a", "/a"]')),
         role("r5", grant=kv('["/b"]', '["/w"]')),
@@ -258,7 +258,7 @@ OFF = [
         "PUT $/x value=1",
     ),
     row(
-        "role root cannot be touched",
+        "the root role cannot be modified",
         role("root"),
         role("root", permissions=kv('["/a"]')),
         role("root", grant=kv('["/a"]')),
@@ -267,7 +267,7 @@ OFF = [
         "PUT $/x value=1",
     ),
     row(
-        "a user shows its roles, and a missing one is told",
+        "a user shows its roles, and a missing role is an error",
         role("r7", permissions=kv('["/a"]', '["/b"]')),
         user("u7", password=PASSWORD, roles='["r7", "root"]'),
         f"GET {USERS}/u7",
@@ -277,13 +277,13 @@ OFF = [
         f"DELETE {USERS}/u7",
     ),
     row(
-        "credentials are not looked at while the switch is off",
+        "credentials are ignored while auth is disabled",
         "as nobody:x GET $/x",
         "as =Basic.!!! PUT $/x value=1",
         f"as nobody:x GET {USERS}/nobody",
     ),
     row(
-        "the switch is turned on and off",
+        "auth is enabled and disabled",
         user("root", password=PASSWORD),
         f"PUT {SWITCH}",
         f"GET {SWITCH}",
@@ -307,7 +307,7 @@ OFF = [
 
 WHO = [
     row(
-        "who is asked, and what is not a user",
+        "missing and invalid credentials",
         "PUT $/x value=1",
         "as ann:pw GET $/x",
         "as ann:wrong GET $/x",
@@ -332,7 +332,7 @@ WHO = [
         ),
     ),
     row(
-        "an empty name is nobody",
+        "an empty user name is rejected",
         "as :pw GET $/x",
         deviation="etcd's handler panics and drops the connection",
     ),
@@ -349,7 +349,7 @@ WHO = [
         "as ann:wrong OPTIONS $/x",
     ),
     row(
-        "only root sees and changes users, roles, the switch and members",
+        "only root manages users, roles, the auth setting and members",
         *(
             f"{who}{step}"
             for who in ("", "as ann:pw ")
@@ -374,7 +374,7 @@ WHO = [
         "as ops:wrong DELETE /v2/members/none",
     ),
     row(
-        "what is open to everybody",
+        "endpoints that need no credentials",
         *(
             f"{who}GET {path}"
             for who in ("", "as ann:wrong ")
@@ -408,7 +408,7 @@ WHO = [
 # Requests that are allowed regardless of credentials.
 OPEN = [
     row(
-        "what is open to everybody",
+        "endpoints that need no credentials",
         *(
             f"{who}{step}"
             for who in ("", "as ann:wrong ")
@@ -433,7 +433,7 @@ OPEN = [
 PATHS = ("/a", "/a/", "/b", "/b/", "/b/k", "/c", "/cd/e", "/w", "/z")
 MAY = [
     row(
-        "a pattern is a path or the beginning of paths",
+        "a pattern is an exact path or a prefix",
         *(f"as ann:pw GET /v2/keys/p{path}" for path in PATHS),
         *(f"as ann:pw HEAD /v2/keys/p{path}" for path in PATHS[:2]),
         *(
@@ -444,7 +444,7 @@ MAY = [
         "w> GET /v2/keys/p/z?wait=true",
     ),
     row(
-        "writes have patterns of their own",
+        "write permissions are separate from read permissions",
         *(f"as ann:pw PUT /v2/keys/p{path} value=1" for path in ("/a", "/a/", "/b/k")),
         "as ann:pw PUT /v2/keys/p/w/k value=1",
         "as ann:pw POST /v2/keys/p/w/q value=1",
@@ -457,7 +457,7 @@ MAY = [
         "as ann:pw GET /v2/keys/p/w",
     ),
     row(
-        "a change of role, password or user counts at once",
+        "a change of role, password or user takes effect immediately",
         "as ann:pw GET /v2/keys/p/n",
         as_root(role("reader", grant=kv('["/p/n"]'))),
         "as ann:pw GET /v2/keys/p/n",
@@ -475,7 +475,7 @@ MAY = [
         "as ann:pw GET /v2/keys/p/a",
     ),
     row(
-        "a guest is judged by the plain rule, also recursively",
+        "guest permissions also apply to recursive requests",
         as_root(role("guest", revoke=kv('["/*"]', '["/*"]'), grant=kv('["/p/g"]'))),
         "GET /v2/keys/p/g",
         "GET /v2/keys/p/g?recursive=true",

@@ -26,39 +26,41 @@ EXTREMES = (
 )
 
 SHOWN = [
-    row("a ttl is shown with its end", "PUT $/a value=1&ttl=100", "GET $/a"),
     row(
-        "a ttl on a directory",
+        "a TTL is shown with its expiration time", "PUT $/a value=1&ttl=100", "GET $/a"
+    ),
+    row(
+        "a TTL on a directory",
         "PUT $/d dir=true&ttl=100",
         "PUT $/d/a value=1",
         "GET $?recursive=true",
     ),
     row(
-        "a create and a post take a ttl",
+        "a create and a post take a TTL",
         "PUT $/a?prevExist=false value=1&ttl=100",
         "POST $/q value=1&ttl=100",
         "POST $/q dir=true&ttl=100",
     ),
-    row("an empty ttl is none", "PUT $/a value=1&ttl="),
-    row("a set forgets the ttl", "PUT $/a value=1&ttl=100", "PUT $/a value=1"),
-    row("a set changes the ttl", "PUT $/a value=1&ttl=100", "PUT $/a value=1&ttl=1000"),
+    row("an empty TTL means no TTL", "PUT $/a value=1&ttl="),
+    row("a set without a TTL clears it", "PUT $/a value=1&ttl=100", "PUT $/a value=1"),
+    row("a set changes the TTL", "PUT $/a value=1&ttl=100", "PUT $/a value=1&ttl=1000"),
     row(
-        "an update with a ttl of a directory",
+        "an update with a TTL of a directory",
         "PUT $/d dir=true",
         "PUT $/d?prevExist=true ttl=100",
         "GET $/d",
         "PUT $/d?prevExist=true dir=true",
         "GET $/d",
     ),
-    row("a ttl with leading zeros", "PUT $/a value=1&ttl=000100"),
+    row("a TTL with leading zeros", "PUT $/a value=1&ttl=000100"),
     row(
-        "a ttl of years",
+        "a TTL of years",
         "PUT $/a value=1&ttl=100000000",
         "PUT $/b value=1&ttl=1000000000",
     ),
-    row("a quorum get shows the ttl", "PUT $/a value=1&ttl=100", "GET $/a?quorum=true"),
+    row("a quorum get shows the TTL", "PUT $/a value=1&ttl=100", "GET $/a?quorum=true"),
     row(
-        "noValueOnSuccess hides the ttl",
+        "noValueOnSuccess hides the TTL",
         "PUT $/a?noValueOnSuccess=true value=1&ttl=100",
         "GET $/a",
     ),
@@ -107,7 +109,7 @@ SHOWN = [
 
 ENDS = [
     row(
-        "an event of the past shows the ttl of its time, a get that of now",
+        "a past event shows its original TTL, and a get the current one",
         "PUT $/a value=1&ttl=100",
         "PUT $/d dir=true&ttl=100",
         "PUT $/a?prevExist=true value=2&ttl=200",
@@ -126,19 +128,19 @@ ENDS = [
         "DELETE $/d?dir=true",
     ),
     row(
-        "a ttl of zero is shown without one and ends at once",
+        "a TTL of zero is omitted and expires immediately",
         "PUT $/a value=1&ttl=0",
         "until gone $/a",
     ),
     row(
-        "a key expires and says so",
+        "a key expires with an event",
         "w> GET $/a?wait=true&waitIndex=@2",
         "PUT $/a value=1&ttl=1",
         "w<",
         "until gone $/a",
     ),
     row(
-        "a directory expires with all in it, as one event",
+        "a directory expires with its contents, as one event",
         "PUT $/d dir=true&ttl=1",
         "PUT $/d/a value=1",
         "PUT $/d/b value=1&ttl=1000",
@@ -150,7 +152,7 @@ ENDS = [
         "GET $?wait=true&recursive=true&waitIndex=@4",
     ),
     row(
-        "a shorter ttl inside goes first",
+        "a child with a shorter TTL expires first",
         "PUT $/d dir=true&ttl=2",
         "PUT $/d/a value=1&ttl=1",
         "w> GET $/?wait=true&recursive=true&stream=true",
@@ -161,7 +163,7 @@ ENDS = [
         "GET $?wait=true&recursive=true&waitIndex=@4",
     ),
     row(
-        "keys expire in the order of their ends, each with its index",
+        "keys expire in deadline order, each with its own index",
         "PUT $/a value=1&ttl=2",
         "PUT $/b value=1&ttl=1",
         "PUT $/c dir=true&ttl=3",
@@ -180,14 +182,14 @@ ENDS = [
         "GET $/d?recursive=true",
     ),
     row(
-        "a refresh puts the end off",
+        "a refresh postpones the expiration",
         "PUT $/a value=1&ttl=1",
         "PUT $/a refresh=true&ttl=1000",
         "pause 1.7",
         "GET $/a",
     ),
     row(
-        "an update without a ttl takes the end away",
+        "an update without a TTL clears the expiration",
         "PUT $/a value=1&ttl=1",
         "PUT $/a?prevExist=true value=2",
         "PUT $/d dir=true&ttl=1",
@@ -196,24 +198,24 @@ ENDS = [
         "GET $?recursive=true",
     ),
     row(
-        "a refresh with a ttl of zero ends at once",
+        "a refresh with a TTL of zero expires immediately",
         "PUT $/a value=1",
         "PUT $/a refresh=true&ttl=0",
         "until gone $/a",
     ),
     row(
-        "the largest ttl ends at once",
+        "the largest TTL expires immediately",
         "PUT $/a value=1&ttl=18446744073709551615",
         "until gone $/a",
     ),
     row(
-        "an update into the far past ends at once",
+        "an update into the far past expires immediately",
         "PUT $/a value=1",
         "PUT $/a?prevExist=true value=1&ttl=9223372036",
         "until gone $/a",
     ),
     row(
-        "a swap into the far past ends at once",
+        "a compare-and-swap into the far past expires immediately",
         "PUT $/a value=1",
         "PUT $/a?prevValue=1 value=1&ttl=9223372036",
         "until gone $/a",
@@ -225,7 +227,7 @@ ENDS = [
         "GET $/a",
     ),
     row(
-        "a hidden key expires without telling its directory's watchers",
+        "a hidden key expires without notifying its directory's watchers",
         "PUT $/d/_h value=1&ttl=1",
         "w> GET $/d?wait=true&recursive=true",
         "until gone $/d/_h",
@@ -233,7 +235,7 @@ ENDS = [
         "w<",
     ),
     row(
-        "an expired directory is told to watchers below it",
+        "an expired directory is reported to watchers below it",
         "PUT $/d dir=true&ttl=1",
         "PUT $/d/a/b value=1",
         "w> GET $/d/a/b?wait=true",
@@ -243,7 +245,7 @@ ENDS = [
         "v< nothing",
     ),
     row(
-        "a stream hears of its own key's expiry twice",
+        "a stream gets two events when its own key expires",
         "PUT $/a value=1&ttl=1",
         "w> GET $/a?wait=true&stream=true",
         "w<",

@@ -85,12 +85,12 @@ ROWS = [
     ),
     row("an empty body is an empty message", (RANGE, ""), (RANGE, " "), (TXN, "")),
     row(
-        "what follows the first object does not count",
+        "data after the first object is ignored",
         (RANGE, '{"key":"YQ=="} junk'),
         (RANGE, '{"key":"YQ=="}{"key":"Yg=="}'),
     ),
     row(
-        "names are read in two spellings, and unknown ones are not",
+        "both spellings of a field name work, and unknown fields are ignored",
         (PUT, '{"key":"bg==","value":"MQ=="}'),
         (RANGE, '{"key":"bg==","keysOnly":true}'),
         (RANGE, '{"key":"bg==","keys_only":true,"keysOnly":false}'),
@@ -113,7 +113,7 @@ ROWS = [
         ),
     ),
     row(
-        "a value of the wrong kind is told in Go's words",
+        "a value of the wrong type gets Go's error message",
         *(
             invalid_request(f"{{{field}}}")
             for field in (
@@ -133,17 +133,17 @@ ROWS = [
         (TXN, '{"compare":{"key":"YQ=="}}'),
     ),
     row(
-        "a body that is no object is refused",
+        "a body that is not an object is rejected",
         *(
             invalid_request(body)
             for body in ("[]", "5", '"x"', "null", "{", '{"key":"YQ=="')
         ),
     ),
     row(
-        "base64 for URLs and without its end is refused",
+        "URL-safe and unpadded base64 are rejected",
         invalid_request('{"key":"YQ"}'),
         invalid_request('{"key":"Y-_="}'),
-        deviation="newer releases of etcd take both",
+        deviation="newer releases of etcd accept both",
     ),
     row(
         "leases are granted, kept alive and revoked",
@@ -160,7 +160,7 @@ ROWS = [
         (GRANT, '{"ID":1,"TTL":9000000001}'),
     ),
     row(
-        "errors have the status of their kind",
+        "errors have the matching HTTP status",
         (GRANT, '{"ID":79,"TTL":600}'),
         (GRANT, '{"ID":79,"TTL":600}'),
         (RANGE, '{"key":"YQ==","revision":99999}'),
@@ -170,13 +170,13 @@ ROWS = [
         ("maintenance/transfer-leadership", '{"targetID":5}'),
     ),
     row(
-        "a stream that begins with no object is refused",
+        "a stream that does not start with an object is rejected",
         ("lease/keepalive", '{"ID":77'),
         ("lease/keepalive", '{"ID":"x"}'),
         (WATCH, "{"),
     ),
     row(
-        "a watch goes on behind the end of its requests",
+        "a watch continues after its last request",
         (WATCH, f'{{"create_request":{{{KEY}}}}}'),
         (WATCH, f'{{"create_request":{{{KEY}}}}}{{'),
         (WATCH, f'{{"create_request":{{{KEY},"filters":["NOPUT"]}}}}junk'),
@@ -193,7 +193,7 @@ ROWS = [
         ),
     ),
     row(
-        "a watch tells history",
+        "a watch replays history",
         (PUT, '{"key":"aA==","value":"MQ=="}'),
         ("kv/deleterange", '{"key":"aA=="}'),
         (PUT, '{"key":"aA==","value":"Mg=="}'),
@@ -236,7 +236,7 @@ ROWS = [
         ("cluster/member/update", '{"ID":5,"peerURLs":["http://a:1"]}'),
         ("cluster/member/promote", '{"ID":5}'),
     ),
-    row("there is nothing to defragment", ("maintenance/defragment", "{}")),
+    row("defragment is a no-op", ("maintenance/defragment", "{}")),
     row(
         "alarms come with a header",
         ("maintenance/alarm", "{}"),
@@ -244,7 +244,7 @@ ROWS = [
     ),
     row("unknown paths", ("kv/range/", "{}"), ("nothing", "{}"), ("", "{}")),
     row(
-        "paths of releases to come",
+        "paths added in newer releases",
         ("maintenance/hashkv", "{}"),
         deviation="as in newer releases of etcd",
     ),

@@ -33,7 +33,11 @@ ROWS = [
         )
         for first in range(0, 256, 16)
     ),
-    row("html's signs are escaped", "PUT $/a value=%3C%3E%26", "GET $/%3C%3E%26"),
+    row(
+        "HTML special characters are escaped",
+        "PUT $/a value=%3C%3E%26",
+        "GET $/%3C%3E%26",
+    ),
     row(
         "line and paragraph separators are escaped",
         f"PUT $/a value={escaped(0x2028, 0x2029, 0x2027, 0x202A)}",
@@ -51,7 +55,7 @@ ROWS = [
         "PUT $/a value=%00%01%07%08%09%0A%0B%0C%0D%1B%1F",
     ),
     row(
-        "each byte that is no UTF-8 is a replacement character",
+        "each invalid UTF-8 byte becomes a replacement character",
         *(
             f"PUT $/a value=x{bad}y"
             for bad in (
@@ -77,7 +81,7 @@ ROWS = [
         "GET $/a?ttl=1&recursive=x",
         "PUT $/a prevIndex=%22",
     ),
-    row("an empty value is there", "PUT $/a value=", "GET $/a"),
+    row("an empty value is included", "PUT $/a value=", "GET $/a"),
     row("a directory has no value", "PUT $/d dir=true", "GET $/d"),
     row(
         "fields are in etcd's order",
@@ -88,14 +92,14 @@ ROWS = [
         "DELETE $/d?recursive=true",
     ),
     row(
-        "compared values are shown as they came",
+        "compared values are echoed unchanged",
         "PUT $/a value=%FF%22",
         "PUT $/a?prevValue=%FE%26 value=1",
         "DELETE $/a?prevValue=%5D%5B",
     ),
     row("a large value", f"PUT $/a value={'abc%20' * 20000}", "GET $/a"),
     row(
-        "a listing of many",
+        "a listing of many keys",
         *(f"PUT $/{number} value={number}" for number in range(50)),
         "GET $?sorted=true",
         "GET $",

@@ -9,12 +9,14 @@ from tests.conformance.rows import names, row
 pytestmark = pytest.mark.oracle
 
 GET = [
-    row("a get of nothing is 100", "GET $/no"),
+    row("a get of a missing key returns 100", "GET $/no"),
     row("a get names the first missing component", "PUT $/a/b value=1", "GET $/a/x/y"),
     row("a get of a missing top level names it", "GET /v2/keys/no/way/out"),
-    row("a get through a file is 104 with the file", "PUT $/f value=1", "GET $/f/x"),
     row(
-        "a get deep through a file is 104 with the file",
+        "a get through a file returns 104 with the file", "PUT $/f value=1", "GET $/f/x"
+    ),
+    row(
+        "a get deep through a file returns 104 with the file",
         "PUT $/f value=1",
         "GET $/f/x/y/z",
     ),
@@ -68,7 +70,7 @@ GET = [
         "GET $/d",
     ),
     row(
-        "a hidden name can be asked for itself",
+        "a hidden key can be read directly",
         "PUT $/_h/a value=1",
         "GET $/_h",
         "GET $/_h/a",
@@ -98,7 +100,7 @@ GET = [
         "GET $/f?quorum=true",
         "GET $?quorum=true&recursive=true&sorted=true",
     ),
-    row("a quorum get of nothing is 100", "GET $/no?quorum=true"),
+    row("a quorum get of a missing key returns 100", "GET $/no?quorum=true"),
     row(
         "a quorum get ignores wait", "PUT $/f value=1", "GET $/f?quorum=true&wait=true"
     ),
@@ -107,7 +109,7 @@ GET = [
         "a get with a false quorum is local", "PUT $/f value=1", "GET $/f?quorum=false"
     ),
     row(
-        "a head is a get without its body",
+        "a HEAD is a get without its body",
         "PUT $/f value=1",
         "HEAD $/f",
         "HEAD $/no",
@@ -115,19 +117,19 @@ GET = [
         "HEAD /v2/keys",
     ),
     row(
-        "a head ignores quorum",
+        "a HEAD ignores quorum",
         "PUT $/f value=1",
         "HEAD $/f?quorum=true",
         "HEAD $/no?quorum=true",
     ),
     row(
-        "a head of a large answer has no length",
+        "a HEAD of a large response has no length",
         f"PUT $/f value={'x' * 3000}",
         "HEAD $/f",
         "GET $/f",
     ),
     row(
-        "a head of an answer just too large has no length",
+        "a HEAD of a response just too large has no length",
         f"PUT $/f value={'x' * 1900}",
         "HEAD $/f",
         f"PUT $/f value={'x' * 1990}",
@@ -145,9 +147,9 @@ GET = [
 ]
 
 SET = [
-    row("a set of a new key is 201", "PUT $/f value=1"),
+    row("a set of a new key returns 201", "PUT $/f value=1"),
     row(
-        "a set over a file is 200 with the old node",
+        "a set over a file returns 200 with the old node",
         "PUT $/f value=1",
         "PUT $/f value=2",
         "GET $/f",
@@ -166,13 +168,13 @@ SET = [
         "PUT $/h value=",
     ),
     row(
-        "a set makes the directories on its way",
+        "a set creates missing parent directories",
         "PUT $/a/b/c/d value=1",
         "GET $?recursive=true",
         "GET $/a/b",
     ),
     row(
-        "a set on a directory is 102",
+        "a set on a directory returns 102",
         "PUT $/d dir=true",
         "PUT $/d value=1",
         "PUT $/d",
@@ -186,23 +188,23 @@ SET = [
         "GET $/f",
         "PUT $/f/x value=1",
     ),
-    row("a value beside dir is discarded", "PUT $/d dir=true&value=x", "GET $/d"),
+    row("a value is discarded when dir is set", "PUT $/d dir=true&value=x", "GET $/d"),
     row(
-        "a set below a file is 104",
+        "a set below a file returns 104",
         "PUT $/f value=1",
         "PUT $/f/x value=1",
         "PUT $/f/x/y value=1",
         "PUT $/f/x dir=true",
     ),
     row(
-        "a set of the root is 107",
+        "a set of the root returns 107",
         "PUT /v2/keys value=1",
         "PUT /v2/keys/ value=1",
         "PUT /v2/keys dir=true",
     ),
     row("a false dir is a file", "PUT $/f dir=false&value=1"),
     row(
-        "parameters may stand in the query",
+        "parameters may be in the query string",
         "PUT $/f?value=q",
         "PUT $/f?value=q value=body",
         "PUT $/f?prevValue=body&value=new",
@@ -210,22 +212,23 @@ SET = [
 ]
 
 CREATE = [
-    row("a create of a new key is 201", "PUT $/f?prevExist=false value=1"),
+    row("a create of a new key returns 201", "PUT $/f?prevExist=false value=1"),
     row(
-        "a create of an old file is 105",
+        "a create of an existing file returns 105",
         "PUT $/f value=1",
         "PUT $/f?prevExist=false value=2",
         "GET $/f",
     ),
     row(
-        "a create of an old directory is 105",
+        "a create of an existing directory returns 105",
         "PUT $/d dir=true",
         "PUT $/d?prevExist=false value=2",
         "PUT $/d?prevExist=false dir=true",
     ),
     row("a create of a directory", "PUT $/d?prevExist=false dir=true", "GET $/d"),
     row(
-        "a create drops a value beside dir", "PUT $/d?prevExist=false dir=true&value=x"
+        "a create discards the value when dir is set",
+        "PUT $/d?prevExist=false dir=true&value=x",
     ),
     row(
         "a create ignores the other conditions",
@@ -233,18 +236,18 @@ CREATE = [
         "PUT $/f?prevExist=false&prevValue=1 value=2",
     ),
     row(
-        "a create below a file is 104",
+        "a create below a file returns 104",
         "PUT $/f value=1",
         "PUT $/f/x?prevExist=false value=1",
         "PUT $/f/x/y?prevExist=false dir=true",
     ),
     row(
-        "a create of the root is 107",
+        "a create of the root returns 107",
         "PUT /v2/keys?prevExist=false value=1",
         "PUT /v2/keys/?prevExist=false dir=true",
     ),
     row(
-        "a create of an old hidden file is 105",
+        "a create of an existing hidden file returns 105",
         "PUT $/_f value=1",
         "PUT $/_f?prevExist=false value=2",
     ),
@@ -260,7 +263,7 @@ IN_ORDER = [
     row("a post makes its directory", "POST $/a/b/c value=1", "GET $?recursive=true"),
     row("a post with dir makes a directory", "POST $/q dir=true", "GET $/q"),
     row(
-        "a post on a file is 104",
+        "a post on a file returns 104",
         "PUT $/f value=1",
         "POST $/f value=1",
         "POST $/f/x value=1",
@@ -268,7 +271,7 @@ IN_ORDER = [
     row("a post on the root is allowed", "POST /v2/keys value=1"),
     row("a post on the root with a slash is allowed", "POST /v2/keys/ value=1"),
     row(
-        "a post whose name was made by hand is 105",
+        "a post whose generated name already exists returns 105",
         "PUT $/q/@@2 value=1",
         "POST $/q value=1",
     ),
@@ -279,7 +282,7 @@ IN_ORDER = [
     row("a post ignores refresh", "POST $/q value=&refresh=true&ttl=100"),
     row("a post without a value", "POST $/q"),
     row("a post of a hidden directory", "POST $/_q value=1", "GET $/_q"),
-    row("a post with a ttl", "POST $/q value=1&ttl=100"),
+    row("a post with a TTL", "POST $/q value=1&ttl=100"),
     row(
         "a failed post uses no index",
         "PUT $/f value=1",
@@ -290,7 +293,7 @@ IN_ORDER = [
 
 UPDATE = [
     row(
-        "an update of nothing is 100",
+        "an update of a missing key returns 100",
         "PUT $/f?prevExist=true value=1",
         "PUT $/a/b?prevExist=true value=1",
     ),
@@ -307,13 +310,13 @@ UPDATE = [
         "GET $/f",
     ),
     row(
-        "an update without a ttl makes it permanent",
+        "an update without a TTL makes it permanent",
         "PUT $/f value=1&ttl=100",
         "PUT $/f?prevExist=true value=2",
         "GET $/f",
     ),
     row(
-        "an update with a ttl sets it",
+        "an update with a TTL sets it",
         "PUT $/f value=1",
         "PUT $/f?prevExist=true value=2&ttl=100",
         "GET $/f",
@@ -325,7 +328,7 @@ UPDATE = [
         "GET $/f",
     ),
     row(
-        "an update of a directory with a value is 102",
+        "an update of a directory with a value returns 102",
         "PUT $/d dir=true",
         "PUT $/d?prevExist=true value=1",
     ),
@@ -338,24 +341,24 @@ UPDATE = [
         "GET $/d",
     ),
     row(
-        "an update of a full directory",
+        "an update of a non-empty directory",
         "PUT $/d/a value=1",
         "PUT $/d?prevExist=true",
         "PUT $/d?prevExist=true dir=true",
         "GET $/d?recursive=true",
     ),
     row(
-        "an update of the root is 107",
+        "an update of the root returns 107",
         "PUT /v2/keys?prevExist=true",
         "PUT /v2/keys?prevExist=true value=1",
     ),
     row(
-        "an update through a file is 104",
+        "an update through a file returns 104",
         "PUT $/f value=1",
         "PUT $/f/x?prevExist=true value=1",
     ),
     row(
-        "a zero index is no index",
+        "a zero prevIndex is ignored",
         "PUT $/f value=1",
         "PUT $/f?prevExist=true&prevIndex=0 value=2",
     ),
@@ -363,55 +366,57 @@ UPDATE = [
 
 SWAP = [
     row(
-        "a swap with the right value",
+        "a compare-and-swap with the right value",
         "PUT $/f value=1",
         "PUT $/f?prevValue=1 value=2",
         "GET $/f",
     ),
     row(
-        "a swap with the wrong value is 101",
+        "a compare-and-swap with the wrong value returns 101",
         "PUT $/f value=1",
         "PUT $/f?prevValue=x value=2",
         "GET $/f",
     ),
     row(
-        "a swap with the right index", "PUT $/f value=1", "PUT $/f?prevIndex=@1 value=2"
+        "a compare-and-swap with the right index",
+        "PUT $/f value=1",
+        "PUT $/f?prevIndex=@1 value=2",
     ),
     row(
-        "a swap with the wrong index is 101",
+        "a compare-and-swap with the wrong index returns 101",
         "PUT $/f value=1",
         "PUT $/f?prevIndex=1 value=2",
         "PUT $/f?prevIndex=@9 value=2",
     ),
     row(
-        "a swap compares with the modified index",
+        "a compare-and-swap compares with the modified index",
         "PUT $/f value=1",
         "PUT $/f?prevExist=true value=2",
         "PUT $/f?prevIndex=@1 value=3",
         "PUT $/f?prevIndex=@2 value=3",
     ),
     row(
-        "a swap with both right",
+        "a compare-and-swap with both right",
         "PUT $/f value=1",
         "PUT $/f?prevIndex=@1&prevValue=1 value=2",
     ),
     row(
-        "a swap with both wrong shows both",
+        "a compare-and-swap with both wrong shows both",
         "PUT $/f value=1",
         "PUT $/f?prevIndex=1&prevValue=x value=2",
     ),
     row(
-        "a swap with the value wrong shows only it",
+        "a compare-and-swap with the value wrong shows only it",
         "PUT $/f value=1",
         "PUT $/f?prevIndex=@1&prevValue=x value=2",
     ),
     row(
-        "a swap with the index wrong shows only it",
+        "a compare-and-swap with the index wrong shows only it",
         "PUT $/f value=1",
         "PUT $/f?prevIndex=1&prevValue=1 value=2",
     ),
     row(
-        "a swap prints numbers canonically",
+        "a compare-and-swap prints numbers canonically",
         "PUT $/f value=1",
         "PUT $/f?prevIndex=007 value=2",
         "PUT $/f?prevIndex=18446744073709551615 value=2",
@@ -428,56 +433,58 @@ SWAP = [
         "PUT $/f?prevIndex=0&prevValue=1 value=2",
     ),
     row(
-        "a swap of nothing is 100",
+        "a compare-and-swap of a missing key returns 100",
         "PUT $/f?prevValue=1 value=2",
         "PUT $/a/b/c?prevIndex=4 value=2",
         "PUT $/f?prevExist=true&prevValue=1 value=2",
     ),
     row(
-        "a swap of a directory is 102",
+        "a compare-and-swap of a directory returns 102",
         "PUT $/d dir=true",
         "PUT $/d?prevValue=1 value=2",
         "PUT $/d?prevIndex=@1 value=2",
     ),
     row(
-        "a swap of the root is 107",
+        "a compare-and-swap of the root returns 107",
         "PUT /v2/keys?prevValue=1 value=2",
         "PUT /v2/keys?prevIndex=1 value=2",
     ),
     row(
-        "a swap below a file is 104", "PUT $/f value=1", "PUT $/f/x?prevValue=1 value=2"
+        "a compare-and-swap below a file returns 104",
+        "PUT $/f value=1",
+        "PUT $/f/x?prevValue=1 value=2",
     ),
     row(
-        "a swap with prevExist is a swap",
+        "a compare-and-swap with prevExist is a compare-and-swap",
         "PUT $/f value=1",
         "PUT $/f?prevExist=true&prevValue=1 value=2",
         "PUT $/f?prevExist=true&prevIndex=@2 value=3",
     ),
     row(
-        "a swap without a value writes the empty string",
+        "a compare-and-swap without a value writes the empty string",
         "PUT $/f value=1",
         "PUT $/f?prevValue=1",
     ),
     row(
-        "a swap ignores dir",
+        "a compare-and-swap ignores dir",
         "PUT $/f value=1",
         "PUT $/f?prevValue=1 dir=true&value=2",
         "GET $/f",
     ),
     row(
-        "a swap without a ttl makes it permanent",
+        "a compare-and-swap without a TTL makes it permanent",
         "PUT $/f value=1&ttl=100",
         "PUT $/f?prevValue=1 value=2",
         "GET $/f",
     ),
     row(
-        "a swap with a ttl sets it",
+        "a compare-and-swap with a TTL sets it",
         "PUT $/f value=1",
         "PUT $/f?prevValue=1 value=2&ttl=100",
         "GET $/f",
     ),
     row(
-        "an empty stored value can not be compared, the parameter may not be empty",
+        "an empty prevValue is rejected, even if the stored value is empty",
         "PUT $/f value=",
         "PUT $/f?prevValue= value=2",
     ),
@@ -493,13 +500,17 @@ SWAP = [
         "PUT $/f?prevValue=%FE value=1",
         "PUT $/f?prevValue=%FF value=1",
     ),
-    row("a swap of a hidden key", "PUT $/_f value=1", "PUT $/_f?prevValue=1 value=2"),
+    row(
+        "a compare-and-swap of a hidden key",
+        "PUT $/_f value=1",
+        "PUT $/_f?prevValue=1 value=2",
+    ),
 ]
 
 DELETE = [
     row("a delete of a file", "PUT $/f value=1", "DELETE $/f", "GET $/f"),
     row(
-        "a delete of nothing is 100",
+        "a delete of a missing key returns 100",
         "DELETE $/f",
         "DELETE $/a/b/c",
         "DELETE $/f?dir=true",
@@ -512,7 +523,7 @@ DELETE = [
         "DELETE $/f?recursive=true",
     ),
     row(
-        "a delete of a directory without dir is 102",
+        "a delete of a directory without dir returns 102",
         "PUT $/d dir=true",
         "DELETE $/d",
         "DELETE $/d?dir=false&recursive=false",
@@ -524,17 +535,17 @@ DELETE = [
         "GET $/d",
     ),
     row(
-        "a delete of a full directory is 108",
+        "a delete of a non-empty directory returns 108",
         "PUT $/d/a value=1",
         "DELETE $/d?dir=true",
     ),
     row(
-        "a delete of a directory with hidden names is 108",
+        "a delete of a directory with hidden names returns 108",
         "PUT $/d/_a value=1",
         "DELETE $/d?dir=true",
     ),
     row(
-        "a recursive delete takes all",
+        "a recursive delete removes all descendants",
         "PUT $/d/a/b value=1",
         "PUT $/d/c value=1",
         "DELETE $/d?recursive=true",
@@ -546,30 +557,30 @@ DELETE = [
         "DELETE $/d?recursive=true",
     ),
     row(
-        "a delete of the root is 107",
+        "a delete of the root returns 107",
         "DELETE /v2/keys",
         "DELETE /v2/keys/?recursive=true",
         "DELETE /v2/keys?dir=true",
     ),
     row(
-        "a delete below a file is 104",
+        "a delete below a file returns 104",
         "PUT $/f value=1",
         "DELETE $/f/x",
         "DELETE $/f/x?recursive=true",
     ),
     row(
-        "a delete of a key with a ttl shows it in the old node only",
+        "a delete of a key with a TTL shows it in the old node only",
         "PUT $/f value=1&ttl=100",
         "DELETE $/f",
     ),
     row(
-        "a delete of a directory with a ttl",
+        "a delete of a directory with a TTL",
         "PUT $/d dir=true&ttl=100",
         "DELETE $/d?dir=true",
     ),
     row("a delete's form body is ignored", "PUT $/d dir=true", "DELETE $/d dir=true"),
     row(
-        "the parent stays when its last child goes",
+        "the parent stays when its last child is deleted",
         "PUT $/d/a value=1",
         "DELETE $/d/a",
         "GET $/d",
@@ -591,7 +602,7 @@ COMPARE_AND_DELETE = [
         "GET $/f",
     ),
     row(
-        "a conditional delete with the wrong value is 101",
+        "a conditional delete with the wrong value returns 101",
         "PUT $/f value=1",
         "DELETE $/f?prevValue=2",
     ),
@@ -601,7 +612,7 @@ COMPARE_AND_DELETE = [
         "DELETE $/f?prevIndex=@1",
     ),
     row(
-        "a conditional delete with the wrong index is 101",
+        "a conditional delete with the wrong index returns 101",
         "PUT $/f value=1",
         "DELETE $/f?prevIndex=1",
     ),
@@ -613,21 +624,21 @@ COMPARE_AND_DELETE = [
         "DELETE $/f?prevIndex=1&prevValue=1",
         "DELETE $/f?prevIndex=@1&prevValue=1",
     ),
-    row("a conditional delete of nothing is 100", "DELETE $/f?prevValue=1"),
+    row("a conditional delete of a missing key returns 100", "DELETE $/f?prevValue=1"),
     row(
-        "a conditional delete of a directory is 102",
+        "a conditional delete of a directory returns 102",
         "PUT $/d dir=true",
         "DELETE $/d?prevIndex=@1",
         "DELETE $/d?prevIndex=@1&dir=true",
         "DELETE $/d?prevValue=1&recursive=true",
     ),
     row(
-        "a conditional delete of the root is 102 without a cause",
+        "a conditional delete of the root returns 102 without a cause",
         "DELETE /v2/keys?prevValue=1",
         "DELETE /v2/keys?prevIndex=3&recursive=true",
     ),
     row(
-        "a conditional delete below a file is 104",
+        "a conditional delete below a file returns 104",
         "PUT $/f value=1",
         "DELETE $/f/x?prevValue=1",
     ),
@@ -642,7 +653,7 @@ COMPARE_AND_DELETE = [
         "DELETE $/f?prevExist=false&prevValue=1",
     ),
     row(
-        "a conditional delete shows the ttl in the old node",
+        "a conditional delete shows the TTL in the old node",
         "PUT $/f value=1&ttl=100",
         "DELETE $/f?prevValue=1",
     ),
@@ -677,13 +688,13 @@ REFRESH = [
         "GET $/f",
     ),
     row(
-        "a refresh of nothing is 100",
+        "a refresh of a missing key returns 100",
         "PUT $/f refresh=true&ttl=200",
         "PUT $/f?prevExist=true refresh=true&ttl=200",
         "PUT $/a/b refresh=true&ttl=1",
     ),
     row(
-        "a refresh of a directory by set is 102",
+        "a refresh of a directory by set returns 102",
         "PUT $/d dir=true",
         "PUT $/d refresh=true&ttl=200",
         "PUT $/d refresh=true&ttl=200&dir=true",
@@ -711,11 +722,11 @@ REFRESH = [
         "PUT $/f value=&refresh=true&ttl=200",
     ),
     row(
-        "a refresh through a file is 104",
+        "a refresh through a file returns 104",
         "PUT $/f value=1",
         "PUT $/f/x refresh=true&ttl=200",
     ),
-    row("a refresh of the root is 107", "PUT /v2/keys refresh=true&ttl=20"),
+    row("a refresh of the root returns 107", "PUT /v2/keys refresh=true&ttl=20"),
 ]
 
 NO_VALUE = [
@@ -760,7 +771,7 @@ NAMES = [
         "GET $?sorted=true",
     ),
     row(
-        "a name that is no UTF-8 is its own key",
+        "a name that is not UTF-8 is its own key",
         "PUT $/%FF value=1",
         "PUT $/%FE value=2",
         "GET $/%FF",
@@ -775,7 +786,7 @@ NAMES = [
         f"GET ${'/d' * 499}/x",
     ),
     row(
-        "names may have blanks and signs",
+        "names may contain spaces and punctuation",
         "PUT $/a%20b+c value=1",
         "GET $/a%20b+c",
         "GET $/a+b%2Bc",
@@ -783,7 +794,7 @@ NAMES = [
     row("names are case sensitive", "PUT $/A value=1", "GET $/a"),
     row("a name of dots", "PUT $/... value=1", "GET $/..."),
     row(
-        "a name that only begins with another",
+        "a name that has another name as its prefix",
         "PUT $/a value=1",
         "PUT $/ab/c value=1",
         "GET $?sorted=true",

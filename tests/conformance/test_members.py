@@ -87,14 +87,14 @@ LENIENT = [
     b'{"a":[[[[{"b":[]}]]]],"peerURLs":["q"]}',
 ]
 ALONE = [
-    row("the type of the body", *(post("{", kind) for kind in KINDS)),
-    row("the type of an update", *(put("{", kind) for kind in KINDS)),
-    row("mistakes in a new member's JSON", *(post(body) for body in BODIES)),
-    row("mistakes in an update's JSON", *(put(body) for body in BODIES)),
-    row("what Go's decoder lets pass", *(post(body) for body in LENIENT)),
-    row("URLs that are refused", *(post(urls(url)) for url in INVALID_URLS)),
+    row("content type of an add request", *(post("{", kind) for kind in KINDS)),
+    row("content type of an update request", *(put("{", kind) for kind in KINDS)),
+    row("errors in a new member's JSON", *(post(body) for body in BODIES)),
+    row("errors in an update's JSON", *(put(body) for body in BODIES)),
+    row("unusual JSON that Go's decoder accepts", *(post(body) for body in LENIENT)),
+    row("URLs that are rejected", *(post(urls(url)) for url in INVALID_URLS)),
     row(
-        "URLs that are taken",
+        "URLs that are accepted",
         *itertools.chain.from_iterable(
             (put(urls(url)), "GET /v2/members") for url, _ in VALID_URLS
         ),
@@ -102,21 +102,21 @@ ALONE = [
         "GET /v2/keys/",
     ),
     row(
-        "several URLs are put in order, repeated ones stay",
+        "URLs are sorted and duplicates are kept",
         put(urls("http://b:1", "http://a:1", "http://b:1", ADVERTISED_PEER_URL)),
         "GET /v2/members",
         post(urls("http://c:1", "http://b:1")),
         put(urls(ADVERTISED_PEER_URL)),
     ),
     row(
-        "a URL that is taken",
+        "a URL that is already in use",
         post(urls(ADVERTISED_PEER_URL)),
         post(urls("http://a:1", f" {ADVERTISED_PEER_URL} ")),
         put(urls(ADVERTISED_PEER_URL)),
         "GET /v2/keys/",
     ),
     row(
-        "ids that nobody has",
+        "unknown member IDs",
         *itertools.chain.from_iterable(
             (
                 put(urls("http://c:1"), target=f"/v2/members/{given}"),
@@ -148,8 +148,7 @@ ALONE = [
     row("the only member cannot be removed", f"DELETE {OWN}", "GET /v2/members"),
     row(
         (
-            "what is asked for does not "
-            "matter"
+            "a malformed query or path"
         ), "DELETE /v2/members/1?x=%zz", "DELETE /v2/members//1",
     ),
 ]  # fmt: skip
@@ -315,7 +314,7 @@ def test_member_add_update_and_remove_match_etcd(who, request) -> None:
     pair = request.getfixturevalue(who)
     first = len(pair.oracle.added) + 1
     steps = member_lifecycle_steps(first)
-    check(pair, row("a member's life", *with_pauses(steps)))
+    check(pair, row("a member is added, updated and removed", *with_pauses(steps)))
     for side in pair.sides:
         assert side.fetch("GET", "/v2/members").body.count(b'"name":""') == 0
     pair.close()

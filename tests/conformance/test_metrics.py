@@ -111,7 +111,7 @@ def assert_alike(
 
 def test_metric_types_labels_and_buckets_match_etcd(pair) -> None:
     every = row(
-        "one of each",
+        "one request of each kind",
         "PUT $/a value=1",
         "POST $/q value=1",
         "PUT $/a?prevExist=true value=2",
@@ -154,7 +154,7 @@ def test_member_status_metrics_match_etcd(pair) -> None:
 
 WATCHED = [
     row(
-        "watches that are answered, that wait, that are too old",
+        "completed, pending and outdated watches",
         "PUT $/f value=1",
         "GET $/f?wait=true&waitIndex=@1",
         "w> GET $/f?wait=true",
@@ -166,7 +166,7 @@ WATCHED = [
         "GET $/f?wait=true&quorum=true",
     ),
     row(
-        "keys that end",
+        "expiring keys",
         "PUT $/d/f value=1",
         "w> GET $?wait=true&recursive=true&stream=true",
         "PUT $/d?prevExist=true dir=true&ttl=1",
@@ -243,7 +243,7 @@ def test_debug_vars_match_etcd(pair) -> None:
 
 PORT_ROWS = [
     row(
-        "the port for metrics alone",
+        "the separate metrics port",
         "GET /health",
         "GET /health?exclude=NOSPACE",
         "HEAD /health",

@@ -29,7 +29,7 @@ BESIDE = [
         "GET /v2/members/Leader",
     ),
     row(
-        "the level of the log",
+        "the log level",
         "GET /config/local/log",
         "HEAD /config/local/log",
         "POST /config/local/log x",
@@ -49,7 +49,7 @@ BESIDE = [
         'PUT /config/local/log {"LEVEL":"1","Level":"E"}',
     ),
     row(
-        "methods of what is for operators",
+        "HTTP methods of the operator endpoints",
         "HEAD /health",
         "PUT /health",
         "HEAD /debug/vars",
@@ -62,19 +62,19 @@ BESIDE = [
         "GET /debug",
     ),
     row(
-        "what a question about the health may leave out",
+        "health checks can be excluded",
         "GET /health?exclude=",
         "GET /health?exclude=x&exclude=NOSPACE",
         "GET /health?exclude=NOSPACE;a=%zz",
     ),
-    row("statistics about oneself", "GET /v2/stats/self"),
+    row("self statistics", "GET /v2/stats/self"),
     row("statistics about followers", "GET /v2/stats/leader"),
 ]
 
 # Every row also compares the store's counters. These rows cover unusual counters.
 COUNTED = [
     row(
-        "gets that succeed and fail",
+        "gets are counted by outcome",
         "PUT $/f value=1",
         "GET $/f",
         "GET $/no",
@@ -85,7 +85,7 @@ COUNTED = [
         "GET $/no?quorum=true",
     ),
     row(
-        "sets that succeed and fail",
+        "sets are counted by outcome",
         "PUT $/f value=1",
         "PUT $/f value=2",
         "PUT $/f/x value=1",
@@ -94,7 +94,7 @@ COUNTED = [
         "PUT $/no refresh=true&ttl=5",
     ),
     row(
-        "creates that succeed and fail",
+        "creates are counted by outcome",
         "PUT $/f?prevExist=false value=1",
         "PUT $/f?prevExist=false value=2",
         "PUT $/f/x?prevExist=false value=2",
@@ -104,7 +104,7 @@ COUNTED = [
         "POST $/f/x value=1",
     ),
     row(
-        "updates that succeed and fail",
+        "updates are counted by outcome",
         "PUT $/f value=1",
         "PUT $/f?prevExist=true value=2",
         "PUT $/no?prevExist=true value=2",
@@ -114,7 +114,7 @@ COUNTED = [
         "PUT $/f/x?prevExist=true value=1",
     ),
     row(
-        "swaps that succeed and fail",
+        "swaps are counted by outcome",
         "PUT $/f value=1",
         "PUT $/f?prevValue=1 value=2",
         "PUT $/f?prevValue=1 value=3",
@@ -124,7 +124,7 @@ COUNTED = [
         "PUT $/f/x?prevIndex=1 value=3",
     ),
     row(
-        "deletes that succeed and fail",
+        "deletes are counted by outcome",
         "PUT $/d/f value=1",
         "DELETE $/d/f",
         "DELETE $/no",
@@ -136,7 +136,7 @@ COUNTED = [
         "DELETE $/d?recursive=true",
     ),
     row(
-        "conditional deletes that succeed and fail",
+        "conditional deletes are counted by outcome",
         "PUT $/f value=1",
         "DELETE $/f?prevValue=2",
         "DELETE $/no?prevValue=1",
@@ -146,7 +146,7 @@ COUNTED = [
         "DELETE $/f?prevValue=1",
     ),
     row(
-        "watches, live and out of history",
+        "live and historical watches",
         "PUT $/f value=1",
         "GET $/f?wait=true&waitIndex=@1",
         "w> GET $/f?wait=true",
@@ -155,7 +155,7 @@ COUNTED = [
         "GET $/f?wait=true&waitIndex=x",
     ),
     row(
-        "requests that are refused while they are read",
+        "requests that fail to parse",
         "PUT $/f?ttl=x value=1",
         "GET $/f?recursive=x",
         "PATCH $/f",
@@ -164,7 +164,7 @@ COUNTED = [
         "PUT $/f %zz",
     ),
     row(
-        "requests for other things",
+        "requests for other endpoints",
         "GET /version",
         "GET /health",
         "GET /v2/members",

@@ -33,9 +33,9 @@ A, B = b"http://a.example:8080", b"https://b.example:8443"
 
 CORS = [
     row("an origin of the list is echoed", from_(A), from_(B)),
-    row("without an origin there are no headers for it", ask(b"/version")),
+    row("a request without an origin gets no CORS headers", ask(b"/version")),
     row(
-        "another origin gets none",
+        "an unlisted origin gets no CORS headers",
         from_(b"http://c.example"),
         from_(b"http://a.example"),
         from_(b"https://a.example:8080"),
@@ -46,12 +46,12 @@ CORS = [
         from_(b"*"),
     ),
     row(
-        "two origins are the first",
+        "the first of two origins is used",
         ask(b"/version", b"Origin: " + A, b"Origin: http://c.example"),
         ask(b"/version", b"Origin: http://c.example", b"Origin: " + A),
     ),
     row(
-        "every answer has them, mistakes and redirects too",
+        "errors and redirects also have CORS headers",
         from_(A, b"/nowhere"),
         from_(A, b"//nowhere"),
         from_(A, b"/v2/keys/none"),
@@ -62,15 +62,18 @@ CORS = [
         from_(A, b"/health"),
     ),
     row(
-        "options are answered for everybody, with headers for the list",
+        "OPTIONS is always served, with CORS headers for listed origins",
         from_(A, b"/v2/keys", b"OPTIONS"),
         from_(b"http://c.example", b"/v2/keys", b"OPTIONS"),
         ask(b"/v2/keys", method=b"OPTIONS"),
         from_(A, b"*", b"OPTIONS"),
     ),
-    row("head has them, too", RawStep(from_(A, b"/v2/keys", b"HEAD").data, heads=True)),
     row(
-        "a watch has them, too",
+        "a HEAD response has CORS headers",
+        RawStep(from_(A, b"/v2/keys", b"HEAD").data, heads=True),
+    ),
+    row(
+        "a watch response has CORS headers",
         "PUT $/w value=1",
         from_(A, b"$/w?wait=true&waitIndex=@1"),
     ),
@@ -78,7 +81,7 @@ CORS = [
 
 ALLOWED = [
     row(
-        "a host of the list is answered, whatever its port",
+        "a whitelisted host is served on any port",
         ask(b"/version", host=b"good.example"),
         ask(b"/version", host=b"good.example:80"),
         ask(b"/version", host=b"good.example:"),
@@ -126,11 +129,11 @@ MISDIRECTED = [
 
 
 BY_DEFAULT = row(
-    "without cors no other site reads",
+    "cross-origin reads need the cors option",
     ask(b"/version"),
     from_(A, b"/v2/keys"),
     from_(A, b"/v2/keys", b"OPTIONS"),
-    deviation="etcd lets the pages of all sites read",
+    deviation="etcd allows all origins by default",
 )
 
 

@@ -49,7 +49,7 @@ ROUTES = [
         if target not in {"/v2/keys", "/v2/keys/nothing"}
     ),
     row(
-        "methods that the keys do not know are 405",
+        "unsupported methods on keys return 405",
         *(
             f"{method} {target}"
             for method in ("PATCH", "TRACE", "get", "X", "COPY")
@@ -74,7 +74,7 @@ ROUTES = [
         )
     ),
     row(
-        "methods that members do not know are 405",
+        "unsupported methods on members return 405",
         *(
             f"{method} {target}"
             for method in ("HEAD", "PATCH", "X")
@@ -90,13 +90,13 @@ ROUTES = [
 
 SOURCES = [
     row(
-        "the body beats the query",
+        "the body takes precedence over the query",
         "PUT $/a?value=query value=body",
         "PUT $/a?ttl=junk ttl=",
         "PUT $/a?dir=junk dir=true",
     ),
     row(
-        "the first of two counts",
+        "the first of two duplicate fields is used",
         "PUT $/a value=1&value=2",
         "PUT $/b?value=1&value=2",
         "PUT $/a value=1&ttl=100&ttl=junk",
@@ -107,12 +107,12 @@ SOURCES = [
         "GET $/a?Wait=true&RECURSIVE=junk",
     ),
     row(
-        "a plus is a blank, escapes are bytes",
+        "a plus is a space, escapes are bytes",
         "PUT $/a value=a+b%2Bc%20d%00%FF%C3%A9",
         "GET $/a",
     ),
     row(
-        "empty and nameless pieces are fine",
+        "empty and nameless fields are accepted",
         "PUT $/a &&value=1&&=x&valueless&",
         "PUT $/b value",
         "PUT $/c =&=",
@@ -139,7 +139,7 @@ SOURCES = [
         put(" application/x-www-form-urlencoded ;charset=utf-8", b"value=1"),
         put('application/x-www-form-urlencoded; a="b;c"', b"value=1"),
     ),
-    row("an empty type is no type", put("", b"value=1")),
+    row("an empty content type counts as missing", put("", b"value=1")),
     *(
         row(
             f"the type {bad!r} is an error or not",
@@ -176,7 +176,7 @@ SOURCES = [
         RawStep(b"DELETE $/a HTTP/1.1\r\nHost: s\r\nContent-Type: ;\r\n\r\n"),
     ),
     row(
-        "a post's type is",
+        "the content type of a POST is checked",
         RawStep(b"POST $/a HTTP/1.1\r\nHost: s\r\nContent-Type: ;\r\n\r\n"),
     ),
     *(
@@ -197,25 +197,25 @@ SOURCES = [
         "PUT $/a?x;y value=1",
         "GET $/a?;",
     ),
-    row("an escaped semicolon is not", "PUT $/a value=1%3Bttl=2"),
+    row("an escaped semicolon is accepted", "PUT $/a value=1%3Bttl=2"),
     row(
-        "of a bad body and a bad query the body is told",
+        "a body error is reported before a query error",
         "PUT $/a?%zz value=%yy",
         "PUT $/a?%zz a;b",
         "PUT $/a?a;b value=%yy",
     ),
     row(
-        "of two bad pieces the first is told",
+        "the first of two malformed fields is reported",
         "PUT $/a a;b&c=%zz",
         "PUT $/a c=%zz&a;b",
         "GET $/a?c=%z1&d=%z2",
     ),
     row(
-        "what follows a bad piece is told as the bad piece",
+        "the error for a malformed field includes the text after it",
         "PUT $/a value=1&c=%zz&prevExist=junk",
     ),
     row(
-        "a form of 10 MiB is taken",
+        "a form of 10 MiB is accepted",
         put(
             "application/x-www-form-urlencoded",
             b"value=" + b"x" * (10 * MIB - 6),
@@ -224,13 +224,11 @@ SOURCES = [
         "DELETE $/a?noValueOnSuccess=true",
     ),
     row(
-        "a form of a byte more is too large",
+        "a form of 10 MiB plus one byte is too large",
         put("application/x-www-form-urlencoded", b"value=" + b"x" * (10 * MIB - 5)),
         "GET $/a",
-        deviation="the same answer; kvd then closes the connection, etcd reads up "
-        "to 256 "
-        "KiB "
-        "more away and keeps it",
+        deviation="the response is the same, but kvd then closes the connection, "
+        "while etcd discards up to 256 KiB more and keeps it open",
     ),
     row(
         "a too large body of another type is not read",
@@ -323,7 +321,7 @@ VALIDATION = [
     ),
     *(row_per_field(name, NUMBERS) for name in ("prevIndex", "waitIndex", "ttl")),
     row(
-        "values that wait takes and refuses",
+        "valid and invalid values of wait",
         *(f"GET $/no?quorum=true&wait={value}" for value in BOOLEANS),
     ),
     row(
@@ -340,32 +338,32 @@ VALIDATION = [
         "HEAD $/a?wait=true&dir=x",
     ),
     row(
-        "an empty prevValue is refused on any method",
+        "an empty prevValue is rejected on any method",
         *(
             f"{method} $/no?prevValue="
             for method in ("GET", "HEAD", "PUT", "POST", "DELETE")
         ),
     ),
     row(
-        "a refresh with a value is 211",
+        "a refresh with a value returns 211",
         "PUT $/a refresh=true&value=1&ttl=5",
         "PUT $/a refresh=true&value=1",
         "PUT $/a refresh=false&value=1",
     ),
     row(
-        "a refresh without a ttl is 212",
+        "a refresh without a TTL returns 212",
         "PUT $/a refresh=true",
         "PUT $/a refresh=true&ttl=",
         "GET $/a?refresh=true",
         "DELETE $/a?refresh=1",
     ),
     row(
-        "a refresh is looked at on every method",
+        "refresh is validated for every method",
         "GET $/a?refresh=true&value=1",
         "POST $/a refresh=true&value=1",
     ),
     row(
-        "fields are checked where they mean nothing",
+        "irrelevant fields are still validated",
         "GET $/a?ttl=x",
         "GET $/a?prevExist=x",
         "DELETE $/a?waitIndex=x",
@@ -387,11 +385,11 @@ VALIDATION = [
         if rest
     ),
     row(
-        "every mistake beside a refresh with a value",
+        "every error beside a refresh with a value",
         *(f"PUT $/a refresh=true&value=1&{mistake}" for mistake in MISTAKES[:-1]),
     ),
     row(
-        "every mistake beside a wait on a put",
+        "every error beside a wait on a put",
         *(
             f"PUT $/a wait=true&{mistake}"
             for mistake in MISTAKES
@@ -399,22 +397,22 @@ VALIDATION = [
         ),
     ),
     row(
-        "a form mistake comes before every field's",
+        "a form error precedes all field errors",
         *(f"PUT $/a?%zz {mistake}" for mistake in MISTAKES),
     ),
     row(
-        "a method mistake comes before all",
+        "a method error precedes all other errors",
         *(f"PATCH $/a?{mistake}" for mistake in MISTAKES),
     ),
     row(
-        "a mistake comes before what the store would say",
+        "a parsing error precedes a store error",
         "PUT /v2/keys ttl=x",
         "DELETE $/no?prevIndex=x",
         "PUT $/f value=1",
         "PUT $/f/x ttl=x",
     ),
     row(
-        "all mistakes in one request",
+        "all errors in one request",
         f"PUT $/a {'&'.join(MISTAKES)}",
         f"GET $/a?{'&'.join(reversed(MISTAKES))}",
     ),

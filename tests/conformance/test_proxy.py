@@ -131,8 +131,8 @@ FORWARDED = [
         "DELETE $/a?prevIndex=1",
         "DELETE $",
     ),
-    row("nothing there", "GET $/no", "DELETE $/no", "GET /nowhere", "PUT /nowhere x"),
-    row("heads", "PUT $/a value=1", "HEAD $/a", "HEAD $/no", "HEAD $/a?wait=true"),
+    row("a missing key", "GET $/no", "DELETE $/no", "GET /nowhere", "PUT /nowhere x"),
+    row("HEAD", "PUT $/a value=1", "HEAD $/a", "HEAD $/no", "HEAD $/a?wait=true"),
     row("a large body", f"PUT $/a value={'x' * 5000}", "GET $/a", "HEAD $/a"),
     row("no body", "PUT $/d?dir=true", "PUT $/a"),
     row(
@@ -143,15 +143,15 @@ FORWARDED = [
         "GET $/a?x=a;b",
     ),
     row("unknown methods", "PATCH $/a", "TRACE $/a", "get $/a"),
-    row("a ttl", "PUT $/a value=1&ttl=100", "GET $/a", "until gone $/no"),
+    row("a TTL", "PUT $/a value=1&ttl=100", "GET $/a", "until gone $/no"),
     row(
         "a watch that hits the history",
         "PUT $/a value=1",
         "GET $/a?wait=true&waitIndex=@1",
-        deviation="what comes in pieces is passed on in pieces, not held back for "
-        "its end",
+        deviation="chunks are forwarded as they arrive, without buffering the "
+                  "response",
     ),
-    row("a watch that is none", "GET $/a?wait=true&waitIndex=x", "GET $/a?wait=x"),
+    row("an invalid watch", "GET $/a?wait=true&waitIndex=x", "GET $/a?wait=x"),
     row(
         "escapes in a path",
         "PUT $/%C3%A4%2Fb%20c%3Fd value=1",
@@ -168,7 +168,7 @@ FORWARDED = [
         "HEAD //",
     ),
     row(
-        "what is asked of members beside the keys",
+        "endpoints other than keys",
         "GET /version",
         "GET /health",
         "GET /v2/machines",
@@ -178,7 +178,7 @@ FORWARDED = [
     ),
     row("OPTIONS", "OPTIONS $/a", "OPTIONS /nowhere", f"OPTIONS {LOCAL}"),
     row(
-        "where requests go",
+        "the proxy's endpoint list",
         f"GET {LOCAL}",
         f"GET {LOCAL}?x=1",
         f"PUT {LOCAL} x=1",
@@ -188,7 +188,7 @@ FORWARDED = [
         f"GET {LOCAL}/",
     ),
     row(
-        "a body of chunks",
+        "a chunked body",
         RawStep(
             b"PUT $/a HTTP/1.1\r\nHost: s\r\n" + FORM + CHUNKED
             + b"7\r\nvalue=1\r\n0\r\n\r\n"
@@ -200,7 +200,7 @@ FORWARDED = [
         RawStep(b"PUT $/a HTTP/1.1\r\nHost: s\r\n" + FORM + CHUNKED + b"3\r\nabcd\r\n"),
     ),
     row(
-        "a client that waits to be told",
+        "Expect: 100-continue",
         RawStep(
             b"PUT $/a HTTP/1.1\r\nHost: s\r\nExpect: 100-continue\r\n"
             b"Content-Length: 7\r\n" + FORM + b"\r\nvalue=1",
@@ -213,14 +213,14 @@ FORWARDED = [
     ),
     row("HTTP/1.0", RawStep(b"GET $/a HTTP/1.0\r\n\r\n")),
     row(
-        "HTTP/1.0 that would stay",
+        "HTTP/1.0 with keep-alive",
         RawStep(
             b"GET $/a HTTP/1.0\r\nConnection: keep-alive\r\n"
             b"\r\n"
         ),
     ),
     row(
-        "the last request",
+        "Connection: close",
         RawStep(
             b"GET $/a HTTP/1.1\r\nHost: s\r\nConnection: close\r\n"
             b"\r\n"
@@ -242,19 +242,19 @@ FORWARDED = [
         ),
         RawStep(b"GET * HTTP/1.1\r\nHost: s\r\n\r\n"),
     ),
-    row("no tunnel", RawStep(b"CONNECT a:1 HTTP/1.1\r\nHost: a:1\r\n\r\n")),
-    row("no host", RawStep(b"GET /a HTTP/1.1\r\n\r\n")),
+    row("CONNECT is rejected", RawStep(b"CONNECT a:1 HTTP/1.1\r\nHost: a:1\r\n\r\n")),
+    row("a missing Host header", RawStep(b"GET /a HTTP/1.1\r\n\r\n")),
     row(
-        "no request",
+        "a malformed request",
         RawStep(b"GET /a b HTTP/1.1\r\nHost: s\r\n\r\n"),
-        deviation="what is no HTTP at all gets no answer, as at the port of a member",
+        deviation="non-HTTP input gets no response, as on a member's client port",
     ),
 ]  # fmt: skip
 
 READ = [
     row("reads", "GET /v2/keys", "GET /v2/keys/no", "GET /version", f"GET {LOCAL}"),
     row(
-        "everything else is refused",
+        "everything else is rejected",
         "PUT $/a value=1",
         "POST $/a value=1",
         "DELETE $/a",

@@ -71,25 +71,23 @@ def row_with_sample_keys(name, steps, deviation=""):
 RANGES = [
     row_with_sample_keys("one key", [get("a"), get("0"), get("a", keys_only=True)]),
     row_with_sample_keys("one key, counted only", [get("a", count_only=True)]),
-    row_with_sample_keys("an interval without its end", [get("a", "c")]),
+    row_with_sample_keys("a key range excludes its end", [get("a", "c")]),
     row_with_sample_keys(
-        "from a key on", [get("b", "\0"), get("\0", "\0"), get("z", "\0")]
+        "all keys from a start key", [get("b", "\0"), get("\0", "\0"), get("z", "\0")]
     ),
     row_with_sample_keys(
-        "an interval that ends before it begins", [get("c", "a"), get("b", "b")]
+        "a key range whose end precedes its start", [get("c", "a"), get("b", "b")]
     ),
-    row_with_sample_keys("an empty key is refused", [get(""), get("", "\0")]),
+    row_with_sample_keys("an empty key is rejected", [get(""), get("", "\0")]),
     row_with_sample_keys(
-        "a limit, and whether there is more",
+        "a limit sets the more flag",
         [get("a", "\0", limit=limit) for limit in (-1, 0, 1, 3, 4, 5)],
     ),
     row_with_sample_keys(
-        "a limit counts no keys", [get("a", "\0", limit=2, count_only=True)]
+        "a limit does not affect the count", [get("a", "\0", limit=2, count_only=True)]
     ),
     row_with_sample_keys("keys only", [get("a", "\0", keys_only=True)]),
-    row_with_sample_keys(
-        "local reads are like others", [get("a", "\0", serializable=True)]
-    ),
+    row_with_sample_keys("serializable reads", [get("a", "\0", serializable=True)]),
     row_with_sample_keys(
         "every sort target in every order",
         [
@@ -111,11 +109,11 @@ RANGES = [
         [get("a", "\0", sort_target=CREATE, sort_order=DESCEND, limit=1)],
     ),
     row_with_sample_keys(
-        "values are sorted before they are left out",
+        "values are sorted before keys_only omits them",
         [get("a", "\0", sort_target=VALUE, sort_order=DESCEND, keys_only=True)],
     ),
     row_with_sample_keys(
-        "filters by revision, whose bounds belong to them",
+        "revision filters have inclusive bounds",
         lambda at: [
             get("a", "\0", **{name: at + revision})
             for name in (
@@ -135,24 +133,29 @@ RANGES = [
         ],
     ),
     row_with_sample_keys(
-        "every revision that is kept",
+        "every retained revision",
         lambda at: [get("\0", "\0", revision=at + each) for each in range(10)],
     ),
     row_with_sample_keys(
-        "revisions that are not kept, or not yet",
+        "compacted and future revisions",
         lambda at: [get("a", revision=each) for each in (1, at - 1, at + 10, -5)],
     ),
     row(
-        "an unknown sort order", [get("a", sort_order=7)], deviation="refused since 3.6"
+        "an unknown sort order",
+        [get("a", sort_order=7)],
+        deviation="rejected since 3.6",
     ),
 ]
 
 PUTS = [
     row("a new key, and its next version", [put("a", "1"), put("a", "1"), get("a")]),
-    row("the record before", [put("a", "1", prev_kv=True), put("a", prev_kv=True)]),
-    row("an empty key is refused", [put("", "1")]),
     row(
-        "a value that is kept",
+        "prev_kv returns the previous record",
+        [put("a", "1", prev_kv=True), put("a", prev_kv=True)],
+    ),
+    row("an empty key is rejected", [put("", "1")]),
+    row(
+        "ignore_value keeps the value",
         [
             put("a", "1"),
             put("a", ignore_value=True, prev_kv=True),
@@ -162,7 +165,7 @@ PUTS = [
         ],
     ),
     row(
-        "a lease that is kept",
+        "ignore_lease keeps the lease",
         [
             pb.LeaseGrantRequest(ID=77, TTL=1000),
             put("a", "1", lease=77),
@@ -177,7 +180,7 @@ PUTS = [
     ),
     row("a lease that does not exist", [put("a", lease=4711), get("a")]),
     row(
-        "an empty key and a value to be kept: the key comes first",
+        "an empty key is reported before an ignore_value error",
         [put("", "1", ignore_value=True), put("a", "1", ignore_value=True, lease=1)],
     ),
     row(
@@ -189,13 +192,14 @@ PUTS = [
 DELETIONS = [
     row_with_sample_keys("one key", [delete("a"), delete("a"), get("a")]),
     row_with_sample_keys(
-        "an interval", [delete("a", "c", prev_kv=True), get("a", "\0")]
+        "a key range", [delete("a", "c", prev_kv=True), get("a", "\0")]
     ),
-    row_with_sample_keys("everything", [delete("\0", "\0"), get("\0", "\0")]),
+    row_with_sample_keys("a delete of all keys", [delete("\0", "\0"), get("\0", "\0")]),
     row_with_sample_keys(
-        "nothing", [delete("x"), delete("c", "a"), delete("x", "y", prev_kv=True)]
+        "a delete that matches no keys",
+        [delete("x"), delete("c", "a"), delete("x", "y", prev_kv=True)],
     ),
-    row("an empty key is refused", [delete(""), delete("", "\0")]),
+    row("an empty key is rejected", [delete(""), delete("", "\0")]),
 ]
 
 COMPARISONS = [
@@ -215,7 +219,7 @@ COMPARISONS = [
         ],
     ),
     row(
-        "a key that is not there",
+        "a compare of a missing key",
         [
             txn([compare("a", target, result, value)])
             for target, values in (
@@ -230,7 +234,7 @@ COMPARISONS = [
         ],
     ),
     row_with_sample_keys(
-        "every key of an interval",
+        "every key of a key range",
         [
             txn([compare("a", VERSION, GREATER, 0, end="\0")]),
             txn([compare("a", VERSION, GREATER, 1, end="\0")]),
@@ -241,7 +245,7 @@ COMPARISONS = [
         ],
     ),
     row_with_sample_keys(
-        "nothing to compare with is zero",
+        "a missing compare operand is zero",
         [
             txn([pb.Compare(key=b"a", target=target, result=result)])
             for target in range(5)
@@ -253,7 +257,7 @@ COMPARISONS = [
         [txn([pb.Compare(key=b"a", target=VERSION, mod_revision=3, result=EQUAL)])],
     ),
     row_with_sample_keys(
-        "all of them must be true",
+        "all compares must hold",
         [
             txn(
                 [
@@ -269,17 +273,17 @@ COMPARISONS = [
     row(
         "an unknown result",
         [txn([pb.Compare(key=b"a", result=9)])],
-        deviation="refused instead of passed",
+        deviation="rejected instead of succeeding",
     ),
     row(
         "an unknown target",
         [txn([pb.Compare(key=b"a", target=9)])],
-        deviation="refused instead of passed",
+        deviation="rejected instead of succeeding",
     ),
 ]
 
 TRANSACTIONS = [
-    row("an empty one", [txn()]),
+    row("an empty transaction", [txn()]),
     row_with_sample_keys(
         "each kind of operation",
         [
@@ -288,7 +292,7 @@ TRANSACTIONS = [
         ],
     ),
     row_with_sample_keys(
-        "operations see those before them, and not those behind them",
+        "operations see earlier operations but not later ones",
         [
             txn(
                 [],
@@ -317,7 +321,7 @@ TRANSACTIONS = [
         ],
     ),
     row_with_sample_keys(
-        "a failure whose list is empty changes nothing",
+        "an empty failure branch changes nothing",
         [txn([compare("a", VERSION, EQUAL, 0)], [put("a")]), get("a")],
     ),
     row_with_sample_keys(
@@ -338,7 +342,7 @@ TRANSACTIONS = [
         ],
     ),
     row(
-        "one key in both lists of an inner transaction",
+        "one key in both branches of a nested transaction",
         [txn([], [txn([], [put("a")], [put("a")])]), get("a")],
     ),
     row(
@@ -363,12 +367,12 @@ TRANSACTIONS = [
         deviation="etcd finds the overlap in the other order only",
     ),
     row(
-        "a key that is put, and in a deletion without an end",
+        "a put that overlaps an open-ended delete",
         [txn([], [delete("a", "\0"), put("b")])],
         deviation="etcd does not see the overlap",
     ),
     row(
-        "one refusal, and nothing is done",
+        "one rejected operation aborts the transaction",
         [
             txn([], [put("a"), put("b", lease=4711)]),
             txn([], [put("a"), put("b", ignore_value=True)]),
@@ -379,18 +383,18 @@ TRANSACTIONS = [
         ],
     ),
     row(
-        "a kept value of a key that the same transaction creates",
+        "ignore_value for a key that the same transaction creates",
         [txn([], [txn([], [put("a")]), put("b", ignore_value=True)]), get("a")],
     ),
     row_with_sample_keys(
-        "ranges at revisions that are not kept, or not yet",
+        "ranges at compacted and future revisions",
         lambda at: [
             txn([], [put("x"), get("a", revision=revision)])
             for revision in (1, at - 1, at, at + 9, at + 10, at + 11)
         ],
     ),
     row_with_sample_keys(
-        "a read-only one at revisions",
+        "a read-only transaction at past revisions",
         lambda at: [
             txn([], [get("a", revision=revision)]) for revision in (1, at + 5, at + 10)
         ],
@@ -398,7 +402,7 @@ TRANSACTIONS = [
     row(
         "a range of a negative revision",
         [txn([], [get("a", revision=-1)])],
-        deviation="the newest one, as outside of transactions",
+        deviation="reads the current revision, as outside transactions",
     ),
     row(
         "too many operations",
@@ -416,10 +420,10 @@ TRANSACTIONS = [
     row(
         "very many operations in inner transactions",
         [txn([], [txn([], [get("a")] * 64)] * 64)],
-        deviation="etcd has no limit to all of them together",
+        deviation="etcd does not limit the total",
     ),
     row(
-        "errors in their order",
+        "the order of errors",
         [
             txn([compare("", VERSION, EQUAL, 0)] * 129),
             txn([compare("", VERSION, EQUAL, 0)], [put("", "1")]),
@@ -437,7 +441,7 @@ TRANSACTIONS = [
 
 COMPACTIONS = [
     row_with_sample_keys(
-        "at each revision once",
+        "each revision can be compacted once",
         lambda at: [
             compact(at + 3),
             compact(at + 3),
@@ -452,7 +456,7 @@ COMPACTIONS = [
         ],
     ),
     row_with_sample_keys(
-        "checksums of what is left",
+        "hashes after a compaction",
         lambda at: [
             pb.HashKVRequest(),
             pb.HashKVRequest(revision=at + 4),
@@ -466,10 +470,10 @@ COMPACTIONS = [
     row_with_sample_keys(
         "the checksum at the compaction itself",
         lambda at: [compact(at + 5), pb.HashKVRequest(revision=at + 5)],
-        deviation="etcd answers it from 3.5 on",
+        deviation="etcd serves it since 3.5",
     ),
     row(
-        "places in a transaction outlive its compaction",
+        "sub-revisions survive a compaction",
         lambda at: [
             txn([], [put("c"), put("a"), put("b"), delete("x"), put("d")]),
             put("a"),

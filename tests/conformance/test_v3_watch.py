@@ -56,7 +56,7 @@ ROWS = [
         ],
     ),
     row(
-        "an interval, and transactions whole",
+        "a key range gets whole transactions",
         [
             watch("a", "c"),
             ONE,
@@ -69,14 +69,14 @@ ROWS = [
             ONE,
         ],
     ),
-    row("from a key on", [watch("b", "\0"), ONE, put("a"), put("c"), ONE]),
-    row("an empty key is the least", [watch("", "b"), ONE, put("a"), ONE]),
+    row("all keys from a start key", [watch("b", "\0"), ONE, put("a"), put("c"), ONE]),
+    row("an empty start key is the lowest key", [watch("", "b"), ONE, put("a"), ONE]),
     row(
         "an empty key alone",
         [watch(""), ONE, put("a"), NOTHING, put("\0"), ONE],
     ),
     row(
-        "with the records before",
+        "with prev_kv",
         [
             watch("a", "c", prev_kv=True),
             ONE,
@@ -99,7 +99,7 @@ ROWS = [
         [watch("a", filters=[NODELETE]), ONE, delete("a"), put("a"), ONE, delete("a")],
     ),
     row(
-        "without anything",
+        "with both filters",
         [watch("a", filters=[NOPUT, NODELETE]), ONE, put("a"), delete("a"), NOTHING],
     ),
     row(
@@ -117,7 +117,7 @@ ROWS = [
         ],
     ),
     row(
-        "a revision to come",
+        "a future revision",
         lambda at: [
             watch("a", start_revision=at + 3),
             ONE,
@@ -129,7 +129,7 @@ ROWS = [
         ],
     ),
     row(
-        "what was compacted",
+        "a compacted revision",
         lambda at: [
             put("a", "1"),
             put("a", "2"),
@@ -163,7 +163,7 @@ ROWS = [
             watch("a", start_revision=at + 2, prev_kv=True),
             ExpectResponses(2),
         ],
-        deviation="etcd leaves it out, though it knows it",
+        deviation="etcd omits it, although it is available",
     ),
     row(
         "a deletion at the compaction",
@@ -179,7 +179,7 @@ ROWS = [
         deviation="etcd before 3.4.34 loses it",
     ),
     row(
-        "ids in their order, none of them twice",
+        "watch IDs are sequential and unique",
         [
             watch("a"),
             ONE,
@@ -206,17 +206,17 @@ ROWS = [
     row(
         "a negative revision",
         [watch("a", start_revision=-3), ONE],
-        deviation="refused, as since 3.4.38",
+        deviation="rejected, as since 3.4.38",
     ),
     row(
-        "an empty interval, and others live on",
+        "an empty key range does not affect other watchers",
         [watch("a"), ONE, watch("b", "a"), ONE, watch("b", "b"), ONE, put("a"), ONE],
     ),
     row(
         "nothing after a cancel",
         [watch("a"), ONE, cancel(0), ONE, put("a"), NOTHING, cancel(0), NOTHING],
     ),
-    row("an unknown id is canceled in silence", [cancel(5), NOTHING]),
+    row("canceling an unknown ID gets no response", [cancel(5), NOTHING]),
     row(
         "an empty request", [WatchSend((pb.WatchRequest(),)), NOTHING, watch("a"), ONE]
     ),
@@ -226,7 +226,7 @@ ROWS = [
         [watch("a"), ONE, put("b"), PROGRESS, ONE, put("a"), ONE, PROGRESS, ONE],
     ),
     row(
-        "one answer without fragments, up to 2 MiB",
+        "one response without fragments, up to 2 MiB",
         lambda at: [
             *[put("a", str(each) * 400_000) for each in range(5)],
             watch("a", start_revision=at + 1),
@@ -255,7 +255,7 @@ ROWS = [
         ],
     ),
     row(
-        "keys that end with their lease",
+        "keys deleted with their lease",
         [
             pb.LeaseGrantRequest(ID=78, TTL=1000),
             put("b", lease=78),

@@ -10,14 +10,14 @@ pytestmark = pytest.mark.oracle
 
 LIVE = [
     row(
-        "a watch answers its head at once and ends with the event",
+        "a watch sends headers immediately and ends with the event",
         "w> GET $/a?wait=true",
         "PUT $/a value=1",
         "w<",
         "w< end",
     ),
     row(
-        "a watch's head shows the index when it was accepted",
+        "a watch's headers show the index at which it started",
         "PUT $/x value=1",
         "w> GET $/a?wait=true",
         "PUT $/x value=2",
@@ -25,7 +25,7 @@ LIVE = [
         "w<",
     ),
     row(
-        "a watch hears of every kind of change",
+        "a watch is notified of every kind of change",
         *(
             step
             for change in (
@@ -42,7 +42,7 @@ LIVE = [
         ),
     ),
     row(
-        "a watch does not hear of failures or reads",
+        "a watch is not notified of failures or reads",
         "PUT $/a value=1",
         "w> GET $/a?wait=true",
         "PUT $/a?prevValue=x value=2",
@@ -54,7 +54,7 @@ LIVE = [
         "w<",
     ),
     row(
-        "a watch of another key hears nothing",
+        "a watch of another key gets no event",
         "w> GET $/a?wait=true",
         "PUT $/b value=1",
         "PUT $/ab value=1",
@@ -62,7 +62,7 @@ LIVE = [
         "w<",
     ),
     row(
-        "a watch of a directory hears of its children only if recursive",
+        "a watch of a directory is notified of its children only if recursive",
         "PUT $/d/x value=0",
         "w> GET $/d?wait=true",
         "r> GET $/d?wait=true&recursive=true",
@@ -73,19 +73,19 @@ LIVE = [
         "w<",
     ),
     row(
-        "a recursive watch hears of any depth",
+        "a recursive watch is notified of any depth",
         "w> GET $?wait=true&recursive=true",
         "PUT $/a/b/c/d value=1",
         "w<",
     ),
     row(
-        "a recursive watch of a key hears of the key",
+        "a recursive watch of a key is notified of the key",
         "w> GET $/a?wait=true&recursive=true",
         "PUT $/a value=1",
         "w<",
     ),
     row(
-        "a recursive watch goes by components",
+        "a recursive watch matches whole path components",
         "w> GET $/pre?wait=true&recursive=true",
         "PUT $/prefix value=1",
         "PUT $/prefix/a value=1",
@@ -93,7 +93,7 @@ LIVE = [
         "w<",
     ),
     row(
-        "directories made on the way are not told",
+        "implicitly created directories produce no events",
         "w> GET $/a/b?wait=true",
         "PUT $/a/b/c value=1",
         "DELETE $/a/b?recursive=true",
@@ -114,13 +114,13 @@ LIVE = [
         "w<",
     ),
     row(
-        "a watch of the root that is not recursive hears nothing",
+        "a watch of the root that is not recursive gets no event",
         "w> GET /v2/keys?wait=true&stream=true",
         "PUT $/a value=1",
         "w< nothing",
     ),
     row(
-        "several watches hear of the same",
+        "several watches get the same event",
         "u> GET $/a?wait=true",
         "v> GET $/a?wait=true",
         "w> GET $?wait=true&recursive=true",
@@ -130,7 +130,7 @@ LIVE = [
         "w<",
     ),
     row(
-        "a refresh is not told",
+        "a refresh is not reported",
         "PUT $/a value=1",
         "w> GET $/a?wait=true",
         "PUT $/a refresh=true&ttl=100",
@@ -140,14 +140,14 @@ LIVE = [
         "w<",
     ),
     row(
-        "an update of a directory is told",
+        "an update of a directory is reported",
         "PUT $/d dir=true",
         "w> GET $/d?wait=true",
         "PUT $/d?prevExist=true ttl=100",
         "w<",
     ),
     row(
-        "a post is told under its name",
+        "a post is reported under its name",
         "w> GET $/q?wait=true&recursive=true",
         "POST $/q value=1",
         "w<",
@@ -171,12 +171,12 @@ LIVE = [
         "w< end",
     ),
     row(
-        "an old client's watch ends with the connection",
+        "an HTTP/1.0 client's watch ends with the connection",
         "PUT $/a value=1",
         RawStep(b"GET $/a?wait=true&waitIndex=@1 HTTP/1.0\r\n\r\n"),
     ),
     row(
-        "a client that goes away harms nobody",
+        "a client disconnect does not affect other watches",
         "w> GET $/a?wait=true",
         "w gone",
         "u> GET $/a?wait=true",
@@ -184,7 +184,7 @@ LIVE = [
         "u<",
     ),
     row(
-        "a watch of a trailing slash is of the key",
+        "a trailing slash in a watched key is ignored",
         "w> GET $/a/?wait=true",
         "PUT $/a value=1",
         "w<",
@@ -200,7 +200,7 @@ LIVE = [
 
 HIDDEN = [
     row(
-        "a recursive watch does not hear of hidden names",
+        "a recursive watch is not notified of hidden names",
         "w> GET $?wait=true&recursive=true",
         "PUT $/_h value=1",
         "PUT $/_d/a value=1",
@@ -210,13 +210,13 @@ HIDDEN = [
         "w<",
     ),
     row(
-        "a watch of a hidden name hears of it",
+        "a watch of a hidden name is notified of it",
         "w> GET $/_h?wait=true",
         "PUT $/_h value=1",
         "w<",
     ),
     row(
-        "a recursive watch of a hidden directory hears of its visible children",
+        "a recursive watch of a hidden directory is notified of its visible children",
         "w> GET $/_d?wait=true&recursive=true",
         "PUT $/_d/_x value=1",
         "PUT $/_d/a value=1",
@@ -230,7 +230,7 @@ HIDDEN = [
         "w<",
     ),
     row(
-        "a hidden watcher is told when a directory above it goes",
+        "a hidden key's watcher is notified when a parent is deleted",
         "PUT $/d/_h/x value=1",
         "w> GET $/d/_h?wait=true",
         "v> GET $/d/_h?wait=true&recursive=true",
@@ -239,7 +239,7 @@ HIDDEN = [
         "v<",
     ),
     row(
-        "history does not hide",
+        "the history includes hidden keys",
         "PUT $/_h value=1",
         "PUT $/a/_b value=2",
         "GET $?wait=true&recursive=true&waitIndex=@1",
@@ -259,7 +259,7 @@ ANCESTORS = [
         "v<",
     ),
     row(
-        "a watch of what is not there does not",
+        "a watch of a missing key ignores the deletion of a parent",
         "PUT $/d/a value=1",
         "w> GET $/d/no?wait=true",
         "DELETE $/d?recursive=true",
@@ -267,7 +267,7 @@ ANCESTORS = [
         "w<",
     ),
     row(
-        "a stream above a deleted directory hears once",
+        "a stream above a deleted directory gets one event",
         "PUT $/d/a value=1",
         "w> GET $?wait=true&recursive=true&stream=true",
         "DELETE $/d?recursive=true",
@@ -276,7 +276,7 @@ ANCESTORS = [
         "w<",
     ),
     row(
-        "a stream at a deleted file hears twice",
+        "a stream at a deleted file gets two events",
         "PUT $/a value=1",
         "w> GET $/a?wait=true&stream=true",
         "DELETE $/a",
@@ -286,7 +286,7 @@ ANCESTORS = [
         "w<",
     ),
     row(
-        "a stream at a file deleted by comparison hears twice",
+        "a stream at a file deleted by comparison gets two events",
         "PUT $/a value=1",
         "w> GET $/a?wait=true&stream=true",
         "DELETE $/a?prevValue=1",
@@ -296,7 +296,7 @@ ANCESTORS = [
         "w<",
     ),
     row(
-        "a stream at a deleted directory hears twice",
+        "a stream at a deleted directory gets two events",
         "PUT $/d/a value=1",
         "w> GET $/d?wait=true&stream=true",
         "v> GET $/d?wait=true&stream=true&recursive=true",
@@ -310,7 +310,7 @@ ANCESTORS = [
         "v<",
     ),
     row(
-        "a stream below a deleted directory hears of it once",
+        "a stream below a deleted directory gets one event",
         "PUT $/d/a value=1",
         "w> GET $/d/a?wait=true&stream=true",
         "DELETE $/d?recursive=true",
@@ -328,7 +328,7 @@ ANCESTORS = [
         "w<",
     ),
     row(
-        "a one-shot watch at a deleted key hears once",
+        "a one-shot watch at a deleted key gets one event",
         "PUT $/a value=1",
         "w> GET $/a?wait=true",
         "DELETE $/a",
@@ -336,7 +336,7 @@ ANCESTORS = [
         "w< end",
     ),
     row(
-        "an empty directory's delete is told to its watchers",
+        "an empty directory's delete is reported to its watchers",
         "PUT $/d dir=true",
         "w> GET $/d?wait=true",
         "DELETE $/d?dir=true",
@@ -344,7 +344,7 @@ ANCESTORS = [
         "w< end",
     ),
     row(
-        "a file replaced by a directory is told as a set",
+        "a file replaced by a directory is reported as a set",
         "PUT $/a value=1",
         "w> GET $/a?wait=true&stream=true",
         "PUT $/a dir=true",
@@ -354,7 +354,7 @@ ANCESTORS = [
         "w<",
     ),
     row(
-        "a set over a file does not tell those below it",
+        "a set over a file does not notify watchers below it",
         "PUT $/a value=1",
         "w> GET $/a/b?wait=true",
         "PUT $/a dir=true",
@@ -365,7 +365,7 @@ ANCESTORS = [
 
 STREAMS = [
     row(
-        "a stream goes on",
+        "a stream stays open after an event",
         "w> GET $/a?wait=true&stream=true",
         "PUT $/a value=1",
         "w<",
@@ -385,7 +385,7 @@ STREAMS = [
         "w<",
     ),
     row(
-        "a stream from the future skips what comes before",
+        "a stream from a future index skips what comes before",
         "w> GET $/a?wait=true&stream=true&waitIndex=@3",
         "PUT $/a value=1",
         "PUT $/a value=2",
@@ -395,7 +395,7 @@ STREAMS = [
         "w<",
     ),
     row(
-        "a stream from the past tells one event and then nothing",
+        "a stream from a past index sends only one event",
         "PUT $/a value=1",
         "PUT $/a value=2",
         "w> GET $/a?wait=true&stream=true&waitIndex=@1",
@@ -404,7 +404,7 @@ STREAMS = [
         "w< nothing",
     ),
     row(
-        "a stream from the past without a match is live",
+        "a stream from a past index without a match is live",
         "PUT $/b value=1",
         "w> GET $/a?wait=true&stream=true&waitIndex=@1",
         "PUT $/a value=1",
@@ -417,14 +417,14 @@ STREAMS = [
 
 HISTORY = [
     row(
-        "a watch from the past answers at once",
+        "a watch from a past index responds immediately",
         "PUT $/a value=1",
         "PUT $/a value=2",
         "GET $/a?wait=true&waitIndex=@1",
         "GET $/a?wait=true&waitIndex=@2",
     ),
     row(
-        "a watch from the past finds the first that matches",
+        "a watch from a past index finds the first that matches",
         "PUT $/b value=1",
         "PUT $/a value=1",
         "PUT $/a value=2",
@@ -432,7 +432,7 @@ HISTORY = [
         "GET $?wait=true&recursive=true&waitIndex=@2",
     ),
     row(
-        "an event of the past is as it was",
+        "a past event is returned unchanged",
         "PUT $/a value=1",
         "PUT $/a?prevValue=1 value=2",
         "DELETE $/a",
@@ -440,7 +440,7 @@ HISTORY = [
         "GET $/a?wait=true&waitIndex=@3",
     ),
     row(
-        "a watch from the present index hears the last event again",
+        "a watch from the current index gets the last event again",
         "PUT $/a value=1",
         "GET $/a?wait=true&waitIndex=@1",
     ),
@@ -452,7 +452,7 @@ HISTORY = [
         "w<",
     ),
     row(
-        "a watch from the future waits for that index",
+        "a watch from a future index waits for that index",
         "w> GET $/a?wait=true&waitIndex=@3",
         "PUT $/a value=1",
         "PUT $/a value=2",
@@ -460,21 +460,21 @@ HISTORY = [
         "w<",
     ),
     row(
-        "a watch from the past without a match waits",
+        "a watch from a past index without a match waits",
         "PUT $/b value=1",
         "w> GET $/a?wait=true&waitIndex=@1",
         "PUT $/a value=1",
         "w<",
     ),
     row(
-        "a zero index is now",
+        "a zero index watches from now",
         "PUT $/a value=1",
         "w> GET $/a?wait=true&waitIndex=0",
         "PUT $/a value=2",
         "w<",
     ),
     row(
-        "the largest index waits for ever",
+        "the largest index waits forever",
         "w> GET $/a?wait=true&waitIndex=18446744073709551615",
         "PUT $/a value=1",
         "w< nothing",
@@ -504,13 +504,13 @@ HISTORY = [
         "v< nothing",
     ),
     row(
-        "a recursive watch from the past goes by components",
+        "a recursive watch from a past index matches whole path components",
         "PUT $/prefix/a value=1",
         "PUT $/pre/a value=1",
         "GET $/pre?wait=true&recursive=true&waitIndex=@1",
     ),
     row(
-        "a watch of a directory from the past without recursive",
+        "a watch of a directory from a past index without recursive",
         "PUT $/d/a value=1",
         "PUT $/d/b value=1",
         "DELETE $/d?recursive=true",
@@ -523,7 +523,7 @@ HISTORY = [
         "GET $/d/never?wait=true&waitIndex=@1",
     ),
     row(
-        "a history of a thousand events, and what is older is 401",
+        "an index older than the last 1,000 events returns 401",
         "1005 x PUT $/a value=1",
         "GET $/a?wait=true&waitIndex=@4",
         "GET $/a?wait=true&waitIndex=@5",
@@ -534,7 +534,7 @@ HISTORY = [
         "GET $/a?quorum=true&wait=true&waitIndex=1",
     ),
     row(
-        "failures take no place in the history",
+        "failed writes are not recorded in the history",
         "PUT $/a value=1",
         "20 x PUT $/a?prevExist=false value=1",
         "20 x PUT $/a/b value=1",

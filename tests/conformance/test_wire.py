@@ -29,32 +29,32 @@ def method(name: bytes, target: bytes, headers: bytes = HOST) -> bytes:
 CONNECTIONS = [
     row("a connection stays open", RawStep(get(b"/version"))),
     row(
-        "a client may ask for the end",
+        "a client may send Connection: close",
         RawStep(get(b"/version", HOST + b"Connection: close\r\n")),
         RawStep(get(b"/version", HOST + b"connection: Close\r\n")),
     ),
     row(
-        "an old client's connection ends",
+        "an HTTP/1.0 connection is closed",
         RawStep(get(b"/version", b"", b"HTTP/1.0")),
         RawStep(get(b"$/no", b"", b"HTTP/1.0")),
     ),
     row(
-        "an old client may ask to stay",
+        "an HTTP/1.0 client may request keep-alive",
         RawStep(get(b"/version", b"Connection: keep-alive\r\n", b"HTTP/1.0")),
     ),
     row(
-        "an old client's large answer ends with the connection",
+        "an HTTP/1.0 client's large response ends with the connection",
         f"PUT $/f value={'x' * 3000}",
         RawStep(get(b"$/f", HOST, b"HTTP/1.0")),
         RawStep(get(b"$/f", b"Connection: keep-alive\r\n", b"HTTP/1.0")),
     ),
-    row("a large answer is chunked", f"PUT $/f value={'x' * 3000}", "GET $/f"),
+    row("a large response is chunked", f"PUT $/f value={'x' * 3000}", "GET $/f"),
     row(
-        "an answer of 2048 bytes has a length, one more has none",
+        "a response over 2048 bytes has no Content-Length",
         *(f"PUT $/f value={'x' * size}" for size in range(1955, 1975)),
     ),
     row(
-        "pipelined requests are answered in order",
+        "pipelined requests are served in order",
         RawStep(
             put(b"$/a", b"value=1")
             + get(b"$/a")
@@ -65,12 +65,12 @@ CONNECTIONS = [
         ),
     ),
     row(
-        "a pipelined head between gets",
+        "a pipelined HEAD between GETs",
         RawStep(put(b"$/a", b"value=1") + get(b"/version"), answers=2),
         RawStep(method(b"HEAD", b"$/a"), heads=True),
     ),
     row(
-        "a request may come in pieces",
+        "a request may arrive in fragments",
         RawStep(
             get(b"/version") + b"GET /ver",
             then=b"sion HTTP/1.1\r\nHost: s\r\n\r\n",
@@ -82,7 +82,7 @@ CONNECTIONS = [
         RawStep(get(b"/version") + b"\r\n" + get(b"/version"), answers=2),
     ),
     row(
-        "a client that half-closes gets its answer",
+        "a client that half-closes gets its response",
         RawStep(get(b"/version"), finish=True),
     ),
     row(
@@ -93,14 +93,14 @@ CONNECTIONS = [
 
 PATHS = [
     row(
-        "a doubled slash is redirected away",
+        "a doubled slash is redirected",
         "GET /v2/keys//foo",
         "GET //v2/keys/foo",
         "GET /v2//keys",
         "GET //",
     ),
     row(
-        "dots are redirected away",
+        "dots are redirected",
         "GET /v2/keys/./a",
         "GET /v2/keys/a/../b",
         "GET /v2/keys/a/..",
@@ -121,7 +121,7 @@ PATHS = [
     ),
     row("an escaped slash is a separator", "PUT $/a%2Fb value=1", "GET $/a/b"),
     row(
-        "a redirect keeps the query as it came",
+        "a redirect keeps the query unchanged",
         "GET /v2/keys//foo?a=1&b=%zz;",
         "GET /v2/keys//foo?",
         "GET /v2/keys//foo??x",
@@ -147,7 +147,7 @@ PATHS = [
         "HEAD /v2/keys//a",
         "get /v2/keys//a",
     ),
-    row("what does not exist is redirected too", "GET //nowhere", "GET /a/./b"),
+    row("a missing path is also redirected", "GET //nowhere", "GET /a/./b"),
     row("three dots are a name", "GET $/...", "GET $/..a", "GET $/.a"),
     row("paths are case sensitive", "GET /V2/keys", "GET /v2/Keys", "GET /Version"),
     row(
@@ -165,7 +165,7 @@ PATHS = [
         RawStep(get(b"$/a?#b")),
     ),
     row(
-        "raw bytes and braces in a target are taken",
+        "raw bytes and braces in a target are accepted",
         RawStep(put(b'$/\xc3\xa9{}|"<>^`\\', b"value=1")),
         RawStep(get(b"$/\xff\xfe")),
         RawStep(get(b"$?a=\xff")),
@@ -181,37 +181,37 @@ PATHS = [
 
 REFUSALS = [
     row(
-        "a bad escape in the path is 400",
+        "a bad escape in the path returns 400",
         RawStep(get(b"/v2/keys/%zz")),
         RawStep(get(b"/v2/keys/%")),
         RawStep(get(b"/v2/keys/%2")),
         RawStep(get(b"/%g0")),
     ),
     row(
-        "a control character in the target is 400",
+        "a control character in the target returns 400",
         RawStep(get(b"/v2/keys/\x01")),
         RawStep(get(b"/v2/keys/\x7f")),
         RawStep(get(b"/v2/keys/a\tb")),
     ),
     row(
-        "a target that begins with no slash is 400",
+        "a target without a leading slash returns 400",
         RawStep(get(b"version")),
         RawStep(get(b"?a")),
         RawStep(get(b"v2/keys")),
     ),
-    row("no host in HTTP/1.1 is 400", RawStep(get(b"/version", b""))),
+    row("no host in HTTP/1.1 returns 400", RawStep(get(b"/version", b""))),
     row(
-        "an empty host is taken",
+        "an empty host is accepted",
         RawStep(get(b"/version", b"Host:\r\n")),
         RawStep(get(b"/version", b"Host: \r\n")),
     ),
     row(
-        "two hosts are 400",
+        "two hosts return 400",
         RawStep(get(b"/version", HOST + HOST)),
         RawStep(get(b"/version", HOST + b"host: other\r\n")),
     ),
     row(
-        "a malformed host is 400",
+        "a malformed host returns 400",
         RawStep(get(b"/version", b"Host: a b\r\n")),
         RawStep(get(b"/version", b"Host: a/b\r\n")),
         RawStep(get(b"/version", b"Host: \x80\r\n")),
@@ -221,19 +221,19 @@ REFUSALS = [
         RawStep(get(b"/version", b"Host: a_b!$&'()*+,;=~%\r\n")),
     ),
     row(
-        "a blank in a header's name is 400",
+        "a space in a header's name returns 400",
         RawStep(get(b"/version", HOST + b"A b: c\r\n")),
         RawStep(get(b"/version", HOST + b"Ab : c\r\n")),
     ),
     row(
-        "other characters no header's name may have",
+        "other invalid characters in a header name",
         RawStep(get(b"/version", HOST + b"A(b: c\r\n")),
         RawStep(get(b"/version", HOST + b"A@b: c\r\n")),
         RawStep(get(b"/version", HOST + b": c\r\n")),
         RawStep(get(b"/version", HOST + b"A\x80: c\r\n")),
     ),
     row(
-        "a header without a colon is 400",
+        "a header without a colon returns 400",
         RawStep(get(b"/version", HOST + b"Nonsense\r\n")),
     ),
     row(
@@ -250,7 +250,7 @@ REFUSALS = [
         RawStep(get(b"/version", b" A: b\r\n" + HOST)),
     ),
     row(
-        "a bad length is 400",
+        "a bad length returns 400",
         *(
             RawStep(method(b"PUT", b"$/a", HOST + b"Content-Length: " + bad + b"\r\n"))
             for bad in (
@@ -270,7 +270,7 @@ REFUSALS = [
         RawStep(method(b"PUT", b"$/a", HOST + b"Content-Length:\r\n")),
     ),
     row(
-        "two lengths that differ are 400",
+        "two lengths that differ return 400",
         RawStep(
             method(b"PUT", b"$/a", HOST + b"Content-Length: 1\r\nContent-Length: 2\r\n")
             + b"ab"
@@ -278,7 +278,7 @@ REFUSALS = [
         RawStep(method(b"PUT", b"$/a", HOST + b"Content-Length: 1, 2\r\n") + b"ab"),
     ),
     row(
-        "two lengths that are the same are taken",
+        "two lengths that are the same are accepted",
         RawStep(
             method(
                 b"PUT",
@@ -289,7 +289,7 @@ REFUSALS = [
         ),
     ),
     row(
-        "a transfer coding other than chunked is 501",
+        "a transfer coding other than chunked returns 501",
         RawStep(method(b"PUT", b"$/a", HOST + b"Transfer-Encoding: gzip\r\n")),
         RawStep(method(b"PUT", b"$/a", HOST + b"Transfer-Encoding: gzip, chunked\r\n")),
         RawStep(method(b"PUT", b"$/a", HOST + b"Transfer-Encoding: identity\r\n")),
@@ -310,7 +310,7 @@ REFUSALS = [
         ),
     ),
     row(
-        "a length beside chunked is forgotten",
+        "Content-Length is ignored with chunked encoding",
         RawStep(
             method(
                 b"PUT",
@@ -320,18 +320,16 @@ REFUSALS = [
             + b"7\r\nvalue=1\r\n0\r\n\r\n"
         ),
         "GET $/a",
-        deviation="both take the chunked body; kvd then closes the connection, as "
-        "RFC 9112 "
-        "6.1 "
-        "asks, because two lengths are how requests are smuggled past a proxy",
+        deviation="both accept the chunked body, but kvd then closes the connection"
+        " to prevent request smuggling (RFC 9112 6.1)",
     ),
     row(
-        "a header block above 1 MiB is 431",
+        "a header block above 1 MiB returns 431",
         # Go allows 4096 bytes more than its header limit.
         RawStep(get(b"/version", HOST + b"A: " + b"x" * ((1 << 20) + 5000) + END)),
     ),
     row(
-        "many headers below 1 MiB are taken",
+        "many headers below 1 MiB are accepted",
         RawStep(
             get(
                 b"/version",
@@ -340,12 +338,12 @@ REFUSALS = [
         ),
     ),
     row(
-        "an expectation that nobody knows is 417",
+        "an unknown expectation returns 417",
         RawStep(get(b"/version", HOST + b"Expect: something\r\n")),
         RawStep(put(b"$/a", b"value=1", HOST + FORM + b"Expect: 200-ok\r\n")),
     ),
     row(
-        "a star for a target",
+        "an asterisk as the target",
         RawStep(get(b"*")),
         RawStep(method(b"OPTIONS", b"*")),
         RawStep(method(b"PUT", b"*")),
@@ -364,14 +362,14 @@ REFUSALS = [
         RawStep(b"\x16\x03\x01\x00\x05hello\r\n\r\n"),
     ),
     row(
-        "a later bad request line is 400",
+        "a later bad request line returns 400",
         RawStep(get(b"/version") + b"nonsense\r\n\r\n", answers=2),
         RawStep(get(b"/version") + get(b"/version", HOST, b"HTTP/2.0"), answers=2),
         RawStep(get(b"/version") + get(b"/ver sion"), answers=2),
         RawStep(get(b"/version") + get(b"/version", HOST, b"HTTP/9.9"), answers=2),
     ),
     row(
-        "a half request that ends",
+        "a truncated request",
         RawStep(b"GET /ver", finish=True),
         RawStep(b"GET /version HTTP/1.1\r\nHost: s", finish=True),
         RawStep(put(b"$/a", b"value=1")[:-3], finish=True),
@@ -383,12 +381,12 @@ REFUSALS = [
         RawStep(get(b"/version", HOST + b"Content-Length: 3\r\n"), finish=True),
     ),
     row(
-        "line ends without a carriage return are taken",
+        "line ends without a carriage return are accepted",
         RawStep(b"GET /version HTTP/1.1\nHost: s\n\n"),
         RawStep(b"GET $/no HTTP/1.1\nHost: s\r\n\n"),
     ),
     row(
-        "a later minor version is taken",
+        "a later minor version is accepted",
         RawStep(get(b"/version", HOST, b"HTTP/1.2")),
         RawStep(get(b"/version", HOST, b"HTTP/1.9")),
     ),
@@ -403,12 +401,12 @@ REFUSALS = [
         "a first request line above 4096 bytes",
         RawStep(get(b"/v2/keys/" + b"n" * 5000)),
         deviation=(
-            "etcd drops the connection (its protocol sniffer reads 4096 bytes); kvd "
-            "answers, as on any later line"
+            "etcd drops the connection, because its protocol sniffer reads "
+            "only 4096 bytes; kvd responds"
         ),
     ),
     row(
-        "a later request line above 4096 bytes is answered",
+        "a later request line above 4096 bytes is served",
         RawStep(get(b"/version") + get(b"/v2/keys/" + b"n" * 5000), answers=2),
     ),
 ]
@@ -439,7 +437,7 @@ BODIES = [
         "GET $/a",
     ),
     row(
-        "a chunk without its end",
+        "an unterminated chunk",
         RawStep(
             method(b"PUT", b"$/a", HOST + FORM + b"Transfer-Encoding: chunked\r\n")
             + b"7\r\nvalue=1XX0\r\n\r\n"
@@ -447,7 +445,7 @@ BODIES = [
         "GET $/a",
     ),
     row(
-        "a client that expects gets a 100 first",
+        "Expect: 100-continue gets a 100 first",
         RawStep(
             method(
                 b"PUT",
@@ -459,7 +457,7 @@ BODIES = [
         ),
     ),
     row(
-        "a client that expects may send at once",
+        "a client may send its body without waiting for the 100",
         RawStep(
             put(b"$/a", b"value=1", HOST + FORM + b"Expect: 100-continue\r\n"),
             answers=2,
@@ -473,11 +471,11 @@ BODIES = [
         ),
     ),
     row(
-        "an expectation without a body is nothing",
+        "an expectation without a body is ignored",
         RawStep(get(b"/version", HOST + b"Expect: 100-continue\r\n")),
     ),
     row(
-        "an old client's expectation",
+        "an HTTP/1.0 client's expectation",
         RawStep(
             b"PUT $/a HTTP/1.0\r\n"
             + FORM
@@ -485,7 +483,7 @@ BODIES = [
         ),
     ),
     row(
-        "an expectation whose body nobody reads",
+        "an expectation for a body that is not read",
         RawStep(
             method(
                 b"DELETE",
@@ -516,7 +514,7 @@ BODIES = [
         ),
     ),
     row(
-        "a body on any route is read away",
+        "an unneeded body is discarded on any route",
         RawStep(
             method(b"GET", b"/version", HOST + b"Content-Length: 5\r\n") + b"hello"
         ),
@@ -543,13 +541,13 @@ BODIES = [
 
 CORS = [
     row(
-        "every answer may be read by any origin",
+        "every response may be read by any origin",
         RawStep(get(b"/version", HOST + b"Origin: http://o\r\n")),
         RawStep(get(b"/nowhere", HOST + b"Origin: http://o\r\n")),
         RawStep(get(b"$/no", HOST + b"Origin: http://o\r\n")),
     ),
     row(
-        "options is answered for everything",
+        "OPTIONS is served for every path",
         *(
             f"OPTIONS {target}"
             for target in (
@@ -572,7 +570,7 @@ CORS = [
         ),
     ),
     row(
-        "options as a browser asks",
+        "a CORS preflight request",
         RawStep(
             method(
                 b"OPTIONS",

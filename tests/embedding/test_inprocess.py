@@ -268,7 +268,7 @@ def test_shutdown_closes_watches_and_finishes_in_flight_requests(embedded):
     assert embedded.settle(write).node.value == "1"
     assert drained.called
     assert embedded.site.watches.watcher_count == 0
-    assert is_pending(watch), "it goes on with whoever answers next"
+    assert is_pending(watch), "the watch fails over"
     with pytest.raises(NoResponse, match="the member is stopping"):
         embedded.settle(client.set("/a", "2"))
     assert not embedded.member.proposals
@@ -353,7 +353,7 @@ def test_member_and_client_limits_apply_in_process():
     watches = [client.watch("/a", after_index=99).next() for _ in range(2)]
     embedded.settle()
     assert embedded.site.watches.watcher_count == 1
-    assert all(map(is_pending, watches)), "the second one tries again"
+    assert all(map(is_pending, watches)), "the second watch retries"
 
 
 def test_requests_to_other_endpoints_fail(embedded):

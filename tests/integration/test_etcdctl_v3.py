@@ -74,7 +74,7 @@ def lines(process: subprocess.Popen[str], count: int, but: str = "\n") -> list[s
     found: list[str] = []
     while len(found) < count:
         line = process.stdout.readline()
-        assert line, "it has ended"
+        assert line, "etcdctl has exited"
         if not line.startswith(("\n", but)):
             found.append(line.rstrip("\n"))
     return found

@@ -369,9 +369,7 @@ def test_blocked_leader_is_killed_before_another_is_elected(programs, reporters)
         lambda: process.poll() is not None or service_starts(programs),
         programs.all_said,
     )
-    assert not service_starts(programs), (
-        "nobody else began before the process had ended"
-    )
+    assert not service_starts(programs), "a successor started before the process exited"
     assert process.returncode == -signal.SIGALRM
     assert wait_for_leader(programs, 1) == "b"
 

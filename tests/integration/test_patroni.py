@@ -77,7 +77,7 @@ def test_patroni_has_one_leader_and_keeps_it_when_a_member_dies(servers, nodes):
 
     waiting = nodes.begin("b", "waits")
     assert nodes("a", "resigns") is True
-    assert waiting() is True, "the watch tells it"
+    assert waiting() is True, "the watch reports the change"
     assert nodes("b", "campaigns") is True
     # Patroni reads from a cache that its watch updates.
     until(lambda: nodes("a", "leader") == "b", "the new leader")

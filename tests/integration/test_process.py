@@ -151,7 +151,7 @@ def test_sigterm_transfers_leadership_and_completes_in_flight_requests(
     time.sleep(1)
     assert leader.stop() == 0
     leaders = {each.leader_name() for each in others}
-    assert leaders < {each.name for each in others}, "handed over before it ended"
+    assert leaders < {each.name for each in others}, "leadership was transferred"
 
     def are_written_to() -> bool:
         taken = [name for name, _, status in results if status == 201]

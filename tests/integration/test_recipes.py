@@ -92,7 +92,7 @@ def test_lock_passes_to_next_waiter_on_release_or_expiry(server):
         died = next_held.when_lost()
         await second.close()
         last = await later
-        assert died.called, "the holder was told before the next one had it"
+        assert died.called, "the holder was notified before the lock passed on"
         assert last.token > next_held.token
         # A holder whose key is deleted is notified.
         (node,) = await first.ls("/locks/a")
@@ -127,7 +127,7 @@ def test_queue_delivers_in_order_and_redelivers_after_worker_loss(server):
         died = claimed.when_lost()
         await second.close()
         again = await waiting
-        assert died.called, "its holder was told before another one had it"
+        assert died.called, "the holder was notified before the lock passed on"
         assert (again.item.text, again.item.attempts) == ("a", 2)
         assert again.token > claimed.token
         await again.release()

@@ -183,7 +183,7 @@ def test_documented_backup_restore_move_and_quorum_recovery_work(operator):
     forced = page.start("--force-new-cluster")
     assert forced.output().count(FORCE) == 6
     new_index, restored = content(operator, "12379")
-    assert restored.items() <= nodes.items(), "every index is what it was"
+    assert restored.items() <= nodes.items(), "all indexes are preserved"
     queue = {node["value"] for key, node in restored.items() if "/queue/" in key}
     assert set(before) <= queue
     assert "/soon" in restored

@@ -166,7 +166,7 @@ def test_topic_retains_recent_messages_and_reports_missed_ones(server):
         assert isinstance(missed, Missed)
         kept = [await late.next() for _ in range(20)]
         oldest = offsets.index(missed.before)
-        assert 20 <= len(offsets[oldest:]) <= 22, "a tenth more than are kept"
+        assert 20 <= len(offsets[oldest:]) <= 22, "at most 10% above the limit"
         assert [each.offset for each in kept] == offsets[oldest : oldest + 20]
         assert missed.after == first.offset
         await late.done(kept[-1])

@@ -136,7 +136,7 @@ def test_duplicate_or_wrong_final_list_is_detected(builder):
     assert converged(builder.record, "each")
     builder.found("a", "leaves")
     builder.list("b", "b")
-    assert builder.lists() == [], "it is right until the first one leaves"
+    assert builder.lists() == [], "the list is valid until an instance leaves"
     builder.list("b", "b")
     assert "told twice" in builder.lists()[0]
     other = SubscriberLogBuilder("a")

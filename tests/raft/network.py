@@ -144,7 +144,7 @@ class Member:
         iterations = 0
         while self.up and self.raft.has_ready():
             iterations += 1
-            assert iterations < 1000, "the core never comes to rest"
+            assert iterations < 1000, "the Raft core never becomes idle"
             ready = self.raft.ready()
             self.network.send(ready.messages)
             self.notices += ready.notices
@@ -163,7 +163,7 @@ class Member:
             if ready.committed:
                 self.raft.applied(ready.committed[-1].index)
             for read in ready.reads:
-                assert read.context not in self.reads, "a read was answered twice"
+                assert read.context not in self.reads, "a read was confirmed twice"
                 self.reads[read.context] = read.index
             self.dropped += ready.dropped_reads
             if self.saving is not None and self.saves_at_once:
@@ -337,7 +337,7 @@ class Network:
         """Deliver messages in order until none are in flight."""
         while self.inflight:
             limit -= 1
-            assert limit, "the network does not come to rest"
+            assert limit, "the network never becomes idle"
             self.hand_over(self.inflight.pop(0))
             self.check_leaders()
 

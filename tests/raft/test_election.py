@@ -54,7 +54,7 @@ def test_term_and_vote_fsynced_before_vote_reply():  # R02
     member = start_lone_member(term=1)
     member.saves_at_once = False
     member.step(vote_request(2))
-    assert take_sent(member) == [], "a vote left before it was durable"
+    assert take_sent(member) == [], "a vote was sent before it was durable"
     assert member.saving.hard_state == HardState(2, 2, 0)
     member.crash()
     member.start()
@@ -96,7 +96,7 @@ def test_candidate_requests_votes_only_after_its_own_vote_is_durable():
     member.saves_at_once = False
     time_out(member)
     member.step(VoteResponse(1, 2, 1, True, False))
-    assert member.raft.role is Role.CANDIDATE, "it counted a vote it might forget"
+    assert member.raft.role is Role.CANDIDATE, "a vote counted before it was durable"
     member.saved()
     assert member.raft.role is Role.LEADER
     assert {m.to for m in take_sent(member, RequestVote)} == {2, 3}
@@ -145,7 +145,7 @@ def test_votes_counted_once_and_only_for_this_term():  # R11
     assert member.raft.role is Role.CANDIDATE, "votes of an earlier term were counted"
     for other in (6, 7, 8):
         member.step(VoteResponse(1, other, term, True, False))
-    assert member.raft.role is Role.CANDIDATE, "strangers were counted"
+    assert member.raft.role is Role.CANDIDATE, "non-members were counted"
     for other in (3, 4):
         member.step(VoteResponse(1, other, term, True, True))
     assert member.raft.role is Role.CANDIDATE, "pre-votes were counted as votes"
@@ -220,7 +220,7 @@ def test_prevote_isolated_node_keeps_term():  # R13, thesis 9.6
     assert network[3].raft.term == term
     network.heal()
     network.tick(count=30)
-    assert leader.raft.role is Role.LEADER, "its return made the leader step down"
+    assert leader.raft.role is Role.LEADER, "the rejoining member deposed the leader"
     assert {member.raft.term for member in network} == {term}
     assert network[3].raft.leader == 1
 
@@ -260,9 +260,7 @@ def test_follower_with_an_active_leader_ignores_vote_requests():  # R15, thesis 
         assert take_sent(member) == []
         assert member.raft.term == 1
         member.step(vote_request(2, (7, 7), sender=3, transfer=True))
-        assert take_vote_response(member).granted, (
-            "a leadership transfer is let through"
-        )
+        assert take_vote_response(member).granted, "a leadership transfer is allowed"
     member = start_lone_member(term=1)
     make_follower(member, 2, term=1)
     member.tick(10)
@@ -329,12 +327,12 @@ def test_election_timer_reset_rules():  # R17
         member.step(message)
         return member.state.election_elapsed
 
-    assert elapsed_after(vote_request(3, (1, 2))) == 0, "a vote that we gave"
-    assert elapsed_after(vote_request(3, (1, 1))) == 7, "a vote that we refused"
+    assert elapsed_after(vote_request(3, (1, 2))) == 0, "a granted vote"
+    assert elapsed_after(vote_request(3, (1, 1))) == 7, "a denied vote"
     assert elapsed_after(vote_request(3, (1, 2), pre=True)) == 7, "a pre-vote"
     assert elapsed_after(Heartbeat(1, 2, 2, 0, 1)) == 0, "a valid leader"
-    assert elapsed_after(Heartbeat(1, 2, 1, 0, 1)) == 7, "a leader of the past"
-    assert elapsed_after(AppendEntries(1, 2, 2, 9, 2, (), 0)) == 0, "though refused"
+    assert elapsed_after(Heartbeat(1, 2, 1, 0, 1)) == 7, "a stale leader"
+    assert elapsed_after(AppendEntries(1, 2, 2, 9, 2, (), 0)) == 0, "a rejected append"
     assert elapsed_after(AppendResponse(1, 2, 5, 0, True, 0, 0)) == 7, "a later term"
     meta = SnapshotMeta(9, 2, configuration(1, 2, 3))
     assert elapsed_after(InstallSnapshot(1, 2, 2, meta)) == 0
@@ -346,7 +344,7 @@ def test_split_vote_resolves_randomized_timeout():  # R18, raft paper 5.2
     for _ in range(60):
         drawn.append(member.state.election_timeout)
         time_out(member)
-    assert set(drawn) == set(range(10, 20)), "not the whole of [n, 2n) is used"
+    assert set(drawn) == set(range(10, 20)), "timeouts do not cover [n, 2n)"
     # All members time out together. Their next timeouts differ, so one of them wins.
     network = Network([1, 2, 3])
     for member in network:
@@ -467,7 +465,7 @@ def test_non_voter_never_campaigns():
         make_follower(member, 2, term=1)
         member.tick(100)
         assert member.raft.role is Role.FOLLOWER
-        assert member.raft.leader == 0, "it still believes in a leader long gone"
+        assert member.raft.leader == 0, "it still follows a stale leader"
         assert take_sent(member) == []
 
 
@@ -545,7 +543,7 @@ def test_implausibly_high_term_is_not_adopted(message):
     (notice,) = [item for item in member.notices if item.kind == "term_rejected"]
     assert dict(notice.fields).items() >= {"sender": "2", "term": FAR}.items()
     member.step(message._replace(term=FAR - 1))
-    assert member.raft.term in {FAR - 1, FAR}, "as far as that it may well go"
+    assert member.raft.term in {FAR - 1, FAR}, "the term may rise this far"
 
 
 def test_member_at_term_zero_accepts_terms_up_to_the_initial_limit():

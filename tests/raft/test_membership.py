@@ -114,7 +114,7 @@ def test_one_config_change_in_flight():  # M02, thesis 4.1
     )
     member.process_ready()
     member.step(Propose(1, 2, 0, two))
-    assert member.log.last == last + 1, "one of two in the same message"
+    assert member.log.last == last + 1, "only one of two changes is appended"
 
 
 def test_follower_rejects_a_change_while_another_is_pending():  # M02
@@ -168,7 +168,7 @@ def test_remove_leader_commits_then_steps_down():  # M05, thesis 4.2.2
     member = make_ready_leader(voters=(1, 2, 3, 4))
     term = member.raft.term
     assert member.change(ChangeKind.REMOVE, 1) is None
-    assert not member.propose(b"x"), "something after its own removal"
+    assert not member.propose(b"x"), "accepted a proposal after its own removal"
     assert member.change(ChangeKind.REMOVE, 2) is ChangeRejection.PENDING
     last = member.log.last
     ack(member, 2)
@@ -176,12 +176,12 @@ def test_remove_leader_commits_then_steps_down():  # M05, thesis 4.2.2
     ack(member, 3)
     assert member.raft.commit == last
     assert member.state.configuration == configuration(2, 3, 4)
-    assert member.raft.role is Role.LEADER, "gone before anybody knew"
+    assert member.raft.role is Role.LEADER, "it stepped down too early"
     assert member.change(ChangeKind.REMOVE, 2) is ChangeRejection.TRANSFERRING
     # A majority of 2, 3 and 4 must persist the commit. Member 1 does not count.
     for other in (2, 3, 4):
         member.step(HeartbeatResponse(1, other, term, member.state.round, last - 1))
-    assert member.raft.role is Role.LEADER, "a power cut would have made them forget"
+    assert member.raft.role is Role.LEADER, "the commit is not durable yet"
     member.step(HeartbeatResponse(1, 2, term, 0, last))
     assert member.raft.role is Role.LEADER, "it counted itself"
     member.step(HeartbeatResponse(1, 3, term, 0, last))
@@ -225,9 +225,9 @@ def check_removal_from_two_member_cluster():
     network.settle()
     network.tick(1, count=3)
     at = leader.log.last
-    assert leader.raft.commit == at, "both have it"
+    assert leader.raft.commit == at, "both members have the entry"
     assert leader.state.configuration == configuration(1, 2)
-    assert network[2].raft.commit == at - 1, "it was told"
+    assert network[2].raft.commit == at - 1, "it has not learned of the commit"
     assert network[2].state.configuration == configuration(1, 2)
     leader.saving = None
     leader.saves_at_once = True
@@ -317,7 +317,7 @@ def check_heartbeat_response_with_slow_disk():
     assert member.state.configuration == configuration(1, 2, 3)
     member.saved()
     assert HeartbeatResponse(2, 1, 1, 0, 2) in take_sent(member), (
-        "the news is said at once"
+        "the commit is reported immediately"
     )
     assert member.state.configuration == configuration(1, 2)
 
@@ -347,7 +347,7 @@ def test_all_members_learn_that_a_change_is_established():
     network[2].saved()
     network.settle()
     assert leader.state.configuration == configuration(1, 2, 3)
-    assert not leader.raft.is_established, "only its own disk knows"
+    assert not leader.raft.is_established, "it is durable only on the leader"
     while network[2].saving:
         network[2].saved()
         network.settle()
@@ -598,11 +598,11 @@ def test_change_is_rejected_if_it_would_lose_quorum():
     network[5].crash()
     network.tick(count=30)
     assert leader.change(ChangeKind.ADD_VOTER, 6) is ChangeRejection.UNHEALTHY
-    assert leader.change(ChangeKind.ADD_LEARNER, 6) is None, "it costs nobody anything"
+    assert leader.change(ChangeKind.ADD_LEARNER, 6) is None, "quorum is unaffected"
     network.settle()
     network.add(6)
     network.tick(count=30)
-    assert leader.change(ChangeKind.ADD_VOTER, 6) is None, "it is there and has it all"
+    assert leader.change(ChangeKind.ADD_VOTER, 6) is None, "it has caught up"
     network.settle()
     assert leader.change(ChangeKind.REMOVE, 4) is None
     loose = start_lone_member(strict_reconfig=False)
@@ -734,20 +734,20 @@ def test_learner_promotion_requires_caught_up():  # M15
 def test_learner_is_promotable_once_its_lag_is_small():  # M15
     lag = membership.LAG_MAX
     member = make_ready_leader(voters=(1, 2), learners=(3,))
-    assert member.raft.promotable({3: 0}) == 0, "nothing was heard of it"
+    assert member.raft.promotable({3: 0}) == 0, "it has never responded"
     member.propose(*[b""] * (lag + 5))
     ack(member, 2)
     ack(member, 3, index=4)
-    assert member.raft.promotable({3: 0}) == 0, "it lacks too much"
+    assert member.raft.promotable({3: 0}) == 0, "it lags too far behind"
     ack(member, 3, index=member.raft.commit - lag)
     assert member.raft.promotable({3: 0}) == 3
-    assert member.raft.promotable({4: 0}) == 0, "no learner"
+    assert member.raft.promotable({4: 0}) == 0, "it is not a learner"
     member.raft.report_unreachable(3)
-    assert member.raft.promotable({3: 0}) == 0, "it may be gone"
+    assert member.raft.promotable({3: 0}) == 0, "it may be down"
     ack(member, 3)
     assert member.raft.promotable({3: 0}) == 3
     assert member.change(ChangeKind.UPDATE, 2) is None
-    assert member.raft.promotable({3: 0}) == 0, "another change is on its way"
+    assert member.raft.promotable({3: 0}) == 0, "another change is pending"
     ack(member, 2, 3)
     assert member.change(ChangeKind.ADD_VOTER, 3) is None
     ack(member, 2, 3)
@@ -761,14 +761,14 @@ def test_leader_outside_a_stale_configuration_is_considered_plausible():
     assert newcomer.raft.may_be_led_by(9)
     make_follower(newcomer, leader=9)
     assert newcomer.raft.may_be_led_by(9)
-    assert not newcomer.raft.may_be_led_by(8), "the leader will say who that is"
+    assert not newcomer.raft.may_be_led_by(8), "the leader is already known"
     member = start_lone_member((1, 1), commit=2)
     assert member.raft.may_be_led_by(9)
     member.applies_at_once = False
     member.state.commit += 1
-    assert not member.raft.may_be_led_by(9), "it may be in what is not applied yet"
+    assert not member.raft.may_be_led_by(9), "an unapplied entry may change this"
     alone = start_lone_member(voters=(1,))
-    assert not alone.raft.may_be_led_by(9), "nobody else leads it"
+    assert not alone.raft.may_be_led_by(9), "a sole voter has no other leader"
 
 
 def test_a_leader_that_becomes_a_learner_steps_down():
@@ -813,7 +813,7 @@ def test_learner_that_lost_its_log_is_replicated_to_again(compacted):
     network[4].disk = Disk()
     for _ in range(2):  # Once per lost message.
         leader.raft.report_unreachable(4)
-    assert leader.raft.promotable({4: 0}) == 0, "it may have nothing"
+    assert leader.raft.promotable({4: 0}) == 0, "its log may be empty"
     network[4].start()
     network.tick(count=5)
     assert network[4].applied == leader.applied

@@ -43,10 +43,10 @@ def test_read_index_waits_for_first_commit_of_term():  # R20
     assert member.read(7)
     member.tick()
     ack_heartbeat(member, 2, 3)
-    assert member.reads == {}, "answered before an entry of its term is committed"
+    assert member.reads == {}, "confirmed before the term's first commit"
     ack(member, 2)
     ack_heartbeat(member, 2, number=1)
-    assert member.reads == {}, "answered by a round from before it was allowed"
+    assert member.reads == {}, "confirmed by an earlier heartbeat round"
     ack_heartbeat(member, 2)
     assert member.reads == {7: 3}
 
@@ -58,7 +58,7 @@ def test_read_index_needs_quorum_after_arrival():  # R21
     member.read(7)
     assert member.state.round == before + 1, "no round was started for it"
     ack_heartbeat(member, 2, 3, number=before)
-    assert member.reads == {}, "an answer to a heartbeat sent before the read counted"
+    assert member.reads == {}, "confirmed by a heartbeat sent before the read"
     ack_heartbeat(member, 9, 2, number=before)
     assert member.reads == {}
     ack_heartbeat(member, 2)
@@ -104,7 +104,7 @@ def test_read_index_retry_takes_new_index():  # R22
     member.read(1)
     member.propose(b"x")
     ack(member, 2, 3)
-    assert member.read(2), "the asker's second attempt, with a context of its own"
+    assert member.read(2), "a retry has its own context"
     ack_heartbeat(member, 2)
     ack_heartbeat(member, 2)
     assert member.reads == {1: 1, 2: 2}
@@ -138,7 +138,7 @@ def test_read_index_dropped_on_leader_change():  # R23
     ack_heartbeat(member, 2, 3)
     member.tick()
     ack_heartbeat(member, 2, 3)
-    assert member.reads == {}, "a read of an earlier leadership was answered"
+    assert member.reads == {}, "a read from an earlier term was confirmed"
     assert take_sent(member, ReadIndexResponse) == []
 
 
@@ -162,7 +162,7 @@ def test_read_waits_for_apply():  # R24
     network.settle()
     assert follower.reads == {7: leader.raft.commit}
     assert follower.raft.applied_index < follower.reads[7], (
-        "the index promises more than this follower has; its owner must wait"
+        "the follower must wait until the read index is applied"
     )
     network.heal()
     network.tick(count=4)

@@ -74,9 +74,7 @@ def test_append_fsynced_before_ack():  # R04, raft paper figure 2
     assert take_sent(member) == []
     assert len(member.saving.entries) == 2
     member.step(append((2, 1), 1))
-    assert take_sent(member) == [], (
-        "answered while the entries are not even on their way"
-    )
+    assert take_sent(member) == [], "acknowledged before the entries were saved"
     member.saved()
     assert [a.index for a in take_sent(member)] == [2]
     member.saved()
@@ -91,7 +89,7 @@ def test_leader_counts_itself_only_when_durable():  # R05, thesis 10.2.1
     ack(member, 2)
     at = member.raft.commit
     member.propose(b"x")
-    assert take_sent(member, AppendEntries), "sent while its own disk is working"
+    assert take_sent(member, AppendEntries), "sent during the leader's own WAL write"
     ack(member, 2)
     assert member.raft.commit == at
     member.saved()
@@ -119,7 +117,7 @@ def test_leader_does_not_count_replaced_entries_as_durable():  # R05
     assert member.log.last == 2
     # The earlier write completes, but does not cover the replacement.
     member.saved()
-    assert member.log.stable == 1, "the new entry was taken for durable"
+    assert member.log.stable == 1, "the new entry counted as durable"
     member.saved()
     assert member.log.stable == 2
 
@@ -182,7 +180,7 @@ def test_log_is_truncated_exactly_at_the_first_conflict():
 def test_never_truncate_below_commit():  # R09
     member = start_lone_member((1, 1, 2), commit=3)
     member.step(append((1, 1), 3, term=3))
-    assert terms_of(member) == [1, 1, 2], "what is committed stays"
+    assert terms_of(member) == [1, 1, 2], "committed entries are kept"
     assert take_sent(member, AppendResponse)[-1].index == 3
     for index, why in ((2, "committed"), (3, "committed")):
         with pytest.raises(InvariantViolated, match=why):
@@ -225,7 +223,7 @@ def test_commit_index_is_persisted_only_with_the_next_entry():
     persists = member.persists
     member.step(Heartbeat(1, 2, 1, 2, 1))
     assert member.raft.commit == 2
-    assert member.persists == persists, "a sync for a commit index alone"
+    assert member.persists == persists, "an fsync for only a commit index"
     member.step(append((2, 1), 1, commit=2))
     assert member.disk.hard_state == HardState(1, 0, 2)
 
@@ -410,7 +408,7 @@ def test_unreachable_follower_is_probed_when_it_responds():  # R29
     member.raft.report_unreachable(2)
     member.raft.report_unreachable(99)
     member.propose(b"x")
-    assert appends_to(member, 2) == [], "sent into the void again"
+    assert appends_to(member, 2) == [], "resent to an unreachable follower"
     member.tick()
     take_sent(member)
     member.step(HeartbeatResponse(1, 2, member.raft.term, 2))
@@ -448,7 +446,7 @@ def test_stale_append_rejection_is_ignored():
     member = start_lone_member((1, 1, 1))
     make_leader(member)
     member.step(AppendResponse(1, 2, member.raft.term, 2, True, 1, 1))
-    assert appends_to(member, 2) == [], "not the refusal of the probe that is out"
+    assert appends_to(member, 2) == [], "a stale rejection caused a probe"
     member.step(AppendResponse(1, 2, member.raft.term, 3, True, 1, 1))
     (probe,) = appends_to(member, 2)
     assert probe.prev_index == 1
@@ -483,7 +481,7 @@ def test_lost_append_response_is_recovered_after_a_heartbeat():  # R29
     leader.propose(b"x")
     network.settle()
     network.heal()
-    assert network[3].raft.commit == leader.log.last, "it was told the commit index"
+    assert network[3].raft.commit == leader.log.last, "it received the commit index"
     assert progress_of(leader, 3).match < leader.log.last
     network.tick(count=4)
     assert progress_of(leader, 3).match == leader.log.last
@@ -499,7 +497,7 @@ def test_slow_disk_does_not_stop_a_leaders_heartbeats():
     assert {m.to for m in take_sent(member, Heartbeat)} == {2, 3}
     assert len(member.saving.entries) == 1
     member.saved()
-    assert len(member.saving.entries) == 1, "what gathered goes in one save"
+    assert len(member.saving.entries) == 1, "pending entries share one save"
 
 
 def test_uncommitted_log_bounded_while_partitioned():  # R28
@@ -515,7 +513,7 @@ def test_uncommitted_log_bounded_while_partitioned():  # R28
     assert member.has_notice("proposals_dropped")
     assert member.log.last == 1 + taken
     ack(member, 2)
-    assert member.propose(b"x" * 2000), "one alone may be larger"
+    assert member.propose(b"x" * 2000), "a single entry may exceed the limit"
 
 
 # -- Forwarded proposals ---------------------------------------------------------------
@@ -523,7 +521,7 @@ def test_uncommitted_log_bounded_while_partitioned():  # R28
 
 def test_forwarded_write_never_proposed_twice():  # R26
     member = start_lone_member(term=1)
-    assert not member.propose(b"x"), "nobody to send it to"
+    assert not member.propose(b"x"), "there is no leader to forward to"
     make_follower(member, 2, term=1)
     assert member.propose(b"x", b"y")
     forwarded = Propose(2, 1, 0, ((EntryKind.NORMAL, b"x"), (EntryKind.NORMAL, b"y")))
@@ -663,7 +661,7 @@ def test_follower_is_probed_after_a_snapshot_transfer(ok):
     member.raft.report_snapshot(3, ok)
     member.process_ready()
     assert progress_of(member, 2).state is ProgressState.PROBE
-    assert take_sent(member) == [], "not before it is heard from"
+    assert take_sent(member) == [], "the follower has not responded yet"
     sent = exchange_heartbeats(member, 2, 3)
     if ok:
         probes = [m for m in sent if isinstance(m, AppendEntries) and m.to == 2]
@@ -750,7 +748,7 @@ def test_a_member_neither_applies_nor_campaigns_during_a_restore():
     member = start_lone_member((1,))
     raft = member.raft
     raft.step(InstallSnapshot(1, 2, 1, meta(9, 1)))
-    assert raft.incoming == meta(9, 1), "the next save names it"
+    assert raft.incoming == meta(9, 1), "the next save includes the snapshot"
     ready = raft.ready()
     assert raft.incoming is None
     assert raft.applied_index == 0

@@ -95,7 +95,7 @@ def test_leader_transfer_a_second_one_replaces_the_first():  # M16
     member.propose(b"x")
     member.transfer(2)
     member.tick(5)
-    assert member.transfer(2), "the same again changes nothing"
+    assert member.transfer(2), "a repeated request has no effect"
     assert member.state.transfer_elapsed == 5
     member.transfer(3)
     assert member.state.transfer_elapsed == 0

@@ -29,7 +29,7 @@ def test_bit_flip_in_memory_stops_the_member_permanently(which):
     machine.storage_may_fail = True
     world.cluster.kill(machine)
     world.run(10.0)
-    assert machine.run is None or not machine.run.ready, "it starts again and again"
+    assert machine.run is None or not machine.run.ready, "the member keeps restarting"
     rest = world.lead()
     world.put(rest, "/after", "it")
     assert world.read(rest, "/k7").node.value == "7"

@@ -351,7 +351,7 @@ def test_forced_cluster_never_follows_a_leader_of_the_old_cluster():
         new.run(0.1)
         leaders.add(run.raft.leader)
     assert leaders == {0}
-    assert old.cluster.leader() is stranger, "its higher term is not heard there"
+    assert old.cluster.leader() is stranger, "its higher term has no effect"
     counted = {
         progress.member_id: progress.match
         for progress in stranger.raft.status().progress

@@ -228,7 +228,7 @@ def run(cluster, seed, **retention):
         listener.subscription.close()
     for listener in listening:
         cluster.result_of(listener, seconds=200)
-    assert len(publisher.at) > 20, "hardly anything was said"
+    assert len(publisher.at) > 20, "too few messages were published"
     return publisher, awake, dozing
 
 

@@ -31,8 +31,8 @@ class World:
         """Run until ``condition`` returns a true value, and return that value."""
         until = self.timeline.now + seconds
         while not (value := condition()):
-            assert self.timeline.now < until, "it never happened"
-            assert self.timeline.step(until), "nothing more happens"
+            assert self.timeline.now < until, "timed out waiting for the condition"
+            assert self.timeline.step(until), "the simulation has no more events"
             if self.cluster.problems:
                 raise self.cluster.problems[0]
         return value

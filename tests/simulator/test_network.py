@@ -184,7 +184,7 @@ def test_member_can_respond_over_an_inbound_connection(world):
     world.one.transport.set_peers({3: (url(3),)})
     newcomer.transport.send([answer])
     world.timeline.run(1)
-    assert world.one.recorded == [], "it lets nobody in whom it does not know"
+    assert world.one.recorded == [], "unknown members are rejected"
     newcomer.strangers = True
     newcomer.transport.send([answer])
     world.one.transport.send([beat(2, to=3)])
@@ -198,7 +198,7 @@ def test_member_is_reachable_only_at_its_current_address(world):
     world.beat(1)
     assert world.one.transport.connected() == frozenset()
     world.timeline.run(1)
-    assert world.two.recorded == [beat(1)], "it has reached us, and is answered"
+    assert world.two.recorded == [beat(1)], "the inbound connection is used"
     world.two.transport.set_peers({1: ("http://wrong:2380",)})
     world.beat(2)
     world.timeline.run(2)

@@ -78,4 +78,4 @@ def test_collection_is_forced_after_much_cpu_time_without_one(monkeypatch):
     assert collected_after(WORK_SECONDS, by_itself=1) == []
     assert collected_after(WORK_SECONDS, by_itself=0) == [1]
     counts[2] += 1
-    assert collected_after(WORK_SECONDS) == [2], "else cycles that live long would stay"
+    assert collected_after(WORK_SECONDS) == [2], "long-lived cycles need a collection"

@@ -96,7 +96,7 @@ def run_command(context: Context, run=None, **others) -> CommandResult:
         failure = error if isinstance(error, CommandError) else to_command_error(error)
         status, message, hint = failure.status, f"{failure.text}\n", failure.hint
     out, err = (item.getvalue() for item in context.streams[1:])
-    assert not context.transport.responses, "nobody asked for the rest"
+    assert not context.transport.responses, "some responses were not requested"
     return CommandResult(status, out, err + message, context.transport.sent, hint)
 
 

@@ -209,7 +209,7 @@ def test_leader_that_cannot_renew_stops_before_its_key_expires(world):
     assert world.log_lines_with("lost leadership: the TTL could not be renewed in time")
     world.cut = False
     world.run(30)
-    assert len(first.running) == 1, "it stands again"
+    assert len(first.running) == 1, "it campaigns again"
 
 
 def test_watchdog_kills_slow_leader_before_successor_starts(world):
@@ -222,8 +222,8 @@ def test_watchdog_kills_slow_leader_before_successor_starts(world):
         ended = first.until
         world.run(0.1)
         assert ended is None or world.inside.clock.seconds() <= 40
-    assert first.running, "it still works"
-    assert first.until <= world.inside.clock.seconds() - 0.5, "the guard has ended it"
+    assert first.running, "the service is still running"
+    assert first.until <= world.inside.clock.seconds() - 0.5, "the watchdog fired"
     first.client.refresh = kept
 
 
@@ -244,9 +244,7 @@ def test_blocked_reactor_does_not_extend_watchdog_deadline(world):
     assert first.until <= clock.seconds() + 3
     clock.advance(2.9)  # in one jump, so overdue timers all fire now
     assert world.log_lines_with("lost leadership: ")
-    assert first.until <= created + 19, (
-        "a quarter of the margin before the key runs out"
-    )
+    assert first.until <= created + 19, "a quarter of the margin before the key expires"
 
 
 def test_leader_whose_key_is_deleted_stops_and_campaigns_again(world):
@@ -303,7 +301,7 @@ def test_failed_service_start_releases_leadership(world):
     second = Candidate(world, "b").start()
     assert len(second.running) == 1
     world.run(RETRY_SECONDS)
-    assert len(world.keys()) == 2, "it stands again"
+    assert len(world.keys()) == 2, "it campaigns again"
 
 
 def test_service_start_and_stop_exceptions_are_logged(world, logged_failures):
@@ -335,7 +333,7 @@ def test_system_exit_during_service_start_releases_leadership(world):
     first.start_problem = None
     second.service.stopService()
     world.run(RETRY_SECONDS + 1)
-    assert len(first.running) == 1, "it stood again"
+    assert len(first.running) == 1, "it campaigned again"
 
 
 def test_unexpected_error_is_logged_and_campaign_restarts(world, logged_failures):

@@ -304,7 +304,7 @@ def test_request_counts_as_in_flight_until_its_body_is_complete(
     assert texts == ["all of it"]
     request_service(agent)
     assert network.hosts[:3] == ["w1", "w2", "w1"]
-    assert network.hosts[3] == "w2", "one answer is complete"
+    assert network.hosts[3] == "w2", "one response is complete"
     assert kept.code == 200
 
 

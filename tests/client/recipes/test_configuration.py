@@ -199,7 +199,7 @@ def test_changes_missed_with_lost_history_are_applied_together(cluster, client):
         (2000, ("a", 1, 5), ("b", 2, Absent.ABSENT), ("c", Absent.ABSENT, 6))
     ]
     assert dict(config) == {"a": 5, "c": 6}
-    assert len(reported) == 1, "what is known to be bad is not news"
+    assert len(reported) == 1, "an invalid value is reported only once"
 
 
 def test_config_keeps_its_values_and_ages_during_an_outage(cluster, client):

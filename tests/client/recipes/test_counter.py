@@ -137,7 +137,7 @@ def test_addition_is_recognized_after_later_additions_by_others(cluster, counter
     cluster.last.drop_connection()
     respond_to_read(cluster, "4 4 u1 x y", index=10)
     respond_to_read(cluster, "4 4 u1 x y", index=10)
-    assert result(adding) == 2, "the number just after it"
+    assert result(adding) == 2, "the value right after this addition"
 
 
 def test_addition_that_certainly_failed_is_retried(cluster, counter):

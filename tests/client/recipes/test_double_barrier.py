@@ -93,7 +93,7 @@ def test_earlier_client_enters_when_the_round_starts(cluster, barrier):
     accept_creation(cluster, 7)
     respond_with_listing(cluster, participant_node(7, "u1"))
     send_event(cluster, "create", participant_node(51), 51)
-    assert cluster.last.method == "PUT", "he sees it himself"
+    assert cluster.last.method == "PUT", "the client starts the round itself"
     cluster.last.reply_with(412, error_body(105))
     send_event(cluster, "create", round_of("07", "51", index=52), 52)
     assert result(entering).round == 52
@@ -124,7 +124,7 @@ def test_extra_client_waits_for_the_next_round(cluster, barrier):
     )
     send_event(cluster, "create", participant_node(51), 51)
     send_event(cluster, "delete", participant_node(5), 52)
-    assert is_pending(entering), "one of the last round is there yet"
+    assert is_pending(entering), "a participant of the last round remains"
     send_event(cluster, "expire", participant_node(6), 53)
     assert (cluster.last.method, cluster.last.target) == ("PUT", "/v2/keys/meet/round")
     assert cluster.last.body == b"value=u2+07+51&prevIndex=40"
@@ -154,7 +154,7 @@ def test_leave_completes_when_all_participant_keys_are_gone(cluster, barrier):
     send_event(cluster, "create", participant_node(61), 61)
     assert is_pending(leaving)
     send_event(cluster, "expire", participant_node(6), 62)
-    assert result(leaving) is None, "those of the next round do not matter"
+    assert result(leaving) is None, "the next round is ignored"
     assert not cluster.clock.getDelayedCalls()
 
 

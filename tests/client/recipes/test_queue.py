@@ -138,7 +138,7 @@ def test_put_is_recognized_after_a_lost_response(cluster, queue):
         file("items/08", "1 9 u1 sweep", 8),
     ]
     respond_with_listing(cluster, items=items)
-    assert result(putting) == "08", "though somebody has claimed it already"
+    assert result(putting) == "08", "although the item is already claimed"
 
 
 def test_put_is_recognized_even_if_its_item_has_already_failed(cluster, queue):
@@ -154,7 +154,7 @@ def test_put_that_cannot_be_found_raises_outcome_unknown(cluster, queue):
     respond_with_listing(cluster, items=[file("items/07", "0 0 other sweep", 7)])
     with pytest.raises(OutcomeUnknown):
         result(putting)
-    assert len(cluster.requests) == 2, "and it is not put again"
+    assert len(cluster.requests) == 2, "the item is not put again"
 
 
 def test_put_lookup_is_retried_for_retry_seconds(cluster, make):
@@ -503,7 +503,7 @@ def test_done_is_not_retried_after_a_malformed_response(cluster, queue):
     cluster.last.reply_with(200, b"hello")
     with pytest.raises(BadResponse):
         result(finishing)
-    assert claim.is_held, "it may be tried again"
+    assert claim.is_held, "the call may be retried"
 
 
 def test_claim_is_renewed_and_its_loss_is_reported(cluster, queue):

@@ -403,7 +403,7 @@ def test_instance_list_reports_its_age(cluster):
     cluster.clock.advance(5)
     assert "waitIndex=51" in cluster.last.target
     send_event(cluster, "create", node("w2", 51), 51)
-    assert instances.age_seconds == 175, "it may have been told late"
+    assert instances.age_seconds == 175, "the event may have been delayed"
     cluster.last.send_headers(200)
     cluster.clock.advance(20)
     cluster.last.reply_with(200, {"health": "true"})

@@ -39,7 +39,7 @@ class BoltReader:
             self.buckets[name] = dict(items)
             assert len(self.buckets[name]) == len(items)
         assert list(self.buckets) == sorted(self.buckets)
-        assert self._seen == set(range(pages)), "each page belongs to something"
+        assert self._seen == set(range(pages)), "a page is unreachable"
 
     def _meta(self, number: int) -> tuple[int, ...]:
         assert self._page_header(number)[0] == 4
@@ -55,7 +55,7 @@ class BoltReader:
         own, flags, count, more = struct.unpack_from("<QHHI", self._data, number * PAGE)
         assert own == number
         pages = set(range(number, number + more + 1))
-        assert not pages & self._seen, "a page that belongs to two"
+        assert not pages & self._seen, "a page has two parents"
         self._seen |= pages
         return flags, count
 

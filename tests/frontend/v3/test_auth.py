@@ -308,7 +308,7 @@ def test_correct_password_is_cached_after_one_bcrypt_check(cluster):
     assert len(checks) == 3
     for user in ("root", "ann", "root"):
         assert cluster.sign_in(user).token
-    assert len(checks) == 4, "the last two are remembered"
+    assert len(checks) == 4, "the last two passwords are cached"
 
 
 def test_password_is_checked_against_linearizable_state(cluster):
@@ -458,7 +458,7 @@ def test_watcher_is_canceled_when_its_user_loses_permission(cluster):
     cluster.become("root")
     cluster.put(b"/w/1")
     cluster.v3.publish()
-    assert len(outlet.responses[2].events) == 1, "a new password ends nothing"
+    assert len(outlet.responses[2].events) == 1, "a new password keeps the watch open"
     revoke = pb.AuthUserRevokeRoleRequest(name="ann", role="web")
     cluster.v3.accounts.change("user_revoke_role", revoke)
     cluster.put(b"/w/1")

@@ -73,7 +73,7 @@ def test_revision_mode_retains_the_configured_number_of_revisions(make):
     for revision in (50, 150, 150, 170):
         store.revision = revision
         clock.advance(300)
-    assert member.compactions == [50, 70], "and nothing is asked for twice"
+    assert member.compactions == [50, 70], "no revision is compacted twice"
 
 
 def test_only_the_leader_compacts_and_it_retries_after_a_failure(make):

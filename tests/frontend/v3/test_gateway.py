@@ -452,7 +452,7 @@ def test_each_response_of_a_stream_is_a_line_and_a_chunk(port, streams):
         pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"a")),
         "half closed",
     ]
-    assert not client.output, "the head leaves with the first response"
+    assert not client.output, "headers are sent with the first response"
     stream.outlet.send(pb.WatchResponse(created=True).SerializeToString())
     assert chunks(client.output) == [b'{"result":{"created":true}}\n']
     stream.outlet.send(pb.WatchResponse(watch_id=1).SerializeToString())
@@ -599,7 +599,7 @@ def test_very_large_stream_response_is_chunked_with_backpressure(
     stream.outlet.send(pb.WatchResponse(events=events).SerializeToString())
     port.settle()
     output = client.output
-    assert len(output) < 200_000, "the rest waits until it reads"
+    assert len(output) < 200_000, "the rest waits until the client reads"
     port.clock.advance(1)
     assert port.admission.ledger.used_bytes > 1_000_000
     while stream.outlet.blocked:

@@ -130,7 +130,7 @@ def test_a_client_without_a_lease_is_granted_one(calls):
 def test_lock_waits_only_for_older_keys_under_its_own_prefix(calls):
     calls.lock(7, b"a/b")
     assert calls.lock(7, b"b").result
-    assert calls.lock(8, b"a").result is None, "a/b lies in the line of a, as in etcd"
+    assert calls.lock(8, b"a").result is None, "a/b is queued under a, as in etcd"
 
 
 def test_lock_with_unknown_lease_fails_with_status_unknown(calls):
@@ -263,7 +263,7 @@ def test_blocked_observer_applies_backpressure_to_its_watch(calls):
         calls.clock.advance(0)
     assert observer.notified == [b"1", b"2"]
     (watch,) = calls.store.watches
-    assert watch.outlet.blocked, "the store keeps its place"
+    assert watch.outlet.blocked, "the watch is paused"
     observer.blocked = False
     observer.requests.resume()
     calls.clock.advance(0)

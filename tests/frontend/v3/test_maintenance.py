@@ -43,7 +43,7 @@ def test_alarms_are_raised_listed_and_disarmed(harness):
     assert alarm(harness) == []
     assert alarm(harness, 1, 5, NOSPACE) == [(5, NOSPACE)]
     assert alarm(harness, 1, 4, CORRUPT) == [(4, CORRUPT)]
-    assert alarm(harness, 1, 4) == [], "no kind, no alarm"
+    assert alarm(harness, 1, 4) == [], "an alarm needs a type"
     assert alarm(harness) == [(4, CORRUPT), (5, NOSPACE)]
     assert alarm(harness, 0, 9, NOSPACE) == [(5, NOSPACE)]
     assert alarm(harness, 2, 5) == []
@@ -57,7 +57,7 @@ def test_number_of_active_alarms_is_limited(harness, monkeypatch):
     alarm(harness, 1, 1, NOSPACE)
     alarm(harness, 1, 2, NOSPACE)
     assert alarm(harness, 1, 3, NOSPACE) == rpc_errors.TOO_MANY_REQUESTS
-    assert alarm(harness, 1, 2, NOSPACE) == [(2, NOSPACE)], "it is there already"
+    assert alarm(harness, 1, 2, NOSPACE) == [(2, NOSPACE)], "the alarm already exists"
     alarm(harness, 2, 1, NOSPACE)
     assert alarm(harness, 1, 3, NOSPACE) == [(3, NOSPACE)]
 

@@ -91,7 +91,7 @@ def test_all_chunks_show_one_revision_despite_concurrent_writes(harness):
     harness.call("DeleteRange", pb.DeleteRangeRequest(**EVERYTHING))
     harness.call("Compact", pb.CompactionRequest(revision=102, physical=True))
     run(harness)
-    assert len(outlet.chunks) == sent, "the client takes nothing"
+    assert len(outlet.chunks) == sent, "the client is not reading"
     outlet.blocked = False
     call.resume()
     run(harness)

@@ -201,7 +201,7 @@ def test_snapshot_is_sent_with_backpressure(harness):
         put(harness, b"%d" % number, b"x" * 10_000)
     outlet, call = start_snapshot(harness, Outlet(capacity=3))
     harness.clock.pump([0] * 1000)
-    assert 3 <= len(outlet.responses) < 40, "no more than one step makes"
+    assert 3 <= len(outlet.responses) < 40, "at most one step's output"
     outlet.capacity = 1 << 30
     call.resume()
     assert len(finish_snapshot(harness, outlet)[b"key"]) == 100

@@ -1,4 +1,4 @@
-"""No address keeps the others out, and none loses what it is using."""
+"""Tests for evicting connections when a port reaches its connection limit."""
 
 from __future__ import annotations
 
@@ -22,9 +22,9 @@ def test_an_address_with_all_connections_makes_room_for_others(make_port):
     assert port.connect("a").output.startswith(b"HTTP/1.1 503 ")
     others = [port.connect("b"), port.connect("b")]
     assert ends(greedy) == ["closed", "closed", "open", "open"]
-    assert greedy[0].output == b"0\r\n\r\n"  # its client asks again with an index
+    assert greedy[0].output == b"0\r\n\r\n"  # the client will resume from an index
     assert all(client.send(GET).output for client in others)
-    # Now both have as many.
+    # Both addresses now have the same number of connections.
     assert port.connect("b").output.startswith(b"HTTP/1.1 503 ")
     assert len(port.site.connections) == 4
     for client in (*greedy, *others):
@@ -89,7 +89,7 @@ def test_requests_without_an_end_keep_nobody_out(make_port, begun):
 
 
 def test_new_connections_of_one_address_keep_nobody_out(make_port):
-    # Each is told that there is no room, and need not go for a while.
+    # Each extra connection gets a 503, and may stay open for a while.
     port = make_port(connections_max=4)
     clients = [port.connect("a") for _ in range(4 + REJECTIONS_MAX)]
     other = port.connect("b").send(GET)

@@ -21,7 +21,7 @@ def test_listener_receives_the_response_once(pending):
     pending.deliver(ANSWER)
     pending.cancel()
     assert heard == [ANSWER]
-    assert canceled == [], "it was answered before"
+    assert canceled == [], "the response was already delivered"
 
 
 def test_listener_receives_nothing_after_cancel(pending):

@@ -85,7 +85,7 @@ class FakePoller:
         self.registered.append(fd)
 
     def unregister(self, fd: int) -> None:
-        assert not self.sockets[fd].closed, "a closed descriptor may be another one's"
+        assert not self.sockets[fd].closed, "a closed descriptor may have been reused"
         self.registered.remove(fd)
 
     def poll(self, timeout: float, maxevents: int) -> list[tuple[int, int]]:

@@ -199,7 +199,7 @@ def test_one_report_per_member_is_kept_for_the_latest_check():
     report_checksum(machines, 3, first - 1)
     assert sums.by_member == {1: b"c" * 16, 2: b"d" * 16}
     machines.request(NAME, encode_checksum_report(first, b"e" * 16))
-    assert sums.by_member[1] == b"e" * 16, "its entry says whose it is"
+    assert sums.by_member[1] == b"e" * 16, "the entry identifies the reporter"
     machines.request(NAME, CHECK_REQUEST)
     report_checksum(machines, 1, first)
     assert sums.by_member == {}

@@ -385,7 +385,7 @@ class World:
     def run_until(self, condition: Callable[[], bool], seconds: float = 30.0) -> None:
         end = self.clock.seconds() + seconds
         while not condition():
-            assert self.clock.seconds() < end, "it did not happen in time"
+            assert self.clock.seconds() < end, "timed out waiting for the condition"
             self.run(0.01)
 
     def result(self, deferred: Deferred, seconds: float = 30.0):

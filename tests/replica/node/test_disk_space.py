@@ -196,7 +196,7 @@ def test_proposals_between_disk_measurements_reduce_the_free_space():
     with pytest.raises(Unavailable):
         for _ in range(20):
             guard.reserve("v3", put_)
-    assert not guard.is_low, "the next check will say so"
+    assert not guard.is_low, "only the next check sets the flag"
     with pytest.raises(Unavailable):
         while True:
             guard.reserve("v3", request_of("issue_token"))

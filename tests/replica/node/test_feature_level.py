@@ -86,4 +86,4 @@ def test_learner_below_the_cluster_feature_level_is_not_promoted():
     promotion.tick()
     context.raft.commit = 9
     promotion.tick()
-    assert asked == [{2: 7, 3: 7}] * 2, "what they must have does not run away"
+    assert asked == [{2: 7, 3: 7}] * 2, "the required indexes stay fixed"

@@ -92,7 +92,7 @@ def test_leader_stays_and_warns_once_when_all_disks_are_full(log_lines):
         world.run(60.0)
         assert world.leader is leader
         assert changes == []
-        assert said() == times, "once each time that the disks are full"
+        assert said() == times, "one warning each time the disks fill up"
         for one in world.all():
             one.disk.free = PLENTY
         world.run(3.0)
@@ -123,7 +123,7 @@ def test_leader_stays_when_all_disks_are_stuck(log_lines):
     assert world.leader is leader
     assert changes == []
     stuck = [line for line in log_lines if "has been in progress for" in line]
-    assert len(stuck) == 3, "each member says it once"
+    assert len(stuck) == 3, "each member warns once"
 
 
 def test_explicit_transfer_succeeds_even_if_the_target_disk_is_full():

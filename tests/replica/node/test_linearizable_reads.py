@@ -127,7 +127,7 @@ def test_reads_stay_queued_until_there_is_a_leader(core, reads):
     reads.start_round(now=0.0)
     assert len(core.asked) == 1
     reads.start_round(now=0.0)
-    assert len(core.asked) == 1, "nothing gathered, nothing asked"
+    assert len(core.asked) == 1, "no round starts without queued reads"
 
 
 def test_read_beyond_the_pending_limit_is_rejected(reads):

@@ -246,7 +246,7 @@ def test_member_acknowledges_its_own_removal_before_it_stops():
     change = ConfigChange(ChangeKind.REMOVE, victim.member_id)
     result = victim.node.reconfigure(change)
     world.run(1.0)
-    assert not result.called, "it does not hear from the others that it may go"
+    assert not result.called, "the removal is not confirmed yet"
     report_removal(victim, world.leader)
     assert isinstance(world.result(result), AppliedResult)
 
@@ -262,7 +262,7 @@ def test_removal_is_acknowledged_once_the_others_have_persisted_it():
         leader.member_id,
         slow.member_id,
     }
-    assert not result.called, "one that loses power would need the vote of the removed"
+    assert not result.called, "a restarted member would still need its vote"
     assert isinstance(world.result(result, seconds=1.0), AppliedResult)
 
 

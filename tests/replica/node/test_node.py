@@ -202,7 +202,7 @@ def test_writes_wait_a_second_for_watchers_and_no_longer():
             world.step()
         told_then.append(len(told))
     assert 1000 <= told_then[0] <= 3000
-    assert told_then[1] >= 5000, "so much is not applied before all have heard"
+    assert told_then[1] >= 5000, "applying waits for the watchers"
 
 
 def test_quorum_read_sees_every_write_acknowledged_before_it():
@@ -470,7 +470,7 @@ def test_exception_in_raft_core_is_fatal(logged_failures):
 
     follower.node._raft.step = boom
     world.run(1.0)
-    assert len(follower.fatal) == 1, "told once"
+    assert len(follower.fatal) == 1, "reported once"
     assert isinstance(follower.fatal[0], InvariantViolated)
     assert world.result(follower.node.read_index()).reason is UnavailableReason.STOPPED
     logged_failures.clear()
@@ -697,14 +697,14 @@ def test_snapshot_compacts_the_raft_log_and_the_wal():
     world.run(1.0)
     assert one.disk.snapshot is not None
     assert one.disk.snapshot[0].index > 150
-    assert one.disk.compacted, "the log before the snapshot before is released"
+    assert one.disk.compacted, "the WAL before the previous snapshot is released"
     assert one.disk.compacted[-1] < one.disk.snapshot[0].index
     assert one.node.status().raft.first_index > 100
     digest = state_of(one.v2)
     one.stop()
     world.start()
     assert value_of(one, "/k0") == "196"
-    assert digest != state_of(one.v2), "one index for publishing itself again"
+    assert digest != state_of(one.v2), "republishing consumes one index"
 
 
 @pytest.mark.parametrize(("count", "kept"), [(1, 0), (3, 10)])
@@ -735,7 +735,7 @@ def test_large_entries_trigger_a_snapshot_and_log_compaction():
     world.run(1.0)
     assert one.disk.writers > 1
     last, first = one.node.applied_index, one.node.status().raft.first_index
-    assert last - first < 20, "not the 5,000 that small entries may be"
+    assert last - first < 20, "large entries are compacted early"
 
 
 def test_long_raft_log_is_freed_over_several_reactor_iterations(monkeypatch):
@@ -757,7 +757,7 @@ def test_snapshots_of_a_large_store_are_rare():
     for n in range(400):
         world.result(put(one, f"/{n}", "x" * 10_000))
     made = one.disk.writers
-    assert made < 20, "a snapshot each time that the store is half as large again"
+    assert made < 20, "one snapshot per 50% growth of the store"
     assert log_bytes_in_memory(one) < len(one.disk.snapshot[1])
     for n in range(400):
         world.result(put(one, f"/{n}", "y" * 10_000))
@@ -795,7 +795,7 @@ def test_idle_member_takes_a_snapshot_earlier():
     for n in range(2):
         world.result(put(one, f"/{n}", "y" * 900_000))
     world.run(2 * IDLE_SECONDS)
-    assert one.disk.writers == 1, "less than a quarter of what makes one under load"
+    assert one.disk.writers == 1, "a snapshot at a quarter of the usual threshold"
 
 
 def test_a_snapshot_is_written_faster_than_the_log_grows():
@@ -1063,7 +1063,7 @@ def test_a_learner_joins_and_is_promoted_by_the_leader():
     world.run(1.0)
     assert newcomer.node.applied_index == leader.node.applied_index
     assert newcomer.node.status().ready_to_serve
-    assert leader.v2.index == index + 1, "only its own name"
+    assert leader.v2.index == index + 1, "only its own publish request"
     assert isinstance(world.result(put(newcomer, "/a", "1")), AppliedResult)
 
 
@@ -1149,7 +1149,7 @@ def test_rejected_learner_promotion_is_retried():
     assert asked == [ConfigChange(ChangeKind.ADD_VOTER, 9)], "one at a time"
     first.errback(ReconfigurationRejected("another one is on its way"))
     promotion.tick()
-    assert len(asked) == 1, "after a while"
+    assert len(asked) == 1, "retried after a pause"
     world.run(1.0)
     promotion.tick()
     assert len(asked) == 2
@@ -1455,11 +1455,11 @@ def test_proposal_listener_receives_the_result_unless_forgotten():
     follower = world.followers[0]
     propose_with_listener(follower, listener, "1")
     follower.node.forget(propose_with_listener(follower, nobody, "2"))
-    assert listener.notified == [], "in a later turn"
+    assert listener.notified == [], "in a later reactor iteration"
     world.run(1.0)
     assert listener.notified == ["1"]
     assert nobody.notified == []
-    assert value_of(follower, "/a") == "2", "what was forgotten goes on"
+    assert value_of(follower, "/a") == "2", "a forgotten write is applied"
 
 
 def test_proposal_listener_is_notified_of_a_timeout_but_not_of_a_rejection():

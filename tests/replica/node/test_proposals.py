@@ -122,7 +122,7 @@ def test_timed_out_proposal_may_take_effect_only_if_it_was_proposed():
     assert failure_of(first).may_take_effect
     assert not failure_of(second).may_take_effect
     assert not third.called
-    assert not proposals.has_outgoing, "a request given up on is never proposed"
+    assert not proposals.has_outgoing, "an expired request is never proposed"
 
 
 def test_requests_without_a_waiter_expire_from_the_outbox():
@@ -153,7 +153,7 @@ def test_errback_may_cancel_another_proposal_during_expiry():
 
 def test_the_outbox_is_bounded_in_bytes_however_requests_leave_it():
     proposals = make_tracker(bytes_max=10)
-    assert proposals.has_capacity(1000), "one of any size while it is empty"
+    assert proposals.has_capacity(1000), "an empty outbox accepts any size"
     ids = [proposals.next_id() for _ in range(4)]
     for request_id in ids:
         proposals.put(request_id, b"12", now=0.0)

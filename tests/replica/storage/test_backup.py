@@ -208,7 +208,9 @@ def test_backup_ignores_a_torn_write_without_modifying_the_source(rest):
     machine.set_bytes(path, whole[: before + rest])
     back_up_machine(machine)
     assert len(restored(machine).recovered.entries) == 10
-    assert bytes(machine.bytes_of(path)) == whole[: before + rest], "left as it was"
+    assert bytes(machine.bytes_of(path)) == whole[: before + rest], (
+        "source is unchanged"
+    )
 
 
 def test_backup_of_a_corrupt_wal_reports_the_offset_and_cleans_up():
@@ -219,7 +221,7 @@ def test_backup_of_a_corrupt_wal_reports_the_offset_and_cleans_up():
     with pytest.raises(StorageError) as caught:
         back_up_machine(machine, pause=pauses.append)
     assert (caught.value.path, caught.value.offset) == (path, SEGMENT_HEADER_BYTES)
-    assert len(pauses) == 1, "the same twice is no accident"
+    assert len(pauses) == 1, "the same error twice is not transient"
     assert leftovers(machine) == []
     assert machine.disk.holding == 0
 

@@ -343,7 +343,7 @@ def test_low_disk_space_purges_unneeded_snapshots_and_segments(keep):
     if not keep:  # A limit of 0 keeps all files.
         assert (check(), files()) == (999, before)
         return
-    assert check() > 999, "one file made room"
+    assert check() > 999, "deleting one file freed enough space"
     while files() != (1, 1):
         machine.disk.capacity = machine.disk.used + 999
         count = sum(files())

@@ -456,7 +456,7 @@ def test_recovery_falls_back_to_the_newest_valid_snapshot():
     assert "the snapshot at index 4 is missing or corrupt" in second
     assert machine.disk.exists(snap(4, suffix="snap.damaged"))
     machine.reopen()
-    assert machine.recovered.notes == (second,), "it is read and told once"
+    assert machine.recovered.notes == (second,), "it is reported only once"
     assert machine.read_snapshot() == (meta_at(2), b"two")
     corrupt_file(machine, snap(2))
     machine.reopen()

@@ -33,7 +33,7 @@ def test_hello_with_a_wrong_directory_id_is_rejected():
         raw = RawPeerClient(world, one).hello(folder=folder)
         response = raw.hello_response()
         assert response["refusal"] == b"bootstrapped"
-        assert response["folder"] is None, "it would learn to say it elsewhere"
+        assert response["folder"] is None, "the directory ID must not be revealed"
     assert not RawPeerClient(world, one).hello(folder=directory_id_of(2)).closed
 
 

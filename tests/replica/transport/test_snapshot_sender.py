@@ -201,7 +201,7 @@ def test_snapshot_that_does_not_fit_is_declined_and_can_be_retried(log_lines):
     for _ in range(3):
         one.transport.send([INSTALL_SNAPSHOT])
         world.run(5)
-    assert one.events.snapshots == [], "Raft takes it for lost, and tries in a minute"
+    assert one.events.snapshots == [], "Raft retries the transfer after a timeout"
     assert two.messages == []
     assert [writer.state for writer in two.disk.writers] == ["aborted"] * 3
     assert sum(two.disk.writes) < 3 << 20

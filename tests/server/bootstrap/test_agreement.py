@@ -61,7 +61,7 @@ class ScriptedAgreement:
 
     def query(self, member_id):
         self.asked += 1
-        assert self.asked < QUERIES_MAX, "it asks without a pause"
+        assert self.asked < QUERIES_MAX, "queries are sent without a pause"
         said = self.responses[member_id]
         if isinstance(said, list):
             said = said.pop(0) if len(said) > 1 else said[0]
@@ -97,7 +97,7 @@ def test_members_bootstrap_once_their_lists_are_equal():
         ],
     )
     assert asking.result == ALL
-    assert asking.kept == [first, ALL], "written down before others count on it"
+    assert asking.kept == [first, ALL], "saved before peers rely on it"
     assert asking.clock.getDelayedCalls() == []
 
 
@@ -144,7 +144,7 @@ def test_bootstrap_succeeds_if_one_member_reaches_all_others():
     )
     assert asking.kept == [ALL]
     asking.run(60)
-    assert asking.result is None, "it has not heard all itself"
+    assert asking.result is None, "not all peers have responded"
     asking.responses[2] = state_with_list(ALL, begun=True)
     asking.run(1)
     assert asking.result == ALL

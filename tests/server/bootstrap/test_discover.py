@@ -55,7 +55,7 @@ def discover_config(config, *, again=False, registrations=None, **seams):
         registrations=registrations or FakeRegistrationStore(), is_retry=again
     )
     Deferred.fromCoroutine(finding).addBoth(results.append)
-    assert results, "it waits"
+    assert results, "discovery has not finished"
     return getattr(results[0], "value", results[0])
 
 

@@ -613,4 +613,4 @@ def test_force_survives_a_power_failure_at_any_point(start, snapshot):
     added = max(count for count, _ in ends)
     backup = before.backup_of is not None
     assert ends >= {(0, not backup), (added, True)}
-    assert {count for count, _ in ends} == {0, added}, "all of it or nothing"
+    assert {count for count, _ in ends} == {0, added}, "the append is atomic"

@@ -144,7 +144,7 @@ def test_any_membership_is_reduced_to_a_single_voter(kinds, shared, me):
     configuration = before
     for change in changes:
         configuration = configuration_after(configuration, change)
-        assert configuration.voters, "somebody can vote at every moment"
+        assert configuration.voters, "there is always a voter"
     assert configuration == Configuration(frozenset({me}))
     assert configuration_of(cluster) == configuration
     assert forced_changes(cluster, record(me, HERE)) == ()

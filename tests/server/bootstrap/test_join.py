@@ -203,7 +203,9 @@ def test_resumed_join_does_not_validate_the_options_again():
     for members in ((ONE, TWO, third, NEW), (ONE, NEW), (ONE, TWO, moved), (ONE, TWO)):
         world = running_cluster(*members)
         assert run_join(world, begun=IDENTITY) == JoinResult(IDENTITY, members)
-        assert isinstance(run_join(world), ConfigError), "not so at the first start"
+        assert isinstance(run_join(world), ConfigError), (
+            "the first start validates options"
+        )
     other_name = attrs.evolve(CONFIG, name="new-name")
     assert (
         run_join(running_cluster(ONE, TWO, NEW), other_name, begun=IDENTITY).identity

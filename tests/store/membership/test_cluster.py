@@ -182,7 +182,7 @@ def test_a_learner_is_promoted_by_adding_it_as_a_voter(cluster):
     promoted = cluster.change(ConfigChange(ChangeKind.ADD_VOTER, 4))
     assert promoted == record(4)
     assert cluster.member(4) == promoted
-    assert writes(cluster) == [], "clients could tell"
+    assert writes(cluster) == [], "the v2 index would change"
 
 
 def manual_learner(n: int) -> MemberRecord:

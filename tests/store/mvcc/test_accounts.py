@@ -156,7 +156,7 @@ def test_enabling_auth_requires_a_root_user_with_the_root_role(subject):
     revision = subject.v3.accounts.revision
     assert subject.submit(**enable).revision
     subject.become("root")
-    assert subject.submit(**enable).revision, "it is on already"
+    assert subject.submit(**enable).revision, "auth is already enabled"
     assert subject.v3.accounts.revision == revision
 
 
@@ -165,7 +165,7 @@ def test_disabling_auth_invalidates_existing_credentials(guarded):
     disable = {"auth_disable": pb.AuthDisableRequest()}
     assert guarded.submit(**disable).revision
     revision = guarded.v3.accounts.revision
-    assert guarded.submit(**disable).revision, "it is off already"
+    assert guarded.submit(**disable).revision, "auth is already disabled"
     assert guarded.v3.accounts.revision == revision == before.revision + 1
     assert guarded.submit(auth_enable=pb.AuthEnableRequest()).revision
     assert guarded.put(b"a") is rpc_errors.AUTH_OLD_REVISION
@@ -210,7 +210,7 @@ def test_roles_are_granted_and_revoked(guarded):
     assert guarded.grant_role("ann", "x") is rpc_errors.ROLE_NOT_FOUND
     revision = accounts_.revision
     assert guarded.grant_role("ann", "web").revision
-    assert accounts_.revision == revision, "she has it already"
+    assert accounts_.revision == revision, "the user already has the role"
     assert guarded.grant_role("ann", "root").revision
     assert accounts_.users["ann"].roles == ("root", "web")
     for name, role, refusal in (
@@ -258,7 +258,7 @@ def test_permissions_are_granted_and_revoked(guarded):
     for useless in ((b"",), (b"b", b"a"), (b"b", b"b"), (b"b", b"", 3)):
         assert grant("web", *useless) is rpc_errors.INVALID_AUTH_MGMT
     assert grant("web", b"a", b"\0", READ).revision
-    assert grant("web", b"a", b"\0", WRITE).revision, "in the place of the other"
+    assert grant("web", b"a", b"\0", WRITE).revision, "replaces the earlier permission"
     assert roles["web"][b"a", b"\0"] == WRITE
     revoke = pb.AuthRoleRevokePermissionRequest
     for role, end, refusal in (

@@ -218,7 +218,7 @@ def test_deleting_all_keys_and_compacting_frees_all_space(subject):
     )
     while subject.v3.notify_unsynced() or subject.v3.publish():
         pass
-    assert len(heard) == 9, "a watcher may still begin with the deletions"
+    assert len(heard) == 9, "a watcher can still start at the deletions"
     subject.collect_all_garbage()
     assert subject.v3.size == 0
     again = subject.restored()

@@ -219,7 +219,7 @@ def test_the_size_of_a_range_is_known_before_it_is_evaluated(subject):
     assert size(key=b"0") == 1
     assert size(**everything, count_only=True) == 0
     assert size(**everything) == 6
-    assert size(**everything, revision=3) == 7, "with what was there before"
+    assert size(**everything, revision=3) == 7, "includes superseded records"
     assert size(**everything, limit=2) == 2
     assert size(**everything, limit=9) == 6
 

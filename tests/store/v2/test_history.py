@@ -187,7 +187,7 @@ def test_oversized_history_in_a_snapshot_is_truncated_while_loading(make_subject
         _, peak = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
-    assert peak < BYTES_MAX + 8 * MIB, "more than is kept was in memory at one time"
+    assert peak < BYTES_MAX + 8 * MIB, "peak memory exceeded the history limit"
     always = overwritten(make_subject, 100)
     assert state_of(after.v2) == state_of(always.v2)
     for each in (after, always):

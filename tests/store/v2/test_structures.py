@@ -240,7 +240,7 @@ def test_a_step_of_a_restore_reads_a_bounded_number_of_bytes():
         steps.append(read - before)
         before = read
     assert len(steps) > 20
-    assert max(steps) < 3_100_000, "about 1 MB, and the event that was too much"
+    assert max(steps) < 3_100_000, "about 1 MB, plus one event"
 
 
 def test_chunks_are_small_and_bounded_in_nodes():
