@@ -411,7 +411,7 @@ def test_truncated_or_modified_snapshot_is_rejected(shell):
     assert shell.err == f"kvd: {shell.file}: the snapshot file is empty\n"
 
 
-def test_help_is_printed(shell):
+def test_restore_prints_its_help(shell):
     assert shell.run("--help") == 0
     assert "--bump-revision number" in shell.out
 

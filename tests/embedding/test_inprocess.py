@@ -206,7 +206,7 @@ def test_write_that_the_member_times_out_has_an_unknown_outcome(embedded):
         embedded.settle(late)
 
 
-def test_watch_receives_events_until_it_is_cancelled(embedded):
+def test_watch_receives_events_until_it_is_canceled(embedded):
     client = embedded.client()
     watch = client.watch("/a", recursive=True)
     first = watch.next()

@@ -26,7 +26,7 @@ def with_client(shared_cluster):
     return run
 
 
-def test_keys_and_transactions(with_client):
+def test_aetcd_key_operations_and_transactions_work(with_client):
     async def story(client):
         for key in (b"k/2", b"k/1", b"k/3"):
             await client.put(key, key.upper())
@@ -74,7 +74,7 @@ def test_watch_delivers_events_and_can_be_canceled(with_client):
     with_client(story)
 
 
-def test_leases_and_locks(with_client):
+def test_aetcd_leases_and_locks_work(with_client):
     async def story(client):
         lease = await client.lease(60)
         await client.put(b"leased", b"1", lease=lease)

@@ -193,15 +193,15 @@ def test_a_user_is_neither_overwritten_nor_created_by_mistake(alone):
     react(users_that_exist_already, alone.url)
 
 
-def test_every_operation_on_keys(alone):
+def test_client_key_operations_work_against_a_real_server(alone):
     react(every_operation, alone.url)
 
 
-def test_keys_and_values_of_any_bytes(alone):
+def test_client_round_trips_arbitrary_bytes_in_keys_and_values(alone):
     react(any_key_and_value, alone.url)
 
 
-def test_members_health_version_and_statistics(alone):
+def test_client_reads_members_health_version_and_statistics(alone):
     react(cluster_information, alone.url)
 
 

@@ -52,7 +52,7 @@ def test_set_get_and_delete_a_key(curl):
     assert (status, body["errorCode"], body["message"]) == (404, 100, "Key not found")
 
 
-def test_atomic_operations(curl):
+def test_curl_examples_of_atomic_operations_work(curl):
     for path, data, status, code in (
         ("/v2/keys/atom?prevExist=true", "value=1", 404, 100),
         ("/v2/keys/atom?prevExist=false", "value=one", 201, None),
@@ -106,7 +106,7 @@ def test_a_value_of_nine_megabytes_reaches_every_member(curl, shared_cluster, tm
     assert status == 200
 
 
-def test_version_health_and_machines(curl, shared_cluster):
+def test_curl_reads_the_version_health_and_machines_endpoints(curl, shared_cluster):
     status, _, body = curl("/version")
     assert (status, set(json.loads(body))) == (200, {"etcdserver", "etcdcluster"})
     status, _, body = curl("/health")
@@ -116,7 +116,7 @@ def test_version_health_and_machines(curl, shared_cluster):
     assert sorted(body.split(", ")) == sorted(each.url for each in shared_cluster)
 
 
-def test_statistics(curl, shared_cluster):
+def test_curl_reads_the_statistics_endpoints(curl, shared_cluster):
     status, _, body = curl("/v2/stats/self")
     assert status == 200
     assert json.loads(body)["name"] == shared_cluster[-1].name

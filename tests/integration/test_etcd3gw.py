@@ -31,7 +31,7 @@ def test_etcd3gw_key_operations(client):
     assert client.status()["header"]["raft_term"]
 
 
-def test_leases_and_locks(client):
+def test_etcd3gw_leases_and_locks_work(client):
     lease = client.lease(ttl=60)
     client.put("leased", "1", lease=lease)
     assert lease.keys() == [b"leased"]

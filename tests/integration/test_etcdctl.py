@@ -19,7 +19,7 @@ def lines(text):
     return [line for line in text.splitlines() if line]
 
 
-def test_set_get_update_and_rm(etcdctl, key):
+def test_etcdctl_set_get_update_and_rm_work(etcdctl, key):
     assert lines(etcdctl("set", key, "one")) == ["one"]
     assert lines(etcdctl("get", key)) == ["one"]
     assert lines(etcdctl("update", key, "two")) == ["two"]
@@ -44,7 +44,7 @@ def test_mk_in_order_keys_sort_by_creation(etcdctl, key):
     assert values == ["first", "second", "third"]
 
 
-def test_compare_and_swap_and_delete(etcdctl, key):
+def test_etcdctl_compare_and_swap_and_compare_and_delete_work(etcdctl, key):
     etcdctl("set", key, "one")
     refused = etcdctl("set", key, "two", "--swap-with-value", "no", fails=True)
     assert "101: Compare failed ([no != one])" in refused
@@ -54,7 +54,7 @@ def test_compare_and_swap_and_delete(etcdctl, key):
     assert "100:" in etcdctl("get", key, fails=True)
 
 
-def test_directories(etcdctl, key):
+def test_etcdctl_creates_lists_and_removes_directories(etcdctl, key):
     etcdctl("mkdir", key)
     assert "105:" in etcdctl("mkdir", key, fails=True)
     etcdctl("set", f"{key}/a/b", "deep")
@@ -72,7 +72,7 @@ def test_directories(etcdctl, key):
     assert "100:" in etcdctl("ls", key, fails=True)
 
 
-def test_ttl_on_keys_and_directories(etcdctl, key):
+def test_etcdctl_sets_ttls_on_keys_and_directories(etcdctl, key):
     etcdctl("set", f"{key}/short", "v", "--ttl", "1")
     etcdctl("setdir", f"{key}/room", "--ttl", "5")  # long enough to add a key
     etcdctl("set", f"{key}/room/inside", "v")

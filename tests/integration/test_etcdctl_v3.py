@@ -87,7 +87,7 @@ def modified(ctl: Callable[..., str], key: str) -> int:
     return int(found[1])
 
 
-def test_put_get_and_del(ctl):
+def test_etcdctl_put_get_and_del_work(ctl):
     for key, value in (("k/1", "one"), ("k/2", "two"), ("k/3", "")):
         assert ctl("put", key, value) == "OK\n"
     assert ctl("put", "k/1", "eins", "--prev-kv") == "OK\nk/1\none\n"
@@ -102,7 +102,7 @@ def test_put_get_and_del(ctl):
     assert ctl("del", "k/1") == "0\n"
 
 
-def test_old_revisions_and_compaction(ctl):
+def test_etcdctl_reads_old_revisions_and_compacts_them(ctl):
     ctl("put", "r", "1")
     revision = modified(ctl, "r")
     ctl("put", "r", "2")
@@ -116,7 +116,7 @@ def test_old_revisions_and_compaction(ctl):
     assert output == "Error: etcdserver: mvcc: required revision is a future revision"
 
 
-def test_transactions(ctl):
+def test_etcdctl_transactions_work(ctl):
     asked = 'mod("t") = "0"\n\nput t 1\n\nput t 2\nget t\n\n'
     assert ctl("txn", text=asked) == "SUCCESS\n\nOK\n"
     assert ctl("txn", text=asked) == "FAILURE\n\nOK\n\nt\n2\n"
@@ -133,7 +133,7 @@ def test_watch_prints_history_and_new_events(ctl, start_etcdctl):
     assert lines(watch, 9) == [*put, "DELETE", "w/1", "new", "w/1"]
 
 
-def test_many_watchers_on_one_stream(ctl, start_etcdctl):
+def test_etcdctl_runs_many_watchers_on_one_stream(ctl, start_etcdctl):
     watch = start_etcdctl("watch", "-i")
     assert watch.stdin is not None
     for key in ("i/1", "i/2", "i/3"):
@@ -147,7 +147,7 @@ def test_many_watchers_on_one_stream(ctl, start_etcdctl):
         assert lines(watch, 3, but=progress) == ["PUT", key, key]
 
 
-def test_leases(ctl, start_etcdctl):
+def test_etcdctl_lease_commands_work(ctl, start_etcdctl):
     granted = ctl("lease", "grant", "60")
     lease = granted.split()[1]
     assert granted == f"lease {lease} granted with TTL(60s)\n"
@@ -171,7 +171,7 @@ def test_leases(ctl, start_etcdctl):
     assert output == "Error: etcdserver: requested lease not found"
 
 
-def test_locks_and_elections(ctl, start_etcdctl):
+def test_etcdctl_lock_and_elect_work(ctl, start_etcdctl):
     assert ctl("lock", "o", "echo", "mine") == "mine\n"
     holder = start_etcdctl("lock", "o")
     (key,) = lines(holder, 1)
@@ -191,7 +191,7 @@ def test_locks_and_elections(ctl, start_etcdctl):
     assert lines(observer, 2)[1] == "second"
 
 
-def test_member_endpoint_and_maintenance_commands(ctl, shared_cluster):
+def test_etcdctl_member_endpoint_and_maintenance_commands_work(ctl, shared_cluster):
     count = len(shared_cluster)
     assert len(ctl("member", "list").splitlines()) == count
     health = subprocess.run(

@@ -210,7 +210,7 @@ def messages(body: bytes, kind: object) -> tuple[list, bytes]:
     return found, body
 
 
-def test_t17_watch_event_overtakes_ten_large_responses_over_tls(secure_member):
+def test_watch_event_overtakes_ten_large_responses_over_tls(secure_member):  # T17
     # etcd #15402, #17529
     member, files = secure_member
     port = secure_port(member)

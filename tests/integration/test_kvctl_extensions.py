@@ -468,7 +468,7 @@ def run_bench(servers, *words):
     return figures if not figures["errors"] else None
 
 
-def test_a_bench_measures_and_cleans_up(servers):
+def test_bench_reports_results_and_deletes_its_keys(servers):
     before = keys_of(servers[0])
     few = ["--total", "300", "--keys", "20", "--size", "3000", "--clients", "8"]
     tried = (run_bench(servers, "mixed", *few) for _ in range(3))

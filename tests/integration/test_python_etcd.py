@@ -17,7 +17,7 @@ def client(shared_cluster):
     made.http.clear()
 
 
-def test_write_read_update_delete(client):
+def test_python_etcd_writes_reads_updates_and_deletes_keys(client):
     written = client.write("/pe/key", "one")
     assert (written.action, written.value) == ("set", "one")
     read = client.read("/pe/key")
@@ -39,7 +39,7 @@ def test_arbitrary_text_values_round_trip(client):
         assert client.read("/pe/text").value == text
 
 
-def test_directories_and_errors(client):
+def test_python_etcd_handles_directories_and_errors(client):
     client.write("/pe/dir/a", "1")
     client.write("/pe/dir/b/c", "2")
     listed = client.read("/pe/dir", recursive=True, sorted=True)
@@ -55,7 +55,7 @@ def test_directories_and_errors(client):
     client.delete("/pe/dir", recursive=True)
 
 
-def test_in_order_keys(client):
+def test_python_etcd_creates_in_order_keys(client):
     made = [client.write("/pe/queue", str(each), append=True) for each in range(5)]
     assert [each.value for each in client.get("/pe/queue").leaves] != []
     indexes = [each.createdIndex for each in made]
@@ -70,7 +70,7 @@ def test_key_expires_after_ttl(client):
         until(lambda: not client.read("/pe/ttl"))
 
 
-def test_watch_and_eternal_watch(client, shared_cluster):
+def test_python_etcd_watch_and_eternal_watch_receive_events(client, shared_cluster):
     start = client.write("/pe/watch/0", "0").modifiedIndex
     for number in range(1, 4):
         client.write(f"/pe/watch/{number}", str(number))
@@ -92,7 +92,7 @@ def test_watch_and_eternal_watch(client, shared_cluster):
     assert heard[0].value == "now"
 
 
-def test_machines_leader_and_members(client, shared_cluster):
+def test_python_etcd_reads_machines_leader_and_members(client, shared_cluster):
     assert sorted(client.machines) == sorted(each.url for each in shared_cluster)
     names = {each.name for each in shared_cluster}
     assert client.leader["name"] in names

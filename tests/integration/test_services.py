@@ -177,7 +177,7 @@ def test_topic_retains_recent_messages_and_reports_missed_ones(server):
     react(work)
 
 
-def test_a_configuration_follows_what_is_set_and_removed(server):
+def test_config_watcher_tracks_added_and_removed_settings(server):
     told = []
 
     async def work(reactor):

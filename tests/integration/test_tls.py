@@ -187,7 +187,7 @@ def certificate_of(server, files):
 
 
 @pytest.mark.parametrize("make", Implementation, ids=lambda make: make.value)
-def test_the_common_name_is_the_user(files, members, make):
+def test_certificate_common_name_identifies_the_user(files, members, make):
     require(not missing_tools("etcd"), "etcd 3.4 (Debian 12: etcd-server)")
     (server,) = members(1, make)
     root = Client(server, files.context("root"), keep=False)

@@ -31,9 +31,7 @@ def etcdctl3(etcdctl_installed):
 
 
 @pytest.mark.parametrize("how", [signal.SIGKILL, signal.SIGSTOP])
-def test_t22_a_lease_that_is_kept_alive_outlives_the_leader(
-    make_cluster, etcdctl3, how
-):
+def test_a_lease_that_is_kept_alive_outlives_the_leader(make_cluster, etcdctl3, how):
     servers = make_cluster(3)
     leader_name = servers[0].leader_name()
     (leader,) = [each for each in servers if each.name == leader_name]

@@ -180,7 +180,7 @@ def test_pre_vote_rejection_with_a_higher_term_is_adopted():
     assert (member.raft.role, member.raft.term) == (Role.FOLLOWER, 9)
 
 
-def test_up_to_date_check_is_term_then_index():  # R12, raft paper 5.4.1
+def test_vote_compares_logs_by_last_term_and_then_by_last_index():  # R12, raft paper 5.4.1
     for last, granted in (
         ((2, 3), True),  # equal
         ((2, 4), True),  # longer
@@ -211,7 +211,7 @@ def test_no_vote_in_a_term_that_has_a_leader():
 # -- pre-vote and leases ---------------------------------------------------------------
 
 
-def test_prevote_isolated_node_keeps_term():  # R13, thesis 9.6
+def test_isolated_member_keeps_its_term_with_pre_vote():  # R13, thesis 9.6
     network = Network([1, 2, 3])
     leader = network.elect(1)
     term = leader.raft.term
@@ -225,7 +225,7 @@ def test_prevote_isolated_node_keeps_term():  # R13, thesis 9.6
     assert network[3].raft.leader == 1
 
 
-def test_checkquorum_leader_steps_down():  # R14, thesis 6.2
+def test_leader_without_a_quorum_steps_down_with_check_quorum():  # R14, thesis 6.2
     network = Network([1, 2, 3])
     leader = network.elect(1)
     network.isolate(1)
@@ -303,7 +303,7 @@ def test_partial_connectivity_elects_and_keeps_leader(cuts):  # R16
         network.check()
 
 
-def test_partial_connectivity_ring_of_five_keeps_one_leader():  # R16, Cloudflare 2020
+def test_five_members_connected_in_a_ring_keep_one_leader():  # R16, Cloudflare 2020
     network = Network([1, 2, 3, 4, 5])
     network.elect(1)
     for one in range(1, 6):
@@ -320,7 +320,7 @@ def test_partial_connectivity_ring_of_five_keeps_one_leader():  # R16, Cloudflar
     assert leader.raft.commit == leader.log.last
 
 
-def test_election_timer_reset_rules():  # R17
+def test_election_timer_is_reset_only_by_granted_votes_and_the_leader():  # R17
     def elapsed_after(message, **how):
         member = start_lone_member((1, 1), term=2, **how)
         member.tick(7)
@@ -338,7 +338,7 @@ def test_election_timer_reset_rules():  # R17
     assert elapsed_after(InstallSnapshot(1, 2, 2, meta)) == 0
 
 
-def test_split_vote_resolves_randomized_timeout():  # R18, raft paper 5.2
+def test_randomized_timeouts_resolve_a_split_vote():  # R18, raft paper 5.2
     drawn = []
     member = start_lone_member(pre_vote=False)
     for _ in range(60):

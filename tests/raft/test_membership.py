@@ -52,7 +52,7 @@ def make_ready_leader(**how):
     return member
 
 
-def test_single_step_change_needs_commit_in_term():  # M01, Ongaro 2015
+def test_leader_accepts_no_change_before_committing_in_its_term():  # M01, Ongaro 2015
     member = start_lone_member((1, 1), commit=2)
     make_leader(member)
     assert member.change(ChangeKind.ADD_VOTER, 4) is ChangeRejection.NOT_READY
@@ -93,7 +93,7 @@ def test_competing_changes_never_create_two_disjoint_majorities():
         assert 5 not in member.state.configuration.voters
 
 
-def test_one_config_change_in_flight():  # M02, thesis 4.1
+def test_only_one_config_change_can_be_in_flight():  # M02, thesis 4.1
     member = make_ready_leader()
     assert member.change(ChangeKind.ADD_LEARNER, 4) is None
     last = member.log.last
@@ -164,7 +164,7 @@ def test_a_change_takes_effect_when_it_is_applied():
     assert member.raft.commit > at
 
 
-def test_remove_leader_commits_then_steps_down():  # M05, thesis 4.2.2
+def test_removed_leader_commits_its_removal_and_then_steps_down():  # M05, thesis 4.2.2
     member = make_ready_leader(voters=(1, 2, 3, 4))
     term = member.raft.term
     assert member.change(ChangeKind.REMOVE, 1) is None
@@ -718,7 +718,7 @@ def test_learner_is_excluded_from_quorums_but_grants_votes():  # M14
     assert [a.granted for a in take_sent(learner, VoteResponse)] == [True]
 
 
-def test_learner_promotion_requires_caught_up():  # M15
+def test_learner_must_catch_up_before_promotion():  # M15
     member = start_lone_member((1,) * 100, commit=100, learners=(4,))
     make_leader(member)
     ack(member, 2, 3)

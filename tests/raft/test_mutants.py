@@ -453,7 +453,7 @@ PLANTED = [
     (
         "R01",
         commit_by_counting_old_terms,
-        A.test_figure8_no_commit_by_counting_old_term,
+        A.test_old_term_entry_is_not_committed_by_counting_replicas,
     ),
     (
         "R02",
@@ -493,7 +493,7 @@ PLANTED = [
         every_append_truncates,
         A.test_old_append_does_not_truncate_matching_suffix,
     ),
-    ("R09", truncation_is_not_guarded, A.test_never_truncate_below_commit),
+    ("R09", truncation_is_not_guarded, A.test_committed_entries_are_never_truncated),
     ("R10", commit_is_not_limited, A.test_follower_commit_limited_to_verified_prefix),
     ("R11", non_member_votes_count, E.test_votes_counted_once_and_only_for_this_term),
     (
@@ -502,11 +502,23 @@ PLANTED = [
         E.test_votes_counted_once_and_only_for_this_term,
     ),
     ("R11", votes_of_any_term_count, E.test_votes_counted_once_and_only_for_this_term),
-    ("R12", longer_log_wins, E.test_up_to_date_check_is_term_then_index),
-    ("R13", no_pre_vote, E.test_prevote_isolated_node_keeps_term),
-    ("R14", no_check_quorum, E.test_checkquorum_leader_steps_down),
+    (
+        "R12",
+        longer_log_wins,
+        E.test_vote_compares_logs_by_last_term_and_then_by_last_index,
+    ),
+    ("R13", no_pre_vote, E.test_isolated_member_keeps_its_term_with_pre_vote),
+    (
+        "R14",
+        no_check_quorum,
+        E.test_leader_without_a_quorum_steps_down_with_check_quorum,
+    ),
     ("R15", no_lease, E.test_follower_with_an_active_leader_ignores_vote_requests),
-    ("R17", every_term_change_resets_the_timer, E.test_election_timer_reset_rules),
+    (
+        "R17",
+        every_term_change_resets_the_timer,
+        E.test_election_timer_is_reset_only_by_granted_votes_and_the_leader,
+    ),
     (
         "R19",
         no_empty_entry_at_the_start_of_a_term,
@@ -535,9 +547,9 @@ PLANTED = [
     (
         "M01",
         change_before_a_commit_in_the_term,
-        M.test_single_step_change_needs_commit_in_term,
+        M.test_leader_accepts_no_change_before_committing_in_its_term,
     ),
-    ("M02", changes_overlap, M.test_one_config_change_in_flight),
+    ("M02", changes_overlap, M.test_only_one_config_change_can_be_in_flight),
     (
         "M03",
         new_leader_forgets_the_pending_change,
@@ -548,11 +560,15 @@ PLANTED = [
         campaign_with_an_unapplied_change,
         E.test_no_campaign_with_unapplied_change,
     ),
-    ("M05", removed_leader_stays, M.test_remove_leader_commits_then_steps_down),
+    (
+        "M05",
+        removed_leader_stays,
+        M.test_removed_leader_commits_its_removal_and_then_steps_down,
+    ),
     (
         "M05",
         removed_leader_leaves_without_quorum_ack,
-        M.test_remove_leader_commits_then_steps_down,
+        M.test_removed_leader_commits_its_removal_and_then_steps_down,
     ),
     (
         "M05",
@@ -569,11 +585,15 @@ PLANTED = [
         vote_messages_omit_commit_index,
         M.check_election_when_longest_log_missed_removal,
     ),
-    ("M05", removed_leader_goes_at_once, M.test_remove_leader_commits_then_steps_down),
+    (
+        "M05",
+        removed_leader_goes_at_once,
+        M.test_removed_leader_commits_its_removal_and_then_steps_down,
+    ),
     (
         "M05",
         removed_leader_keeps_proposing,
-        M.test_remove_leader_commits_then_steps_down,
+        M.test_removed_leader_commits_its_removal_and_then_steps_down,
     ),
     (
         "M05",

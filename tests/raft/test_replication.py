@@ -53,7 +53,7 @@ def progress_of(member, other):
 # -- what is committed -----------------------------------------------------------------
 
 
-def test_figure8_no_commit_by_counting_old_term():  # R01, raft paper 5.4.2 figure 8
+def test_old_term_entry_is_not_committed_by_counting_replicas():  # R01, raft paper 5.4.2 figure 8
     # (c): S1 leads in term 4 and has copied its entry of term 2 to a majority.
     member = start_lone_member((1, 2), term=3, voters=(1, 2, 3, 4, 5))
     term = make_leader(member)
@@ -177,7 +177,7 @@ def test_log_is_truncated_exactly_at_the_first_conflict():
     assert [e.term for e in member.disk.entries] == [1, 1, 3]
 
 
-def test_never_truncate_below_commit():  # R09
+def test_committed_entries_are_never_truncated():  # R09
     member = start_lone_member((1, 1, 2), commit=3)
     member.step(append((1, 1), 3, term=3))
     assert terms_of(member) == [1, 1, 2], "committed entries are kept"
@@ -256,7 +256,7 @@ FIGURE_7 = {  # raft paper figure 7
 
 
 @pytest.mark.parametrize("follower", FIGURE_7)
-def test_fast_log_rejection_with_conflict_term(follower):  # R32, raft paper 5.3
+def test_append_rejection_carries_the_conflicting_term(follower):  # R32, raft paper 5.3
     everyone = configuration(1, 2, 3)
     empty = SnapshotMeta(0, 0, everyone)
     disks = {
@@ -343,7 +343,7 @@ def test_followers_at_the_same_position_share_one_entry_tuple():
     assert ready.persist.entries is one
 
 
-def test_flow_control_and_probe_recovery():  # R29
+def test_inflight_window_limits_appends_and_probing_recovers():  # R29
     member = make_replicating_leader(inflight_messages_max=3)
     for _ in range(10):
         member.propose(b"x")

@@ -34,7 +34,7 @@ def make_ready_leader(**how):
     return member
 
 
-def test_leader_transfer_to_an_up_to_date_member():  # M16
+def test_leader_transfer_to_an_up_to_date_member_succeeds():  # M16
     network = Network([1, 2, 3])
     leader = network.elect(1)
     network.tick(count=1)
@@ -90,7 +90,7 @@ def test_leader_transfer_ends_when_the_target_is_removed():  # M16
     assert member.propose(b"y")
 
 
-def test_leader_transfer_a_second_one_replaces_the_first():  # M16
+def test_second_leader_transfer_replaces_the_first():  # M16
     member = make_ready_leader()
     member.propose(b"x")
     member.transfer(2)

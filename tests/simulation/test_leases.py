@@ -32,7 +32,7 @@ def test_keep_alives_through_followers_renew_the_lease(world):
     world.check()
 
 
-def test_t22_resumed_old_leader_neither_expires_nor_renews_leases(world):
+def test_resumed_old_leader_neither_expires_nor_renews_leases(world):  # T22
     old = world.lead()
     follower = world.others(old)[0]
     lease_id = world.grant(follower, 4)
@@ -70,7 +70,7 @@ def test_deposed_leader_does_not_report_a_new_lease_as_missing(world):
     assert world.until(lambda: results)[0] in {59, 60}
 
 
-def test_t23_after_a_revoke_no_keep_alive_succeeds_anywhere(world):
+def test_after_a_revoke_no_keep_alive_succeeds_anywhere(world):  # T23
     runs = [world.lead(), *world.others(world.lead())]
     for number in range(30):
         one, other = runs[number % 3], runs[(number + 1) % 3]
@@ -81,14 +81,14 @@ def test_t23_after_a_revoke_no_keep_alive_succeeds_anywhere(world):
         assert racing[0] in {0, 60}
 
 
-def test_t24_a_keep_alive_right_after_the_grant_finds_the_lease(world):
+def test_a_keep_alive_right_after_the_grant_finds_the_lease(world):  # T24
     one, other = world.others(world.lead())
     world.network.link(world.lead().member_id, other.member_id).seconds = 0.3
     for _ in range(10):
         assert world.renew(other, world.grant(one, 60)) == 60
 
 
-def test_t26_checkpoints_keep_remaining_ttl_across_elections():
+def test_checkpoints_keep_remaining_ttl_across_elections():  # T26
     world = LeaseWorld(checkpoints=True)
     world.lead()
     world.level()
@@ -107,7 +107,7 @@ def test_t26_checkpoints_keep_remaining_ttl_across_elections():
 
 
 @pytest.mark.parametrize("snapshot_count", [5, 10_000])
-def test_t27_negative_lease_id_survives_a_member_restart(snapshot_count):
+def test_negative_lease_id_survives_a_member_restart(snapshot_count):  # T27
     world = LeaseWorld(snapshot_count=snapshot_count)
     world.lead()
     world.level()
@@ -123,7 +123,7 @@ def test_t27_negative_lease_id_survives_a_member_restart(snapshot_count):
     assert world.renew(run, -7) == 60
 
 
-def test_t05_leases_restored_from_a_snapshot_expire():
+def test_leases_restored_from_a_snapshot_expire():  # T05
     # Authentication is irrelevant here, since revocations are not rechecked on apply.
     world = LeaseWorld(snapshot_count=5, catchup_entries=0)
     world.lead()

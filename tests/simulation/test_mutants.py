@@ -179,7 +179,7 @@ class PersistenceWrapper:
         return getattr(self._real, name)
 
 
-def test_r02_finds_vote_that_is_not_persisted():
+def test_simulator_finds_vote_that_is_not_persisted():  # R02
     class Forgetful(PersistenceWrapper):
         def save_with_callback(self, saved, hard_state, entries, snapshot):
             if hard_state is not None:
@@ -193,7 +193,7 @@ def test_r02_finds_vote_that_is_not_persisted():
     )
 
 
-def test_r03_finds_term_that_is_not_persisted():
+def test_simulator_finds_term_that_is_not_persisted():  # R03
     class Forgetful(PersistenceWrapper):
         def save_with_callback(self, saved, hard_state, entries, snapshot):
             if not entries and snapshot is None:
@@ -207,7 +207,7 @@ def test_r03_finds_term_that_is_not_persisted():
     )
 
 
-def test_t05_finds_response_sent_before_fsync():
+def test_simulator_finds_response_sent_before_fsync():  # T05
     class Unordered(PersistenceWrapper):
         def save_with_callback(self, saved, hard_state, entries, snapshot):
             self._real.free_bytes().addCallback(lambda _: saved(None))
@@ -220,7 +220,7 @@ def test_t05_finds_response_sent_before_fsync():
     )
 
 
-def test_s06_finds_retry_of_a_failed_fsync():
+def test_simulator_finds_retry_of_a_failed_fsync():  # S06
     class Stubborn(FaultyDisk):
         def sync(self, inode):
             try:
@@ -236,7 +236,7 @@ def test_s06_finds_retry_of_a_failed_fsync():
     )
 
 
-def test_s07_finds_ignored_disk_full_error():
+def test_simulator_finds_ignored_disk_full_error():  # S07
     class Deaf(FaultyDisk):
         def append(self, inode, data):
             with contextlib.suppress(OSError):
@@ -249,7 +249,7 @@ def test_s07_finds_ignored_disk_full_error():
     )
 
 
-def test_s09_finds_missing_directory_fsync():
+def test_simulator_finds_missing_directory_fsync():  # S09
     class Careless(FaultyDisk):
         def sync_directory(self, path):
             self.syncs += 1
@@ -261,7 +261,7 @@ def test_s09_finds_missing_directory_fsync():
     )
 
 
-def test_finds_recovery_that_reads_unsynced_data_from_page_cache():
+def test_simulator_finds_recovery_that_reads_unsynced_data_from_page_cache():
     class Trusting(FaultyDisk):
         def drop_cache(self, path):
             pass
@@ -273,7 +273,7 @@ def test_finds_recovery_that_reads_unsynced_data_from_page_cache():
     )
 
 
-def test_s01_finds_torn_wal_tail_accepted_as_valid(monkeypatch):
+def test_simulator_finds_torn_wal_tail_accepted_as_valid(monkeypatch):  # S01
     monkeypatch.setattr(
         segments.SegmentReader,
         "_read_valid_body",
@@ -290,7 +290,7 @@ def test_s01_finds_torn_wal_tail_accepted_as_valid(monkeypatch):
     )
 
 
-def test_s11_finds_log_trimmed_before_snapshot_is_durable():
+def test_simulator_finds_log_trimmed_before_snapshot_is_durable():  # S11
     class Lazy(PersistenceWrapper):
         def create_snapshot(self, meta):
             writer = self._real.create_snapshot(meta)
@@ -312,7 +312,7 @@ def test_s11_finds_log_trimmed_before_snapshot_is_durable():
     )
 
 
-def test_s17_finds_hard_state_saved_after_its_entries():
+def test_simulator_finds_hard_state_saved_after_its_entries():  # S17
     class Split(PersistenceWrapper):
         def save_with_callback(self, saved, hard_state, entries, snapshot):
             self._real.save_with_callback(saved, None, entries, snapshot)
@@ -394,13 +394,13 @@ def test_raft_figure_8_passes_without_the_bug():
     assert figure_8().actions("/x") == []
 
 
-def test_r01_finds_commit_of_old_term_entry_by_counting_replicas(monkeypatch):
+def test_simulator_finds_commit_of_old_term_entry_by_counting_replicas(monkeypatch):
     monkeypatch.setattr(replication, "may_commit_by_counting", lambda *_: True)
     with pytest.raises(Violated, match="leader completeness"):
         figure_8()
 
 
-def test_r04_finds_append_acknowledged_before_it_is_durable(monkeypatch):
+def test_simulator_finds_append_acknowledged_before_it_is_durable(monkeypatch):  # R04
     original = ready._next_persist
 
     def hasty(state):
@@ -415,7 +415,7 @@ def test_r04_finds_append_acknowledged_before_it_is_durable(monkeypatch):
     )
 
 
-def test_r05_finds_leader_that_counts_its_own_unsynced_entries(monkeypatch):
+def test_simulator_finds_leader_that_counts_its_own_unsynced_entries(monkeypatch):
     original = replication.append_as_leader
 
     def append_own(state, kind, payloads):
@@ -428,7 +428,7 @@ def test_r05_finds_leader_that_counts_its_own_unsynced_entries(monkeypatch):
     expect("no quorum holds it|forgot", faults=("slow_disk", "crash_soon"))
 
 
-def test_r06_finds_decreasing_commit_index(monkeypatch):
+def test_simulator_finds_decreasing_commit_index(monkeypatch):  # R06
     def commit_to(self, index):
         self.commit = index
 
@@ -448,7 +448,7 @@ def test_r06_finds_decreasing_commit_index(monkeypatch):
     )
 
 
-def test_r07_finds_decreasing_match_index(monkeypatch):
+def test_simulator_finds_decreasing_match_index(monkeypatch):  # R07
     def record_ack(self, index, last):
         self.inflight.clear()
         self.inflight_bytes = 0
@@ -463,7 +463,7 @@ def test_r07_finds_decreasing_match_index(monkeypatch):
     expect("match index of", faults=("reorder", "repeat", "delay"))
 
 
-def test_r08_finds_stale_append_that_truncates_matching_entries(monkeypatch):
+def test_simulator_finds_stale_append_that_truncates_matching_entries(monkeypatch):
     def everything(state, message):
         first = message.entries[0].index
         if first <= state.log.last:
@@ -477,7 +477,7 @@ def test_r08_finds_stale_append_that_truncates_matching_entries(monkeypatch):
     )
 
 
-def test_r10_finds_follower_that_commits_unverified_entries(monkeypatch):
+def test_simulator_finds_follower_that_commits_unverified_entries(monkeypatch):  # R10
     original = replication.handle_append
 
     def handle_append(state, message):
@@ -497,7 +497,7 @@ def test_r10_finds_follower_that_commits_unverified_entries(monkeypatch):
     )
 
 
-def test_r11_finds_votes_counted_from_another_term(monkeypatch):
+def test_simulator_finds_votes_counted_from_another_term(monkeypatch):  # R11
     def handle_vote_response(state, message):
         if state.role in {Role.PRE_CANDIDATE, Role.CANDIDATE}:
             state.votes[message.sender] = message.granted
@@ -512,7 +512,7 @@ def test_r11_finds_votes_counted_from_another_term(monkeypatch):
     )
 
 
-def test_r12_finds_vote_for_candidate_with_outdated_log(monkeypatch):
+def test_simulator_finds_vote_for_candidate_with_outdated_log(monkeypatch):  # R12
     monkeypatch.setattr(election, "is_up_to_date", lambda *_: True)
     expect(
         "leader completeness|InvariantViolated|others committed|safety",
@@ -521,7 +521,7 @@ def test_r12_finds_vote_for_candidate_with_outdated_log(monkeypatch):
     )
 
 
-def test_finds_member_that_votes_twice_in_one_term(monkeypatch):
+def test_simulator_finds_member_that_votes_twice_in_one_term(monkeypatch):
     monkeypatch.setattr(election, "may_vote_for", lambda state, message: True)
     monkeypatch.setattr(
         roles, "cast_vote", lambda state, candidate: setattr(state, "vote", candidate)
@@ -534,7 +534,7 @@ def test_finds_member_that_votes_twice_in_one_term(monkeypatch):
     )
 
 
-def test_r20_finds_read_index_served_before_first_commit_of_term(monkeypatch):
+def test_simulator_finds_read_index_served_before_first_commit_of_term(monkeypatch):
     monkeypatch.setattr(State, "has_committed_in_term", True)
     expect(
         "stale read|had been answered|linearizable|InvariantViolated",
@@ -545,7 +545,7 @@ def test_r20_finds_read_index_served_before_first_commit_of_term(monkeypatch):
     )
 
 
-def test_r21_finds_read_index_served_without_heartbeat_round(monkeypatch):
+def test_simulator_finds_read_index_served_without_heartbeat_round(monkeypatch):  # R21
     def arrived(state, asker, context):
         reads._deliver_read_index(state, asker, context, state.commit)
 
@@ -558,7 +558,7 @@ def test_r21_finds_read_index_served_without_heartbeat_round(monkeypatch):
     )
 
 
-def test_r24_finds_linearizable_read_served_from_local_state():
+def test_simulator_finds_linearizable_read_served_from_local_state():  # R24
     class Local(Node):
         def read_index(self):
             return succeed(self.applied_index)
@@ -570,7 +570,7 @@ def test_r24_finds_linearizable_read_served_from_local_state():
     )
 
 
-def test_r26_finds_forwarded_write_proposed_twice():
+def test_simulator_finds_forwarded_write_proposed_twice():  # R26
     class Forgetful:
         def admit(self, message, **_):
             return message
@@ -587,7 +587,7 @@ def test_r26_finds_forwarded_write_proposed_twice():
     )
 
 
-def test_r27_finds_unknown_outcome_reported_as_failure():
+def test_simulator_finds_unknown_outcome_reported_as_failure():  # R27
     class Sure(Node):
         def propose(self, machine, body, observer=None):
             answer = super().propose(machine, body, observer)
@@ -605,7 +605,7 @@ def test_r27_finds_unknown_outcome_reported_as_failure():
     )
 
 
-def test_finds_forwarded_request_held_without_timeout(monkeypatch):
+def test_simulator_finds_forwarded_request_held_without_timeout(monkeypatch):
     """The bug: a request forwarded during a leadership transfer never times out."""
     original = ProposalTracker.hold
 
@@ -627,7 +627,9 @@ def test_finds_forwarded_request_held_without_timeout(monkeypatch):
 # -- membership ----------------------------------------------------------------------
 
 
-def test_finds_bootstrap_that_treats_unresponsive_peers_as_consenting(monkeypatch):
+def test_simulator_finds_bootstrap_that_treats_unresponsive_peers_as_consenting(
+    monkeypatch,
+):
     """A member that lost its disk bootstraps again, because no peer responds."""
     original = BootstrapAgreement._query_all_peers
 
@@ -650,7 +652,7 @@ def test_finds_bootstrap_that_treats_unresponsive_peers_as_consenting(monkeypatc
     )
 
 
-def test_m10_finds_snapshot_with_outdated_configuration():
+def test_simulator_finds_snapshot_with_outdated_configuration():  # M10
     first = Configuration(frozenset((1, 2, 3)))
 
     class Forgetful(PersistenceWrapper):
@@ -665,7 +667,7 @@ def test_m10_finds_snapshot_with_outdated_configuration():
     )
 
 
-def test_m12_finds_configuration_changes_not_replayed_at_restart():
+def test_simulator_finds_configuration_changes_not_replayed_at_restart():  # M12
     class Deaf(Raft):
         def apply_change(self, change):
             status = self.status()
@@ -694,7 +696,7 @@ class OutboundOnlyTransport(DialingTransport):
         return False
 
 
-def test_finds_transport_that_cannot_respond_to_unknown_peers(monkeypatch):
+def test_simulator_finds_transport_that_cannot_respond_to_unknown_peers(monkeypatch):
     expect(
         "liveness",
         factories=Factories(transport=OutboundOnlyTransport),
@@ -706,7 +708,9 @@ def test_finds_transport_that_cannot_respond_to_unknown_peers(monkeypatch):
             story(factories=Factories(transport=OutboundOnlyTransport))
 
 
-def test_finds_member_that_rejects_connections_from_unknown_peers(monkeypatch):
+def test_simulator_finds_member_that_rejects_connections_from_unknown_peers(
+    monkeypatch,
+):
     def admits(self, member_id):
         return self.transport.knows(member_id) or bool(self.rejection_reason(member_id))
 
@@ -716,7 +720,7 @@ def test_finds_member_that_rejects_connections_from_unknown_peers(monkeypatch):
         everybody_else_is_replaced()
 
 
-def test_m05_finds_removal_acknowledged_before_it_is_durable(monkeypatch):
+def test_simulator_finds_removal_acknowledged_before_it_is_durable(monkeypatch):  # M05
     monkeypatch.setattr(State, "settled_commit", property(lambda state: state.commit))
     assert not all(survives_loss_after_removal(seed, members=2) for seed in range(20))
 
@@ -730,7 +734,7 @@ def inject_unconfirmed_exit(monkeypatch):
     monkeypatch.setattr(MembershipTracker, "_start_leaving", hasty)
 
 
-def test_m05_finds_removed_member_that_exits_without_confirmation(monkeypatch):
+def test_simulator_finds_removed_member_that_exits_without_confirmation(monkeypatch):
     inject_unconfirmed_exit(monkeypatch)
     assert not all(
         survives_faults_during_removal(seed, members=2) for seed in range(120)
@@ -743,7 +747,9 @@ def test_m05_finds_removed_member_that_exits_without_confirmation(monkeypatch):
     )
 
 
-def test_m05_finds_removed_leader_that_transfers_leadership_too_early(monkeypatch):
+def test_simulator_finds_removed_leader_that_transfers_leadership_too_early(
+    monkeypatch,
+):
     original = transfer.start
 
     def begin(state, target):
@@ -761,7 +767,7 @@ def test_m05_finds_removed_leader_that_transfers_leadership_too_early(monkeypatc
     )
 
 
-def test_m05_finds_removed_leader_that_trusts_unsynced_commit_index(monkeypatch):
+def test_simulator_finds_removed_leader_that_trusts_unsynced_commit_index(monkeypatch):
     """The bug: followers confirm the removal before it is durable on their disks."""
 
     def eager(state, number):
@@ -783,7 +789,7 @@ def test_m05_finds_removed_leader_that_trusts_unsynced_commit_index(monkeypatch)
     )
 
 
-def test_m15_finds_learner_promoted_before_catching_up(monkeypatch):
+def test_simulator_finds_learner_promoted_before_catching_up(monkeypatch):  # M15
     def promotable(state, among):
         if state.role is not Role.LEADER or state.has_unapplied_change:
             return NOBODY
@@ -797,7 +803,7 @@ def test_m15_finds_learner_promoted_before_catching_up(monkeypatch):
         slow_newcomer()
 
 
-def test_m02_finds_rejected_change_not_reported_to_its_client(monkeypatch):
+def test_simulator_finds_rejected_change_not_reported_to_its_client(monkeypatch):  # M02
     monkeypatch.setattr(Node, "_on_change_rejected", lambda self, message: None)
     with pytest.raises(AssertionError):
         two_changes_at_once()
@@ -806,7 +812,7 @@ def test_m02_finds_rejected_change_not_reported_to_its_client(monkeypatch):
 # -- applying ------------------------------------------------------------------------
 
 
-def test_s13_finds_entry_applied_twice_after_restart():
+def test_simulator_finds_entry_applied_twice_after_restart():  # S13
     class Twice(Applier):
         def prepare_restore(self, chunks):
             self._again = True
@@ -827,7 +833,7 @@ def test_s13_finds_entry_applied_twice_after_restart():
     )
 
 
-def test_finds_old_member_that_runs_at_unsupported_feature_level():
+def test_simulator_finds_old_member_that_runs_at_unsupported_feature_level():
     """The bug: members skip unknown entries, as they did before feature levels."""
 
     class Careless(ClusterMachine):
@@ -842,7 +848,7 @@ def test_finds_old_member_that_runs_at_unsupported_feature_level():
     )
 
 
-def test_finds_new_member_that_ignores_the_cluster_feature_level():
+def test_simulator_finds_new_member_that_ignores_the_cluster_feature_level():
     class Hasty(Applier):
         def _sync_feature_level(self):
             super()._sync_feature_level()
@@ -856,7 +862,7 @@ def test_finds_new_member_that_ignores_the_cluster_feature_level():
     )
 
 
-def test_k03_finds_result_that_depends_on_the_hash_seed():
+def test_simulator_finds_result_that_depends_on_the_hash_seed():  # K03
     seeds = itertools.count()
 
     class Hashed(V2):
@@ -873,7 +879,7 @@ def test_k03_finds_result_that_depends_on_the_hash_seed():
     expect("another outcome", factories=Factories(v2=Hashed), faults=("kill",))
 
 
-def test_k06_finds_compare_and_swap_that_skips_the_comparison(monkeypatch):
+def test_simulator_finds_compare_and_swap_that_skips_the_comparison(monkeypatch):  # K06
     class Blind(V2):
         def apply(self, *, index, time_ns, body):
             command = decode_command(body)
@@ -885,7 +891,7 @@ def test_k06_finds_compare_and_swap_that_skips_the_comparison(monkeypatch):
     expect("linearizable", factories=Factories(v2=Blind), faults=("kill",))
 
 
-def test_k01_finds_member_that_expires_keys_by_its_own_clock():
+def test_simulator_finds_member_that_expires_keys_by_its_own_clock():  # K01
     class Impatient(Node):
         def __init__(self, context, **options):
             super().__init__(context, **options)
@@ -907,7 +913,7 @@ def test_k01_finds_member_that_expires_keys_by_its_own_clock():
     )
 
 
-def test_k02_finds_key_that_expires_early():
+def test_simulator_finds_key_that_expires_early():  # K02
     class Early(V2):
         def due(self, *, time_ns):
             return super().due(time_ns=time_ns + 1_500_000_000)
@@ -918,7 +924,7 @@ def test_k02_finds_key_that_expires_early():
 # -- watches -------------------------------------------------------------------------
 
 
-def test_w01_finds_watch_that_skips_its_history():
+def test_simulator_finds_watch_that_skips_its_history():  # W01
     class Gap(V2):
         def watch(self, path, *, recursive, stream, since, callback):
             store = self._store
@@ -938,7 +944,7 @@ def test_w01_finds_watch_that_skips_its_history():
     expect("watched from", factories=Factories(v2=Gap), faults=("partition", "pause"))
 
 
-def test_w02_finds_watch_from_future_index_that_gets_earlier_events():
+def test_simulator_finds_watch_from_future_index_that_gets_earlier_events():  # W02
     class Eager(V2):
         def watch(self, path, *, recursive, stream, since, callback):
             return super().watch(
@@ -952,7 +958,7 @@ def test_w02_finds_watch_from_future_index_that_gets_earlier_events():
     expect("watched from", factories=Factories(v2=Eager), faults=("partition", "pause"))
 
 
-def test_w04_finds_event_history_lost_in_a_snapshot():
+def test_simulator_finds_event_history_lost_in_a_snapshot():  # W04
     class Forgetful(V2):
         def _replace(self, replace_store):
             super()._replace(replace_store)
@@ -967,7 +973,7 @@ def test_w04_finds_event_history_lost_in_a_snapshot():
     )
 
 
-def test_w05_finds_events_skipped_by_snapshot_restore(monkeypatch):
+def test_simulator_finds_events_skipped_by_snapshot_restore(monkeypatch):  # W05
     monkeypatch.setattr(WatcherHub, "catch_up", lambda self, events: None)
     expect(
         "tells|watched from",
@@ -979,7 +985,7 @@ def test_w05_finds_events_skipped_by_snapshot_restore(monkeypatch):
 # -- Availability: disruptive members --------------------------------------------------
 
 
-def test_r13_finds_isolated_member_that_raises_the_term_without_pre_vote():
+def test_simulator_finds_isolated_member_that_raises_the_term_without_pre_vote():  # R13
     class Eager(Raft):
         def __init__(self, config, **rest):
             super().__init__(attrs.evolve(config, pre_vote=False), **rest)
@@ -1003,13 +1009,13 @@ def member_comes_back(factories=None):
     assert leader.raft.term == term
 
 
-def test_r14_finds_leader_that_does_not_step_down_without_quorum(monkeypatch):
+def test_simulator_finds_leader_that_does_not_step_down_without_quorum(monkeypatch):
     monkeypatch.setattr(election, "is_quorum_active", lambda state: True)
     with pytest.raises((AssertionError, Unavailable)):
         partial_connectivity(_only_out, 1)
 
 
-def test_r15_finds_vote_granted_despite_a_live_leader(monkeypatch):
+def test_simulator_finds_vote_granted_despite_a_live_leader(monkeypatch):  # R15
     ring_keeps_its_leader()
     monkeypatch.setattr(election, "has_live_leader", lambda state: False)
     monkeypatch.setattr(
@@ -1031,7 +1037,7 @@ def ring_keeps_its_leader():
     assert leader.raft.term == term
 
 
-def test_r24_finds_read_that_does_not_wait_for_apply(monkeypatch):
+def test_simulator_finds_read_that_does_not_wait_for_apply(monkeypatch):  # R24
     original = LinearizableReads.confirm
 
     def confirm(self, context, index):
@@ -1045,7 +1051,7 @@ def test_r24_finds_read_that_does_not_wait_for_apply(monkeypatch):
     )
 
 
-def test_s10_finds_snapshot_renamed_before_fsync(monkeypatch):
+def test_simulator_finds_snapshot_renamed_before_fsync(monkeypatch):  # S10
     original = snapshots.SnapshotDraft.finish
 
     def finish(self):
@@ -1062,7 +1068,7 @@ def test_s10_finds_snapshot_renamed_before_fsync(monkeypatch):
     )
 
 
-def test_k02_finds_key_that_never_expires():
+def test_simulator_finds_key_that_never_expires():  # K02
     class Never(V2):
         def due(self, *, time_ns):
             return ()
@@ -1070,7 +1076,7 @@ def test_k02_finds_key_that_never_expires():
     expect("the end of every TTL", factories=Factories(v2=Never), faults=("kill",))
 
 
-def test_w09_finds_watch_events_delivered_out_of_order(monkeypatch):
+def test_simulator_finds_watch_events_delivered_out_of_order(monkeypatch):  # W09
     original = WatcherHub.publish
 
     def publish(self):
@@ -1084,7 +1090,7 @@ def test_w09_finds_watch_events_delivered_out_of_order(monkeypatch):
 # -- Availability with full disks ------------------------------------------------------
 
 
-def test_finds_full_disk_leader_that_drops_member_attribute_updates(
+def test_simulator_finds_full_disk_leader_that_drops_member_attribute_updates(
     monkeypatch,
 ):
     """With this bug, restarted members cannot serve while all disks are full."""
@@ -1108,7 +1114,9 @@ def test_finds_full_disk_leader_that_drops_member_attribute_updates(
         (("membership", ""), "a new member by"),
     ],
 )
-def test_finds_full_disk_that_blocks_essential_requests(monkeypatch, kind, pattern):
+def test_simulator_finds_full_disk_that_blocks_essential_requests(
+    monkeypatch, kind, pattern
+):
     monkeypatch.setitem(REQUIRED_SPACE_BY_PROPOSAL, kind, RequiredSpace.FLOOR)
     expect(f"full disks: {pattern}", faults=("kill",), lasting=True, seeds=5)
 
@@ -1116,7 +1124,7 @@ def test_finds_full_disk_that_blocks_essential_requests(monkeypatch, kind, patte
 # -- Bugs that scripted scenarios detect -----------------------------------------------
 
 
-def test_r19_finds_new_leader_that_appends_no_noop_entry(monkeypatch):
+def test_simulator_finds_new_leader_that_appends_no_noop_entry(monkeypatch):  # R19
     original = Log.append
 
     def append(self, entries):
@@ -1128,13 +1136,13 @@ def test_r19_finds_new_leader_that_appends_no_noop_entry(monkeypatch):
         leader_dies_before_it_commits()
 
 
-def test_m06_finds_removed_member_that_is_readmitted(monkeypatch):
+def test_simulator_finds_removed_member_that_is_readmitted(monkeypatch):  # M06
     monkeypatch.setattr(CheckedRun, "rejection_reason", lambda self, member_id: "")
     with pytest.raises(AssertionError):
         removed_member_comes_back()
 
 
-def test_s14_finds_single_member_that_responds_before_saving():
+def test_simulator_finds_single_member_that_responds_before_saving():  # S14
     class Hasty(PersistenceWrapper):
         def save_with_callback(self, saved, hard_state, entries, snapshot):
             self._real.free_bytes().addCallback(lambda _: saved(None))
@@ -1144,7 +1152,7 @@ def test_s14_finds_single_member_that_responds_before_saving():
         single_node(factories=Factories(persistence=Hasty))
 
 
-def test_s19_finds_fsync_that_blocks_the_reactor():
+def test_simulator_finds_fsync_that_blocks_the_reactor():  # S19
     class Blocking(SimulatedWorker):
         def _run(self):
             process, disk, syncs = self._process, self._disk, self._disk.syncs
@@ -1158,7 +1166,7 @@ def test_s19_finds_fsync_that_blocks_the_reactor():
         slow_fsync("leader", factories=Factories(worker=Blocking))
 
 
-def test_t03_finds_swallowed_exception_in_the_raft_core(monkeypatch):
+def test_simulator_finds_swallowed_exception_in_the_raft_core(monkeypatch):  # T03
     def run_guarded(self, work):
         with contextlib.suppress(RuntimeError):
             work()

@@ -18,7 +18,7 @@ from .test_mutants import expect
 MANY_SNAPSHOTS = Tuning(snapshot_count=10, catchup_entries=0, segment_bytes=1024)
 
 
-def test_finds_watch_that_loses_event_between_history_and_live_delivery():
+def test_simulator_finds_watch_that_loses_event_between_history_and_live_delivery():
     class Lossy(V3):
         def resume(self, watcher):
             if watcher.position == self.revision:
@@ -33,7 +33,7 @@ def test_finds_watch_that_loses_event_between_history_and_live_delivery():
     )
 
 
-def test_finds_compaction_that_checks_only_first_undelivered_revision():
+def test_simulator_finds_compaction_that_checks_only_first_undelivered_revision():
     """
     Compaction frees hundreds of revisions at once, including partly delivered ones.
     """
@@ -55,7 +55,7 @@ def test_finds_compaction_that_checks_only_first_undelivered_revision():
     )
 
 
-def test_finds_compaction_that_cancels_briefly_stalled_watchers():
+def test_simulator_finds_compaction_that_cancels_briefly_stalled_watchers():
     class Impatient(V3):
         def _watcher_backlog(self):
             backlog = super()._watcher_backlog()
@@ -73,7 +73,7 @@ def test_finds_compaction_that_cancels_briefly_stalled_watchers():
     )
 
 
-def test_finds_progress_notification_sent_ahead_of_events(monkeypatch):
+def test_simulator_finds_progress_notification_sent_ahead_of_events(monkeypatch):
     def answer_at_once(call, looks_max):
         call.send(WatchResponse(watch_id=watches.NO_WATCHER))
         return 1
@@ -82,7 +82,7 @@ def test_finds_progress_notification_sent_ahead_of_events(monkeypatch):
     expect("was promised all", faults=("pause",), v3=True)
 
 
-def test_finds_partially_applied_transaction(monkeypatch):
+def test_simulator_finds_partially_applied_transaction(monkeypatch):
     make_changes = transaction.Transaction.make_changes
 
     def half(self):
@@ -95,12 +95,12 @@ def test_finds_partially_applied_transaction(monkeypatch):
     expect(r"never was true: RecordedResponse\(what='Txn", faults=("kill",), v3=True)
 
 
-def test_finds_txn_fast_path_that_ignores_the_comparison(monkeypatch):
+def test_simulator_finds_txn_fast_path_that_ignores_the_comparison(monkeypatch):
     monkeypatch.setattr(machine, "comparison_holds", lambda *_: True)
     expect(r"never was true: RecordedResponse\(what='Txn", faults=("kill",), v3=True)
 
 
-def test_finds_compaction_that_mishandles_tombstones(monkeypatch):
+def test_simulator_finds_compaction_that_mishandles_tombstones(monkeypatch):
     forget = Store._discard_change
 
     def keep(self, revision, place, key, change):
@@ -117,7 +117,7 @@ def test_finds_compaction_that_mishandles_tombstones(monkeypatch):
     )
 
 
-def test_finds_wrong_key_counts_at_older_revisions(monkeypatch):
+def test_simulator_finds_wrong_key_counts_at_older_revisions(monkeypatch):
     monkeypatch.setattr(ranges, "_key_count_delta", lambda change, within: 0)
     expect(r"never was true: RecordedResponse\(what='Range", faults=("kill",), v3=True)
 
@@ -130,7 +130,7 @@ def test_v3_clients_run_in_every_second_seed(seed):
     assert not plan_of(seed + 1).v3
 
 
-def test_t04_finds_snapshot_that_loses_permissions(monkeypatch):
+def test_simulator_finds_snapshot_that_loses_permissions(monkeypatch):  # T04
     restore = accounts.Accounts.restore_role
 
     def lose(self, data):
@@ -147,7 +147,7 @@ def test_t04_finds_snapshot_that_loses_permissions(monkeypatch):
     )
 
 
-def test_finds_token_whose_ttl_restarts_on_log_replay(monkeypatch):
+def test_simulator_finds_token_whose_ttl_restarts_on_log_replay(monkeypatch):
     add = SimpleTokens._add
 
     def add_as_new(self, token, principal, time_ns):
@@ -158,7 +158,7 @@ def test_finds_token_whose_ttl_restarts_on_log_replay(monkeypatch):
     expect("a token that has ended is known", faults=("kill",), v3_grants=True)
 
 
-def test_t31_finds_stale_permission_cache(monkeypatch):
+def test_simulator_finds_stale_permission_cache(monkeypatch):  # T31
     """A restarted member has the new permissions, so the members' results differ."""
 
     def keep_rights(self):

@@ -39,7 +39,7 @@ class KeysWorld(World):
         return answers[0]
 
 
-def test_t02_single_member_responds_only_after_write_is_durable():
+def test_single_member_responds_only_after_write_is_durable():  # T02
     # etcd #14370
     world = KeysWorld(1, segment_bytes=1024, snapshot_count=7, catchup_entries=0)
     for number in range(1, 13):
@@ -51,7 +51,7 @@ def test_t02_single_member_responds_only_after_write_is_durable():
 
 
 @pytest.mark.parametrize("which", ["leader", "follower"])
-def test_t01_data_and_applied_index_are_consistent_after_a_crash(which):
+def test_data_and_applied_index_are_consistent_after_a_crash(which):  # T01
     # etcd #13766. The member crashes at each of its disk operations in turn.
     world = KeysWorld(3, segment_bytes=1024, snapshot_count=5, catchup_entries=0)
     for step in range(12):
@@ -72,7 +72,7 @@ def test_t01_data_and_applied_index_are_consistent_after_a_crash(which):
         assert len({hashes(run, revision) for run in runs}) == 1
 
 
-def test_t28_a_read_sees_what_was_acknowledged_before_it_began():
+def test_a_read_sees_what_was_acknowledged_before_it_began():  # T28
     # etcd #7331, #20418, #21375
     world = KeysWorld(3)
     answered = 0
@@ -100,7 +100,7 @@ def test_t28_a_read_sees_what_was_acknowledged_before_it_began():
     assert answered > 60
 
 
-def test_t39_write_is_applied_at_most_once():
+def test_write_is_applied_at_most_once():  # T39
     # etcd #18424
     world = KeysWorld(3)
     for ends in permutations(world.cluster.machines, 2):

@@ -96,7 +96,7 @@ def test_paused_process_runs_its_timers_in_order_on_resume(timeline):
     assert calls == [1, 2]
 
 
-def test_a_timer_of_a_paused_process_can_still_be_cancelled_or_moved(timeline):
+def test_a_timer_of_a_paused_process_can_still_be_canceled_or_moved(timeline):
     process = process_on(timeline)
     calls = []
     process.pause()

@@ -50,7 +50,7 @@ def test_a_sync_makes_a_job_slow(world):
     assert results == [None]
 
 
-def test_an_error_goes_to_the_jobs_deferred(world):
+def test_job_error_fails_its_deferred(world):
     def job():
         raise StorageError("broken")
 
@@ -83,7 +83,7 @@ def test_stop_finishes_queued_jobs_and_rejects_new_ones(world):
     assert results[-1] == "again"
 
 
-def test_an_idle_worker_stops_too(world):
+def test_idle_worker_can_be_stopped(world):
     results = []
     world.worker.stop().addCallback(results.append)
     assert results == []

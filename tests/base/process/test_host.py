@@ -21,7 +21,7 @@ from kvd.errors import ConfigError
 from tests.base.process.test_descriptors import Descriptors
 
 
-def test_loop_stall_watchdog():
+def test_watchdog_measures_reactor_stalls():
     clock = Clock()
     watchdog = StallWatchdog(clock=clock, interval_seconds=0.1, limit_seconds=0.25)
     lines = []

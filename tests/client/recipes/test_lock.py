@@ -426,7 +426,7 @@ def test_canceled_when_lost_deferreds_are_not_retained(cluster, lock):
     assert second.called
 
 
-def test_a_cancelled_wait_removes_its_key(cluster, lock):
+def test_a_canceled_wait_removes_its_key(cluster, lock):
     acquiring = lock.acquire()
     accept_creation(cluster, 7)
     respond_with_listing(cluster, key(5), key(7, "u1"))

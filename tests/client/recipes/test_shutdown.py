@@ -91,7 +91,7 @@ def test_all_recipes_together_stop_within_one_deadline(cluster, client, cut_off)
     assert seconds_for(cluster, stop()) == pytest.approx(DEADLINE, abs=0.1)
 
 
-def test_a_lock_cancelled_before_its_key_is_known_stops_in_time(
+def test_a_lock_canceled_before_its_key_is_known_stops_in_time(
     cluster, client, cut_off
 ):
     cut_off()

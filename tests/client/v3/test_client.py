@@ -39,7 +39,7 @@ def test_get_returns_the_key_value(gateway):
     assert (found.mod_revision, found.version, found.lease) == (7, 1, 12)
 
 
-def test_an_absent_key_is_none(gateway):
+def test_get_of_a_missing_key_returns_none(gateway):
     pending = gateway.client().get("/k")
     gateway.respond()
     assert result(pending) is None

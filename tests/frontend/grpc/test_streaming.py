@@ -115,7 +115,7 @@ def test_server_streaming_call_without_a_request_is_rejected(client, port):
     assert grpc_status(client.answers[stream]) == (13, MISSING_REQUEST.text)
 
 
-def test_a_cancelled_call_is_stopped(client, port):
+def test_a_canceled_call_is_stopped(client, port):
     stream = client.open(WATCH)
     client.h2.reset_stream(stream, 8)
     client.iterate()

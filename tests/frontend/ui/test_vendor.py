@@ -31,7 +31,7 @@ def test_vendored_file_matches_its_published_checksum(name):
     assert sha256(body.encode()).hexdigest() == FILES[name]["sha256"]
 
 
-def test_nothing_else_is_vendored():
+def test_vendor_directory_has_only_the_listed_files():
     assert {path.name for path in VENDOR.iterdir()} == {"versions.json", *FILES}
 
 

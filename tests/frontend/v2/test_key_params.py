@@ -107,13 +107,13 @@ def test_lenient_number_parser_would_be_detected(port, monkeypatch):
 
 
 @pytest.mark.parametrize("text", ["1", "t", "T", "TRUE", "true", "True"])
-def test_gos_spellings_of_true_are_accepted(port, text):
+def test_go_spellings_of_true_are_accepted(port, text):
     response = port.request("PUT", f"/v2/keys/a?dir={text}")
     assert b'"dir":true' in response.body
 
 
 @pytest.mark.parametrize("text", ["0", "f", "F", "FALSE", "false", "False"])
-def test_gos_spellings_of_false_are_accepted(port, text):
+def test_go_spellings_of_false_are_accepted(port, text):
     response = port.request("PUT", f"/v2/keys/a?dir={text}")
     assert b'"dir"' not in response.body
 
@@ -254,7 +254,7 @@ def test_get_head_and_delete_ignore_body_and_content_type(port):
 
 
 @pytest.mark.parametrize("where", ["query", "form"])
-def test_more_than_a_thousand_fields_are_refused(port, where):
+def test_form_with_over_1000_fields_is_rejected(port, where):
     fields = "a=1&" * 999
     assert (
         validation_error(port, "PUT", **{"query": "", where: f"{fields}value=v"})

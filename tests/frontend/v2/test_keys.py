@@ -146,7 +146,7 @@ def test_no_value_on_success_applies_only_to_writes_that_set_a_value(port):
     assert port.request("PUT", f"/v2/keys/a?prevExist=true&{brief}").status == 404
 
 
-def test_a_head_is_a_local_get_without_its_body(port):
+def test_head_request_is_a_local_get_without_a_body(port):
     port.request("PUT", "/v2/keys/a", "value=1")
     get = port.request("GET", "/v2/keys/a")
     head = port.request("HEAD", "/v2/keys/a?quorum=true")

@@ -167,7 +167,7 @@ def test_added_member_is_returned_without_a_name(port, send_json):
     }
 
 
-def test_duplicate_add_409_removed_id_410(port, send_json):
+def test_duplicate_member_returns_409_and_removed_member_410(port, send_json):
     assert send_json(body='{"peerURLs":["http://a:1"]}') == (
         409,
         "membership: peerURL exists",
@@ -191,7 +191,7 @@ def test_duplicate_add_409_removed_id_410(port, send_json):
     assert result["id"] != new
 
 
-def test_an_id_that_was_removed_is_not_given_again(send_json, warnings):
+def test_removed_member_id_is_not_reused(send_json, warnings):
     _, result = send_json()
     assert send_json("DELETE", f"/v2/members/{result['id']}") == (204, "")
     assert send_json() == (500, "Internal Server Error")
@@ -256,7 +256,7 @@ FAILURES = [
 
 @pytest.mark.parametrize(("error", "why"), FAILURES, ids=str)
 @pytest.mark.parametrize("method", ["POST", "PUT", "DELETE"])
-def test_only_the_log_says_why_a_change_failed(
+def test_reason_for_a_failed_membership_change_is_only_logged(
     port, read, warnings, method, error, why
 ):
     target = "/v2/members" if method == "POST" else "/v2/members/a1"
@@ -277,7 +277,7 @@ def test_only_the_log_says_why_a_change_failed(
     )
 
 
-def test_the_log_names_the_client_of_a_change(port, warnings):
+def test_membership_change_is_logged_with_its_client(port, warnings):
     port.member.rejection = ReconfigurationRejected("no leader")
     remove = "DELETE /v2/members/a1 HTTP/1.1\r\nHost: k\r\n"
     port.connect("10.0.0.9").send(f"{remove}\r\n")

@@ -252,7 +252,7 @@ def test_stats_start_times_use_the_local_time_zone(port, set_zone):
     assert about["leaderInfo"]["startTime"] == "2023-11-15T03:43:20+05:30"
 
 
-def test_self_stats_of_a_leader(port, set_zone):
+def test_self_stats_report_the_leader_state(port, set_zone):
     set_zone("UTC")
     port.clock.advance(72.28)
     traffic = port.traffic
@@ -271,7 +271,7 @@ def test_self_stats_of_a_leader(port, set_zone):
     )
 
 
-def test_self_stats_of_a_follower_without_a_leader(port):
+def test_self_stats_report_a_follower_without_a_leader(port):
     port.member.leader, port.member.is_leader = 0, False
     port.traffic.received_appends.add(now=0, size=0)
     port.clock.advance(0.5)
@@ -328,7 +328,7 @@ def test_store_stats_count_operations_and_watchers(port):
 # -- Klein --------------------------------------------------------------------------
 
 
-def test_any_host_reaches_klein(port, read):
+def test_klein_routes_accept_any_host_header(port, read):
     for host in ("a..b", "x" * 80, "", "[::1]:1", "%", "a:b:c"):
         output, _ = port.fetch(f"GET /version HTTP/1.1\r\nHost: {host}\r\n\r\n")
         assert read(output)[0].status == 200, host

@@ -188,7 +188,7 @@ def test_slow_watcher_is_closed_without_blocking_others(make_port):
     assert slow.output == b""
 
 
-def test_slow_watchers_backlog_grows_without_the_limit(make_port):
+def test_slow_watcher_backlog_would_grow_if_the_limit_were_removed(make_port):
     """
     A mutation test: with no limit, all events are kept for a client that never reads.
     """
@@ -377,7 +377,7 @@ def test_events_after_a_large_one_keep_their_order(port):
     assert event_values(client.output) == (["1", LONG, "2", LONG, "3"], False)
 
 
-def test_large_event_from_the_history_is_sent_in_scheduler(port):
+def test_large_event_from_the_history_is_sent_incrementally(port):
     set_in_store(port, LONG)
     client = port.connect().send(watch("waitIndex=1"))
     assert client.output.endswith(b"\r\n\r\n")

@@ -301,7 +301,7 @@ def test_expiry_does_not_revoke_a_new_lease_with_the_same_id(
 
 
 @pytest.mark.parametrize("committed", [True, False])
-def test_a_renewal_needs_the_clearing_of_its_checkpoint_committed_not_applied(
+def test_renewal_waits_for_checkpoint_reset_to_commit_but_not_to_apply(
     committed,
 ):
     member = start_member(checkpoints=True)
@@ -333,7 +333,7 @@ def test_a_checkpoint_never_reaches_a_new_lease_with_the_same_id():
     assert remaining_ttl(member, 8) < 500
 
 
-def test_a_new_leader_honors_an_unapplied_clearing_of_a_checkpoint():
+def test_new_leader_honors_an_unapplied_checkpoint_reset():
     member = start_member(checkpoints=True)
     member.grant(7, 1000)
     member.run(301)

@@ -158,7 +158,7 @@ def test_grant_fails_for_huge_ttl_duplicate_id_or_no_quorum(service):
     assert service.grant(60, 8) is rpc_errors.TIMEOUT
 
 
-def test_a_negative_id_is_accepted(service):
+def test_negative_lease_id_is_accepted(service):
     assert service.grant(60, -7).ID == -7
     _, outlet = keep_alive(service, -7)
     assert outlet.ttls == [(-7, 60)]
@@ -318,7 +318,7 @@ def test_pending_keep_alives_per_stream_are_limited(service):
     assert len(outlet.responses) == PENDING_MAX
 
 
-def test_blocked_client_is_not_read_from(service):
+def test_keep_alive_stream_is_not_read_while_its_client_is_blocked(service):
     stream, outlet = service.open()
     outlet.blocked = True
     ready = stream.received(keep_alive_request(7))

@@ -122,7 +122,7 @@ def test_lock_is_reentrant_for_the_same_lease(calls):
     assert calls.lock(7).result.key == b"a/7"
 
 
-def test_a_client_without_a_lease_is_granted_one(calls):
+def test_lock_request_without_a_lease_is_granted_one(calls):
     assert calls.lock(0).result.key == b"a/a0"  # the fake store's ID for a TTL of 60
     assert calls.store.records[b"a/a0"].lease == 160
 
@@ -221,7 +221,7 @@ def test_a_second_campaign_changes_the_value(calls):
     assert calls.store.records[b"e/7"].value == b"2"
 
 
-def test_only_the_leader_proclaims(calls):
+def test_only_the_election_leader_can_proclaim(calls):
     leader = calls.campaign(7).result.leader
     assert (
         calls.fetch("Proclaim", leader=leader, value=b"2").result.header.revision == 3

@@ -640,7 +640,7 @@ def test_one_address_can_take_only_half_of_the_free_watcher_slots(harness):
     assert harness.take_responses() == [(0, "created")]
 
 
-def test_the_end_of_a_call_frees_its_watchers(harness):
+def test_closing_a_watch_call_releases_its_watchers(harness):
     harness.watch(progress_notify=True)
     harness.watch()
     harness.put(b"b")

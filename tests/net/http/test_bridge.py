@@ -127,7 +127,7 @@ def test_mounted_route_gets_the_sites_own_request(example, host):
 
 
 @pytest.mark.parametrize("path", ["/v2/keys/a", "/v3/kv/range"])
-def test_only_the_listener_takes_the_fast_path(example, path):
+def test_only_the_client_port_uses_the_keys_fast_path(example, path):
     outer = MountedMember(rpcs=service_rpcs("grpc.health.v1.Health", Health()))
     own, site = outer.request_both("GET", path)
     assert b"404 page not found" not in own

@@ -98,7 +98,7 @@ def test_early_calls_are_served_before_the_port_is_serving(make_port):
     assert early.written == [("response", 200)]
 
 
-def test_nothing_is_written_for_a_cancelled_call(port):
+def test_nothing_is_written_for_a_canceled_call(port):
     client = Client(b"/v2/keys/?quorum=true")
     port.site.submit(client.call)
     client.call.cancel()

@@ -15,7 +15,7 @@ def ends(clients) -> list[str]:
     return [client.end for client in clients]
 
 
-def test_an_address_with_all_connections_makes_room_for_others(make_port):
+def test_address_holding_all_connections_is_evicted_for_other_addresses(make_port):
     port = make_port(connections_max=4)
     greedy = [port.connect("a").send(WATCH) for _ in range(4)]
     assert all(client.output for client in greedy)
@@ -33,14 +33,14 @@ def test_an_address_with_all_connections_makes_room_for_others(make_port):
     assert not port.site._by_address._by_address
 
 
-def test_many_addresses_with_one_connection_each_lose_none(make_port):
+def test_address_with_a_single_connection_is_never_evicted(make_port):
     port = make_port(connections_max=3)
     clients = [port.connect(address) for address in "abc"]
     assert port.connect("d").output.startswith(b"HTTP/1.1 503 ")
     assert ends(clients) == ["open"] * 3
 
 
-def test_busy_connections_are_spared_for_idle_ones(make_port):
+def test_idle_connections_are_evicted_before_busy_ones(make_port):
     port = make_port(connections_max=3)
     busy, idle, also_busy = (port.connect("a") for _ in range(3))
     busy.send(GET)
@@ -49,7 +49,7 @@ def test_busy_connections_are_spared_for_idle_ones(make_port):
     assert ends([busy, idle, also_busy]) == ["open", "closed", "open"]
 
 
-def test_where_all_were_at_work_one_goes_all_the_same(make_port):
+def test_oldest_connection_is_evicted_if_all_were_recently_active(make_port):
     port = make_port(connections_max=3)
     clients = [port.connect("a").send(GET) for _ in range(3)]
     assert port.connect("b").end == "open"
@@ -63,7 +63,7 @@ PUT = (
 )
 
 
-def test_what_is_being_answered_is_never_cut_off(make_port):
+def test_evicted_connection_still_gets_its_pending_response(make_port):
     port = make_port(connections_max=2)
     clients = [port.connect("a").send(PUT + "1") for _ in range(2)]
     other = port.connect("b").send(GET)
@@ -75,7 +75,7 @@ def test_what_is_being_answered_is_never_cut_off(make_port):
 
 
 @pytest.mark.parametrize("begun", [PUT, GET[:20]])
-def test_requests_without_an_end_keep_nobody_out(make_port, begun):
+def test_incomplete_requests_cannot_hold_all_connection_slots(make_port, begun):
     port = make_port(connections_max=3)
     clients = [port.connect("a").send(begun) for _ in range(2)]
     idle = port.connect("a")
@@ -88,7 +88,7 @@ def test_requests_without_an_end_keep_nobody_out(make_port, begun):
     assert ends(clients) == ["closed", "open", "open"]
 
 
-def test_new_connections_of_one_address_keep_nobody_out(make_port):
+def test_connection_flood_from_one_address_does_not_block_others(make_port):
     # Each extra connection gets a 503, and may stay open for a while.
     port = make_port(connections_max=4)
     clients = [port.connect("a") for _ in range(4 + REJECTIONS_MAX)]
@@ -97,7 +97,7 @@ def test_new_connections_of_one_address_keep_nobody_out(make_port):
     assert ends(clients[:4]) == ["aborted", "open", "open", "open"]
 
 
-def test_answers_that_are_not_taken_keep_nobody_out(make_port):
+def test_clients_that_read_no_responses_cannot_hold_all_connection_slots(make_port):
     port = make_port(connections_max=3 * REJECTIONS_MAX)
     clients = [port.connect("a").send(PUT + "1") for _ in range(3 * REJECTIONS_MAX)]
     for client in clients:
@@ -107,14 +107,14 @@ def test_answers_that_are_not_taken_keep_nobody_out(make_port):
     assert ends(clients).count("aborted") == 2
 
 
-def test_only_some_are_looked_at(make_port):
+def test_eviction_examines_a_bounded_number_of_connections(make_port):
     port = make_port(connections_max=3 * CANDIDATES_MAX)
     clients = [port.connect("a").send(GET) for _ in range(3 * CANDIDATES_MAX)]
     assert port.connect("b").end == "open"
     assert ends(clients).count("closed") == 1
 
 
-def test_those_that_are_answered_do_not_hide_the_others(make_port):
+def test_idle_connection_is_evicted_despite_many_busy_candidates(make_port):
     port = make_port(connections_max=2 * CANDIDATES_MAX)
     clients = [port.connect("a").send(PUT + "1") for _ in range(CANDIDATES_MAX)]
     clients += [port.connect("a") for _ in range(CANDIDATES_MAX)]

@@ -44,7 +44,7 @@ class Accepted:
     def registerProducer(self, *_args: object) -> None: ...
 
 
-def test_emfile_pauses_accept_and_recovers(port):
+def test_accepting_resumes_after_running_out_of_descriptors(port):
     """
     This covers fault H04 in ``docs/design/faults.rst``.
 

@@ -389,7 +389,7 @@ def test_a_body_over_2048_bytes_is_chunked(port, read, size):
     assert end == ("closed" if chunked else "open")
 
 
-def test_no_header_injection(port, read):
+def test_client_input_cannot_inject_response_headers(port, read):
     """Client input can never end a response header line (fault H09)."""
     for target in (
         "/v2/keys/..%0d%0aX:y",

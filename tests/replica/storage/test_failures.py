@@ -94,7 +94,7 @@ def check_fsync_failure():
     assert machine.disk.calls == []
 
 
-def test_fsync_failure_exits_never_retries():
+def test_failed_fsync_is_fatal_and_never_retried():
     check_fsync_failure()
 
 
@@ -264,7 +264,7 @@ def check_enospc_in_repair():
         machine.save(None, entries(4, 4))
 
 
-def test_enospc_exits_before_ack_and_restarts():
+def test_full_disk_is_fatal_before_the_ack_and_restart_recovers():
     check_enospc_in_save()
     check_enospc_behind_snapshot()
     check_enospc_in_repair()

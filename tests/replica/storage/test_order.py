@@ -119,7 +119,7 @@ def cut(old, new):
     ]
 
 
-def test_directory_fsync_on_create_rename_unlink():
+def test_directory_is_fsynced_after_create_rename_and_unlink():
     check_directory_syncs()
 
 

@@ -186,7 +186,7 @@ def test_segment_is_kept_until_its_highest_written_index_is_released():
 
 
 @pytest.mark.parametrize("missing", [0, 1, 2, -1])
-def test_a_missing_segment_refuses_to_start(missing):
+def test_missing_wal_segment_fails_startup(missing):
     machine = with_log(4, segment_bytes=1)
     path = machine.segments()[missing]
     machine.disk.remove(path)
@@ -202,7 +202,7 @@ def test_a_missing_segment_refuses_to_start(missing):
         assert "is missing" in str(error)
 
 
-def test_a_missing_log_refuses_to_start():
+def test_missing_wal_fails_startup():
     machine = with_log(1)
     machine.disk.remove(machine.segments()[0])
     assert startup_error(machine).path == WAL

@@ -169,7 +169,7 @@ def check_lost_header_before_the_end():
     check_startup_fails(machine, path, start)
 
 
-def test_mid_log_corruption_refuses_to_start():
+def test_corruption_in_the_middle_of_the_wal_fails_startup():
     check_mid_log_corruption()
     check_lost_header_before_the_end()
 
@@ -333,7 +333,7 @@ def test_client_cannot_forge_a_record_header_for_its_own_offset():
         check_torn_value(value, lost=SECTOR)
 
 
-def test_two_segments_never_have_one_salt():
+def test_each_segment_has_a_different_salt():
     """A recreated data directory may reuse the disk blocks of the old one."""
     salts = set()
     for seed in range(20):
@@ -550,7 +550,7 @@ def test_swapped_wal_segments_fail_startup():
     check_startup_fails(machine, second, 0)
 
 
-def test_a_segment_of_another_history_refuses_to_start():
+def test_segment_from_another_wal_fails_startup():
     """The segment has the right member, sequence and index, but another predecessor."""
     machines = [StorageFixture(segment_bytes=1).open() for _ in range(2)]
     for number, machine in enumerate(machines):

@@ -197,7 +197,7 @@ def test_worker_thread_exits_at_reactor_shutdown(reactor):
     assert [item for item in threading.enumerate() if item.name == "kvd-storage"] == []
 
 
-def test_the_result_of_a_cancelled_job_is_dropped(reactor, worker):
+def test_the_result_of_a_canceled_job_is_dropped(reactor, worker):
     gate = threading.Event()
     result = worker.call(lambda: gate.wait(10))
     result.addErrback(lambda _: None)

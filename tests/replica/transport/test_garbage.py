@@ -86,7 +86,9 @@ def garbage_boxes():
     yield batch_box(frame(pickle.dumps({"a": 1})))
 
 
-def test_amp_garbage_closes_quietly(log_lines, logged_failures):
+def test_malformed_amp_input_closes_the_connection_without_an_error_log(
+    log_lines, logged_failures
+):
     # P03: no traceback is logged, and other connections are unaffected.
     boxes = list(garbage_boxes())
     boxes.append(bytes(range(256)) * 300)

@@ -116,7 +116,7 @@ def test_failed_member_query_reports_the_error_of_each_url():
     assert "no peer URL is known" in MemberQuery(world).problem
 
 
-def test_a_cancelled_query_closes_its_connection():
+def test_a_canceled_query_closes_its_connection():
     world = cluster_with_records()
     world.network.unreachable.add("http://dark:2380")
     query = MemberQuery(world, "http://dark:2380", "http://m1:2380")

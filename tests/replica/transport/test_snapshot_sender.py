@@ -72,7 +72,7 @@ def test_snapshot_chunks_fit_in_an_amp_box():
     assert max(sizes) == CHUNK_BYTES
 
 
-def test_messages_overtake_a_snapshot():
+def test_raft_messages_are_not_delayed_by_a_snapshot_transfer():
     world, one, two = cluster_with_snapshot(bytes(20 << 20))
     one.transport.send([INSTALL_SNAPSHOT])
     world.run(0.005)

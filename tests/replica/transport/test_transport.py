@@ -199,7 +199,7 @@ def test_queued_messages_are_not_resent_after_a_reconnect():
     assert one.events.unreachable_ids == [2]
 
 
-def test_half_open_peer_detected():
+def test_half_open_peer_connection_is_detected():
     # P06: neither a FIN nor a RST arrives, and pings get no response.
     settings = PeerSettings(ping_seconds=0.1, silent_pings_max=3)
     world = World(settings=settings).start()

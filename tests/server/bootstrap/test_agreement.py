@@ -177,7 +177,7 @@ def test_bootstrap_uses_the_new_directory_id_of_a_replaced_disk():
     assert asking.result == other
 
 
-def test_cancelling_bootstrap_cancels_all_queries_and_timers():
+def test_canceling_bootstrap_cancels_all_queries_and_timers():
     never = Deferred()
     asking = ScriptedAgreement(never, SILENT)
     asking.question.cancel()

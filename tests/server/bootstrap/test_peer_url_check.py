@@ -120,7 +120,7 @@ def test_host_name_resolution_times_out():
     assert comparison.clock.getDelayedCalls() == []
 
 
-def test_cancelling_the_check_stops_its_retries():
+def test_canceling_the_check_stops_its_retries():
     comparison = RunningCheck(("http://new.example:1",), ("http://10.0.0.7:1",))
     comparison.comparing.cancel()
     assert isinstance(comparison.found, CancelledError)

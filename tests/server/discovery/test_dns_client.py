@@ -148,7 +148,7 @@ def test_name_servers_come_from_the_config_or_resolv_conf(tmp_path):
     assert ask.answers.made[0]["resolv"] == "/etc/resolv.conf"
 
 
-def test_dns_lookup_can_be_cancelled(tmp_path):
+def test_dns_lookup_can_be_canceled(tmp_path):
     ask = DnsHarness(tmp_path)
     waiting: Deferred = Deferred()
     ask.answers.lookupService = lambda _: waiting

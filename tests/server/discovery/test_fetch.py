@@ -157,7 +157,7 @@ def test_discovery_request_times_out(path):
 
 
 @pytest.mark.parametrize("path", ["/slow", "/half"])
-def test_cancelling_aborts_the_request_immediately(path):
+def test_canceling_aborts_the_request_immediately(path):
     pending = PendingFetch(path)
     pending.fetching.cancel()
     assert isinstance(pending.result, CancelledError)
@@ -250,7 +250,7 @@ def test_connecting_to_an_unresponsive_host_times_out(proxy):
 
 
 @pytest.mark.parametrize("proxy", ["", "http://10.0.0.8:3128"])
-def test_connection_attempt_can_be_cancelled(proxy):
+def test_connection_attempt_can_be_canceled(proxy):
     dialling = HangingConnection(proxy)
     dialling.fetching.cancel()
     (failure,) = dialling.outcomes
@@ -258,7 +258,7 @@ def test_connection_attempt_can_be_cancelled(proxy):
     assert not dialling.is_connecting()
 
 
-def test_name_resolution_can_be_cancelled():
+def test_name_resolution_can_be_canceled():
     # When canceled, Twisted's endpoint reports that the name has no address.
     class Agent:
         def request(self, *_):

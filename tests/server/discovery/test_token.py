@@ -295,7 +295,7 @@ def test_watch_that_returns_immediately_is_retried_after_a_delay(service):
     assert one.result is None
 
 
-def test_cancelling_stops_the_watch_and_further_requests(service):
+def test_canceling_stops_the_watch_and_further_requests(service):
     one = Member(service)
     one.joining.cancel()
     assert isinstance(one.result, CancelledError)
@@ -304,7 +304,7 @@ def test_cancelling_stops_the_watch_and_further_requests(service):
     assert len(service.asked) == pending
 
 
-def test_cancelling_stops_the_retry_delay(service):
+def test_canceling_stops_the_retry_delay(service):
     service.answers = [Unreachable("no route")]
     one = Member(service)
     one.joining.cancel()

@@ -329,7 +329,7 @@ def test_truncated_body_aborts_the_relay(members, head, log_lines):
     )
 
 
-def test_cancelling_closes_the_connection_without_a_member_failure(members):
+def test_canceling_closes_the_connection_without_a_member_failure(members):
     for request in (GET, PUT):
         pending = members.send(URL, request)
         got = results(pending)
@@ -338,7 +338,7 @@ def test_cancelling_closes_the_connection_without_a_member_failure(members):
         assert members.last.end == "aborted"
 
 
-def test_cancelling_a_connection_attempt_is_not_a_member_failure(members):
+def test_canceling_a_connection_attempt_is_not_a_member_failure(members):
     members.silent.add(URL)
     pending = members.send(URL, GET)
     got = results(pending)

@@ -170,7 +170,7 @@ def test_each_peer_has_its_own_timeout():
     assert "no response within 3 seconds" in harness.problem
 
 
-def test_cancelling_aborts_the_query_immediately():
+def test_canceling_aborts_the_query_immediately():
     harness = QueryHarness(()).fetch_members()
     harness.question.cancel()
     assert isinstance(harness.result, CancelledError)

@@ -187,7 +187,7 @@ def test_record_before_never_returns_the_change_itself(subject):
         subject.v3.collect_garbage(1)
 
 
-def test_t07_collecting_tombstones_never_lowers_the_revision(subject):
+def test_collecting_tombstones_never_lowers_the_revision(subject):  # T07
     for key in KEYS:
         subject.put(key)
     subject.delete(b"a", b"c")

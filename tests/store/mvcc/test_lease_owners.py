@@ -91,7 +91,9 @@ def test_a_user_with_other_permissions_cannot_revoke_the_lease():
 @pytest.mark.parametrize(
     ("owner", "user"), [("ann", "colleague"), ("ann", "root"), ("root", "bob")]
 )
-def test_colleagues_and_root_can_revoke_leases_and_root_leases_are_open(owner, user):
+def test_root_and_equal_users_can_revoke_a_lease_and_root_leases_are_shared(
+    owner, user
+):
     subject = cluster(owner=owner)
     subject.become(user)
     assert isinstance(subject.revoke(LEASE), ApplyResult)

@@ -97,7 +97,7 @@ READS = {
 
 @pytest.mark.parametrize("read", READS.values(), ids=READS)
 @pytest.mark.slow
-def test_reading_everything_takes_short_steps(many, read):
+def test_reading_all_keys_runs_in_short_steps(many, read):
     assert longest_iteration_ms(stepping(lambda: read(many)), limit=MAX_MS) < MAX_MS
 
 
@@ -109,7 +109,7 @@ def test_a_restore_takes_short_steps(chunks):
     assert longest_iteration_ms(stepping(restoring), limit=MAX_MS) < MAX_MS
 
 
-def test_many_comparisons_of_everything_take_short_steps(many):
+def test_many_compares_over_all_keys_run_in_short_steps(many):
     compare = pb.Compare(**EVERYTHING, target="VERSION", version=1)
     txn = pb.TxnRequest(compare=[compare] * 4)
     body = pb.Request(txn=txn).SerializeToString()

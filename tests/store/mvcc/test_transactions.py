@@ -170,7 +170,7 @@ def test_put_can_keep_the_existing_value_or_lease(subject):
         (get(b"a", revision=5), rpc_errors.FUTURE_REV),
     ],
 )
-def test_t08_t09_rejected_transaction_changes_nothing(subject, operation, refusal):
+def test_rejected_transaction_changes_nothing(subject, operation, refusal):  # T08, T09
     for _ in range(3):
         subject.put(b"a")
     subject.compact(3)
@@ -185,7 +185,7 @@ def test_t08_t09_rejected_transaction_changes_nothing(subject, operation, refusa
     assert subject.txn(success=[put(b"x")], failure=[operation]).revision == 5
 
 
-def test_t08_readable_revisions_do_not_depend_on_garbage_collection():
+def test_readable_revisions_do_not_depend_on_garbage_collection():  # T08
     """Members free history at their own pace, but must agree on what is readable."""
     members = [Subject(), Subject(), Subject()]
     for member in members:

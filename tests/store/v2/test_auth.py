@@ -485,7 +485,7 @@ def test_unusual_and_non_utf_8_names_survive_a_snapshot(subject):
     assert again.user_names() == subject.auth.user_names()
 
 
-def test_two_members_differ_in_their_digest_as_soon_as_a_user_differs(subject):
+def test_differing_user_changes_the_state_digest(subject):
     other = Subject()
     assert state_of(subject.auth) == state_of(other.auth)
     subject.user("ann", "h1")

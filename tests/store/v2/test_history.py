@@ -60,7 +60,7 @@ def test_restored_member_can_replay_every_event_of_the_snapshot(
     assert values_from(other, 1, EVENTS) == [str(number) for number in range(EVENTS)]
 
 
-def test_a_larger_history_grows_from_what_the_snapshot_has(written, make_subject):
+def test_larger_history_limit_keeps_all_events_from_the_snapshot(written, make_subject):
     other = restored(written, EVENTS + 10, make_subject)
     for number in range(10):
         other.set("/more", str(number))
@@ -72,7 +72,7 @@ def test_a_larger_history_grows_from_what_the_snapshot_has(written, make_subject
     assert values_from(other, EVENTS + 11) == ["10"]
 
 
-def test_a_smaller_history_keeps_the_newest(written, make_subject):
+def test_smaller_history_limit_keeps_the_newest_events(written, make_subject):
     other = restored(written, 3000, make_subject)
     with pytest.raises(RequestError, match=r"401: .* cleared \[2001/2000\]"):
         values_from(other, 2000)

@@ -286,7 +286,7 @@ class FailuresUseAnIndex(V2):
         return value
 
 
-def test_modified_index_unique_monotone_all_members(make_subject):
+def test_modified_index_is_unique_and_increasing_on_all_members(make_subject):
     indexes_are_unique(make_subject, V2)
     with pytest.raises(AssertionError):
         indexes_are_unique(make_subject, FailuresUseAnIndex)
@@ -391,7 +391,7 @@ def test_refresh_wakes_no_watcher(subject):
     assert one.steps() == live.steps() == replay.steps() == [("set", "/k", 5)]
 
 
-def test_hidden_keys_not_listed_nor_watched(subject):
+def test_hidden_keys_are_neither_listed_nor_watched(subject):
     root = subject.watch("/", recursive=True, stream=True)
     above = subject.watch("/a", recursive=True, stream=True)
     inside = subject.watch("/a/_h", recursive=True, stream=True)

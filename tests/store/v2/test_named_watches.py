@@ -56,7 +56,7 @@ class RegistersWithoutScanning(V2):
         return WatchResult(store.index, None, store.hub.add(watcher))
 
 
-def test_watch_register_and_history_scan_atomic(make_subject):
+def test_watch_registration_and_history_scan_are_atomic(make_subject):
     no_event_is_lost(make_subject, V2)
     with pytest.raises(AssertionError):
         no_event_is_lost(make_subject, RegistersWithoutScanning)
@@ -88,7 +88,7 @@ class ForgetsSince(V2):
         )
 
 
-def test_wait_index_in_future_on_lagging_follower(make_subject):
+def test_watch_with_a_future_index_waits_on_a_lagging_follower(make_subject):
     check_future_index_waits(make_subject, V2)
     with pytest.raises(AssertionError):
         check_future_index_waits(make_subject, ForgetsSince)
@@ -112,7 +112,7 @@ def check_history_keeps_1000_events(make_subject, make) -> None:
     assert subject.v2.stats.watchers == 0
 
 
-def test_history_window_1000_then_401_with_index(make_subject):
+def test_index_older_than_1000_events_returns_401(make_subject):
     check_history_keeps_1000_events(make_subject, V2)
     with pytest.raises((AssertionError, pytest.fail.Exception)):
         check_history_keeps_1000_events(make_subject, lambda: V2(history_max=1001))
@@ -233,7 +233,7 @@ def test_events_are_neither_early_nor_skipped_across_a_snapshot_install(make_sub
 # -- W06 --
 
 
-def test_stream_with_past_wait_index(subject):
+def test_stream_from_a_past_index_sends_only_one_event(subject):
     """As in etcd, the stream gets one event from the history and nothing more."""
     subject.set("/k", "1")
     subject.set("/k", "2")
@@ -273,7 +273,7 @@ def check_slow_watchers_are_dropped(make_subject, make) -> None:
     slow.watched.cancel()
 
 
-def test_slow_watcher_closed_never_blocks(make_subject, monkeypatch):
+def test_slow_watcher_is_closed_without_blocking_the_store(make_subject, monkeypatch):
     monkeypatch.setattr(watchers, "PENDING_MAX", 50)
     check_slow_watchers_are_dropped(make_subject, V2)
     monkeypatch.setattr(watchers.WatcherHub, "_drop", lambda hub, watcher: None)
@@ -306,7 +306,7 @@ def test_mass_expiration_with_many_watchers_queues_bounded_events(subject):
 # -- W08 --
 
 
-def test_recursive_watch_on_deleted_and_recreated_dir(subject):
+def test_recursive_watch_survives_recreation_of_its_directory(subject):
     subject.set("/d/x", "1")
     stream = subject.watch("/d", recursive=True, stream=True)
     child = subject.watch("/d/x", stream=True)
@@ -370,7 +370,7 @@ def test_watch_order_is_preserved_when_a_client_switches_members(make_subject):
 # -- W10, the memory --
 
 
-def test_10k_watchers_memory_and_release(subject):
+def test_10k_watchers_use_bounded_memory_and_are_released(subject):
     def nobody(event):
         """Ignore an event. All watchers share this callback."""
 

@@ -99,7 +99,7 @@ def test_sorted_listing_uses_byte_order_even_for_invalid_utf_8(subject):
     ]
 
 
-def test_unsorted_shows_the_same_nodes(subject):
+def test_unsorted_listing_has_the_same_nodes_as_a_sorted_one(subject):
     for name in "dcba":
         subject.set(f"/x/{name}")
     unsorted = subject.get("/x", ordered=False).node.nodes
@@ -136,7 +136,7 @@ def test_frozen_listing_is_unaffected_by_later_writes(subject):
 # -- set --
 
 
-def test_set_makes_parents_of_the_same_index_without_events(subject):
+def test_set_creates_parents_with_the_same_index_and_no_events(subject):
     event = subject.set("/a/b/c", "1")
     assert event.node == node("/a/b/c", "1", 1, 1)
     assert event.prev is None
@@ -206,7 +206,7 @@ def test_in_order_key_that_already_exists_is_rejected(subject):
 # -- update --
 
 
-def test_update_keeps_created_and_drops_a_ttl_that_is_not_given(subject):
+def test_update_keeps_the_created_index_and_clears_an_omitted_ttl(subject):
     subject.set("/k", "1", expiration_ns=FAR)
     event = subject.update("/k", "2")
     assert event.node == node("/k", "2", 2, 1)
@@ -264,7 +264,7 @@ def test_compare_and_swap_rejects_the_root_missing_keys_and_directories(subject)
     assert error_fields(subject.cas("/d", "1", prev_index=9)) == (102, "/d", 1)
 
 
-def test_compare_and_delete_on_the_root_is_102_without_a_cause(subject):
+def test_compare_and_delete_of_the_root_returns_102_without_a_cause(subject):
     assert error_fields(subject.cad("/", prev_value="x")) == (102, "", 0)
 
 
@@ -326,7 +326,7 @@ def test_keys_deleted_with_their_directory_do_not_expire_later(subject):
 # -- refresh --
 
 
-def test_refresh_on_set_keeps_the_value_and_renews_created(subject):
+def test_refresh_by_set_keeps_the_value_and_resets_the_created_index(subject):
     subject.set("/k", "1")
     event = subject.set("/k", refresh=True, expiration_ns=FAR)
     assert event.node == node("/k", "1", 2, 2, expiration=FAR)

@@ -139,7 +139,7 @@ def chunks_of(v2: V2) -> list[bytes]:
     return list(v2.snapshot().chunks)
 
 
-def test_a_restored_store_is_equal_and_stays_equal():
+def test_restored_store_behaves_like_the_original():
     subject = filled()
     again = subject.restarted()
     assert state_of(again.v2) == state_of(subject.v2)

@@ -401,7 +401,7 @@ def test_v2_authentication_works_in_memory(member):
         member.result_of(wrong.set("/a", "1"))
 
 
-def test_the_members_are_discovered(cluster):
+def test_client_discovers_the_in_memory_members(cluster):
     client = cluster.client(cluster.members[0], sync_seconds=60)
     cluster.result_of(client.get("/"))
 

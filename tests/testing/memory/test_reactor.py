@@ -139,7 +139,7 @@ def test_an_abort_breaks_the_connection_for_the_other_side(member, ends):
     assert ends.client.ended is error.ConnectionLost
 
 
-def test_the_connector_disconnects(member, ends):
+def test_connector_disconnect_closes_the_connection(member, ends):
     ends.connector.disconnect()
     member.settle()
 

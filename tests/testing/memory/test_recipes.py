@@ -163,7 +163,7 @@ def test_lead_cancels_work_on_lost_leadership_and_restarts_it(cluster, connect):
     assert begun[0] < held.token < begun[1]
 
 
-def test_a_leader_that_is_cancelled_resigns(member, connect):
+def test_a_leader_that_is_canceled_resigns(member, connect):
     election = Election(connect(member), "/cron")
     working = []
 

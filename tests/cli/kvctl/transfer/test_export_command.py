@@ -59,7 +59,7 @@ def test_export_warns_about_keys_of_the_other_api():
     assert result.err.splitlines()[0] == left_out
 
 
-def test_a_prefix_is_escaped():
+def test_export_prefix_is_escaped_in_the_url():
     result = run("export - --prefix 'a b/?'", get_response(key="/a b/?", value="1"))
     assert result.sent == [("GET", f"/v2/keys/a%20b/%3F?{RECURSIVE}", "")]
     assert keys(result.out) == ["/a b/?"]
@@ -139,7 +139,7 @@ def test_export_to_a_directory_fails(tmp_path):
     assert result.err == f"export: {tmp_path}: is a directory\n"
 
 
-def test_unreadable_response_suggests_piecewise():
+def test_unreadable_export_response_suggests_the_piecewise_flag():
     result = fake_transport.run("export -", b"<html>")
     assert result.status == 4
     assert result.err.endswith(
