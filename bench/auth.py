@@ -135,9 +135,9 @@ class PasswordFlood:
 
 def time_first_login(server: Server, user: str) -> float:
     """Return the seconds taken to accept a correct password that is not yet cached."""
-    began = time.perf_counter()
+    started = time.perf_counter()
     assert send_request(server, "GET", "/v2/keys/bench/1/1", user=user) in {200, 404}
-    return time.perf_counter() - began
+    return time.perf_counter() - started
 
 
 def row(name: str, ratios: list[float]) -> str:
@@ -157,7 +157,7 @@ def measure(rounds: int, seconds: int, directory: Path) -> list[str]:
         time_first_login(on, "ann")
 
         def rate(server: Server, user: str = "", *, processor: bool = False) -> float:
-            began = server.cpu_seconds()
+            started = server.cpu_seconds()
             load = wrk(
                 server,
                 directory,
@@ -168,12 +168,12 @@ def measure(rounds: int, seconds: int, directory: Path) -> list[str]:
             )
             if not processor:
                 return load.value
-            return load.value * seconds / (server.cpu_seconds() - began)
+            return load.value * seconds / (server.cpu_seconds() - started)
 
         cost: list[float] = []
         for number in range(rounds):
             one, other = ((on, "ann"), (off, ""))[:: -1 if number % 2 else 1]
-            got = {each[0]: rate(*each, processor=True) for each in (one, other)}
+            got = {item[0]: rate(*item, processor=True) for item in (one, other)}
             cost.append(got[on] / got[off])
         flooded: list[float] = []
         first: list[float] = []

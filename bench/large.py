@@ -62,10 +62,10 @@ def _load(server: Server, scale: Scale) -> Iterator[None]:
 
 
 def _idle_cpu_time(server: Server, scale: Scale) -> Iterator[float | None]:
-    began = server.cpu_seconds()
+    started = server.cpu_seconds()
     yield None
     time.sleep(scale.rest_seconds)
-    yield server.cpu_seconds() - began
+    yield server.cpu_seconds() - started
 
 
 def _total_cpu_time(server: Server, _scale: Scale) -> Iterator[float | None]:
@@ -168,9 +168,9 @@ def measure(server: Server, scale: Scale) -> Iterator[tuple[str, Measurement, fl
             steps = phase(server, scale)
             next(steps)
             take_latencies()
-            began = time.monotonic()
+            started = time.monotonic()
             own = next(steps, None)
-            took = time.monotonic() - began
+            took = time.monotonic() - started
             times = sorted(take_latencies())
             if len(times) < TIMES_MIN:
                 times = [0.0]  # not measured

@@ -88,11 +88,11 @@ def wrk(
         "--duration", f"{seconds}s", "--timeout", "10s", "--script", str(script),
         url or server.url,
     ]  # fmt: skip
-    before, began = os.times(), time.perf_counter()
+    before, started = os.times(), time.perf_counter()
     done = subprocess.run(
         command, capture_output=True, text=True, timeout=seconds + 60, check=False
     )
-    spent, after = time.perf_counter() - began, os.times()
+    spent, after = time.perf_counter() - started, os.times()
     used = sum(after[2:4]) - sum(before[2:4])  # CPU time of finished children
     if done.returncode:
         raise BenchFailed(f"wrk failed:\n{done.stdout}{done.stderr}")

@@ -140,8 +140,8 @@ class Bench:
                         self.longest_iterations[name] = iteration
                     _log(f"{who}: {name}: {load}")
         for name, (unit, _) in large.PHASES.items():
-            each = {who: [phases[name]] for who, phases in loads.items()}
-            self.figures += self._pair_with_etcd(name, unit, each, less_is_better=True)
+            item = {who: [phases[name]] for who, phases in loads.items()}
+            self.figures += self._pair_with_etcd(name, unit, item, less_is_better=True)
 
     def _requests(self, members: int) -> None:
         rows = [
@@ -371,7 +371,7 @@ class Bench:
                 started.extend(servers)
                 start_all(servers)
                 leader = servers[0].leader_name()
-                leaders[who] = next(each for each in servers if each.name == leader)
+                leaders[who] = next(item for item in servers if item.name == leader)
             yield leaders
         finally:
             kill_all(started)

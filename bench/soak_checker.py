@@ -85,7 +85,7 @@ class GuardedKey:
     def _set_known_state(self, record: Record) -> None:
         self.known = record
         self.unacknowledged = [
-            each for each in self.unacknowledged if not each.mod_revision
+            item for item in self.unacknowledged if not item.mod_revision
         ]
 
 
@@ -101,7 +101,7 @@ def check_range_result(
     :raises Violation: a key is missing, duplicated or in the wrong state.
     """
     listed_records = {
-        each.key: Record(each.mod_revision, each.value) for each in listed
+        item.key: Record(item.mod_revision, item.value) for item in listed
     }
     if len(listed_records) != len(listed):
         raise Violation("a list in pages has a key twice")
@@ -181,8 +181,8 @@ class WatchChecker:
         :raises Violation: the watcher missed a write.
         """
         for revision, write in acknowledged.items():
-            heard = self._changes.get(revision)
-            if heard != hash(write) and revision >= self._complete_from:
+            received = self._changes.get(revision)
+            if received != hash(write) and revision >= self._complete_from:
                 raise Violation(
                     f"{self.name} received all revisions before {self.next_revision}, "
                     f"but not the write of {write[0]!r} at revision {revision}"

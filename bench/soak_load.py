@@ -74,7 +74,7 @@ class ResourceKind:
         self.prefix = f"/registry/{name}/".encode()
         self.end = self.prefix[:-1] + b"0"
         self.idle = [self.prefix + b"%05d" % number for number in range(KEYS_EACH)]
-        self.keys = {each: GuardedKey(each) for each in self.idle}
+        self.keys = {item: GuardedKey(item) for item in self.idle}
         self.acknowledged: dict[int, tuple[bytes, bytes]] = {}
         make = servers[0].implementation.value
         self.watchers = [
@@ -124,7 +124,7 @@ class ControlPlane:
         method = pb.METHODS[f"/etcdserverpb.{path}"]
         request = method.request(**fields).SerializeToString()
         try:
-            answer = await client.unary_unary(method.path)(
+            result = await client.unary_unary(method.path)(
                 request, timeout=CALL_SECONDS, wait_for_ready=True
             )
         except grpc.aio.AioRpcError as error:
@@ -138,7 +138,7 @@ class ControlPlane:
                 f"unknown outcomes{'' if self.disturbed else ' without faults'}"
             ] += 1
             return None
-        response = method.response.FromString(answer)
+        response = method.response.FromString(result)
         self._newest = max(self._newest, response.header.revision)
         return response
 
@@ -417,7 +417,7 @@ class ControlPlane:
             if time.monotonic() > end:
                 raise Violation(f"no write in {SETTLE_SECONDS} s")
         while late := [
-            each.name for each in kind.watchers if each.next_revision <= last
+            item.name for item in kind.watchers if item.next_revision <= last
         ]:
             if time.monotonic() > end:
                 raise Violation(f"watchers missed revision {last}: {', '.join(late)}")
@@ -430,15 +430,15 @@ class ControlPlane:
         """
         Transfer leadership to the member at index ``to``, unless it is the leader.
         """
-        for each in self._members:
+        for item in self._members:
             await self._call_with_retries(
-                each, "KV/Range", key=b"0"
+                item, "KV/Range", key=b"0"
             )  # waits for a leader
         found = [
-            await self._call_with_retries(each, "Maintenance/Status")
-            for each in self._members
+            await self._call_with_retries(item, "Maintenance/Status")
+            for item in self._members
         ]
-        ids = [each.header.member_id for each in found]
+        ids = [item.header.member_id for item in found]
         leader = ids.index(found[to].leader)
         if leader != to:
             path = "Maintenance/MoveLeader"

@@ -54,8 +54,8 @@ def read_wrk(output: str, busy: float = 0.0) -> Measurement:
         raise BenchFailed(f"wrk printed no results:\n{output}")
     if not float(rate[1]):
         raise BenchFailed(f"no request completed in time:\n{output}")
-    refused, broken = REFUSED.search(output), BROKEN.search(output)
-    if refused is not None or broken is not None:
+    rejected, broken = REFUSED.search(output), BROKEN.search(output)
+    if rejected is not None or broken is not None:
         raise BenchFailed(f"some requests failed:\n{output}")
     return Measurement(float(rate[1]), times["50"], times["99"], busy)
 

@@ -85,11 +85,11 @@ def h2load(
         "--header", "content-type: application/grpc", "--header", "te: trailers",
         f"http://{HOST}:{server.port}/etcdserverpb.{path}",
     ]  # fmt: skip
-    before, began = os.times(), time.perf_counter()
+    before, started = os.times(), time.perf_counter()
     done = subprocess.run(
         command, capture_output=True, text=True, timeout=seconds + 60, check=False
     )
-    spent, after = time.perf_counter() - began, os.times()
+    spent, after = time.perf_counter() - started, os.times()
     rate, outcome = _RATE.search(done.stdout), _DONE.search(done.stdout)
     if rate is None or outcome is None or outcome[2] != "0":
         raise BenchFailed(f"h2load failed:\n{done.stdout}{done.stderr}")
@@ -172,12 +172,12 @@ def fan_out(
     The client only searches the received bytes for the key, because decoding the
     messages would take longer than the server needs to send them.
     """
-    each = watchers // connections
+    item = watchers // connections
     create = pb.WatchRequest(create_request=pb.WatchCreateRequest(key=key_of(0)))
     # The progress response arrives once all earlier watchers have been created.
     progress = pb.WatchRequest(progress_request=pb.WatchProgressRequest())
     begin = _call_preface("Watch/Watch") + b"".join(
-        [_data_frame(create)] * each + [_data_frame(progress)]
+        [_data_frame(create)] * item + [_data_frame(progress)]
     )
     clients = Clients(server, connections)
     try:
@@ -186,13 +186,13 @@ def fan_out(
         clients.read_until_all_contain(_OF_ALL_WATCHERS, count=1)
         with V3Client(server.port) as writer:
             put = writer.call("KV/Put")
-            before, began = time.process_time(), time.perf_counter()
+            before, started = time.process_time(), time.perf_counter()
             for _ in range(puts):
                 put(new_put(key_of(0)))
-                clients.read_until_all_contain(key_of(0), count=each)
-            spent = time.perf_counter() - began
+                clients.read_until_all_contain(key_of(0), count=item)
+            spent = time.perf_counter() - started
             busy = (time.process_time() - before) / spent
-        return Measurement(each * connections * puts / spent, busy=busy)
+        return Measurement(item * connections * puts / spent, busy=busy)
     finally:
         clients.close()
 

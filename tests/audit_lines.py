@@ -45,8 +45,8 @@ class AuditLines:
     :ivar log: the ``AuditLog`` to pass to the code under test.
     """
 
-    def __init__(self, folder: Path, **options) -> None:
-        self.path = folder / "audit.log"
+    def __init__(self, directory: Path, **options) -> None:
+        self.path = directory / "audit.log"
         self.clock = Clock()
         self.worker = Worker()
         self._seen = 0

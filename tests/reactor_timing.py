@@ -37,7 +37,7 @@ ITERATION_MAX_LINES = 500_000
 """The lines of Python that one iteration may execute, which take about 50 ms."""
 
 
-def count_executed_lines(turn: Callable[[], object]) -> int:
+def count_executed_lines(iteration: Callable[[], object]) -> int:
     """
     Count the lines of Python that a function executes, including repetitions.
 
@@ -53,24 +53,24 @@ def count_executed_lines(turn: Callable[[], object]) -> int:
     before = sys.gettrace()
     sys.settrace(trace)
     try:
-        turn()
+        iteration()
     finally:
         sys.settrace(before)
     return count
 
 
 def iteration_ms(
-    turn: Callable[[], object], *, limit: float = ITERATION_MAX_MS
+    iteration: Callable[[], object], *, limit: float = ITERATION_MAX_MS
 ) -> float:
     """
     Return a function's best CPU time, in milliseconds on the reference machine.
 
-    :param turn: the function. It may be called up to 12 times, and must do the same
-        work each time.
+    :param iteration: the function. It may be called up to 12 times, and must do the
+        same work each time.
     :param limit: results at or above this are measured again.
     :raises HungIterationError: after 30 seconds of CPU time.
     """
-    return longest_iteration_ms(lambda take: take(turn), limit=limit)
+    return longest_iteration_ms(lambda take: take(iteration), limit=limit)
 
 
 def longest_iteration_ms(
@@ -87,10 +87,16 @@ def longest_iteration_ms(
     shortest: list[float] = []
     for _ in range(_ATTEMPTS):
         unit = _reference_seconds()
-        turns: list[float] = []
+        iterations: list[float] = []
         with _interrupt_if_hung():
-            run(lambda turn: turns.append(_seconds(turn) / unit * _REFERENCE_MS))
-        shortest = [min(same) for same in zip(turns, shortest or turns, strict=True)]
+            run(
+                lambda iteration: iterations.append(
+                    _seconds(iteration) / unit * _REFERENCE_MS
+                )
+            )
+        shortest = [
+            min(same) for same in zip(iterations, shortest or iterations, strict=True)
+        ]
         if max(shortest) < limit:
             break
         _reference_seconds.cache_clear()

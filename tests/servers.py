@@ -58,10 +58,10 @@ def _is_installed(tool: str) -> bool:
         return True
     command, expected = _COMPARED[tool]
     environment = os.environ | {"ETCDCTL_API": "3"}
-    said = subprocess.run(
+    output = subprocess.run(
         command, env=environment, capture_output=True, text=True, check=False
     )
-    return said.stdout.startswith(expected)
+    return output.stdout.startswith(expected)
 
 
 class Server(servers.Server):

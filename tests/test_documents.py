@@ -302,9 +302,9 @@ def test_every_option_mentioned_in_the_docs_exists(page):
 def test_tuning_page_shows_the_actual_defaults():
     text = (ROOT / "docs" / "tuning.rst").read_text(encoding="utf-8")
     defaults = {option.name: option.default_text for option in OPTIONS}
-    said = re.findall(r"``([a-z-]+)`` +\(?(\d+|on)\b( MiB)?", text)
-    assert len(said) > 6
-    for name, number, unit in said:
+    output = re.findall(r"``([a-z-]+)`` +\(?(\d+|on)\b( MiB)?", text)
+    assert len(output) > 6
+    for name, number, unit in output:
         size = str(int(number) << 20) if unit else number
         assert defaults[name] == {"on": "true"}.get(size, size), name
 

@@ -20,11 +20,11 @@ ROOT = Path(__file__).parent.parent
 def interpreter(directory, name, version, *, complete=True, optimized=False):
     """Create a script that reports its version and features like a real interpreter."""
     program = directory / name
-    said = (
+    output = (
         f'{{"path": "{program}", "version": [{version.replace(".", ",")}],'
         f' "complete": {str(complete).lower()}, "optimized": {str(optimized).lower()}}}'
     )
-    program.write_text(f"#!/bin/sh\necho '{said}'\n")
+    program.write_text(f"#!/bin/sh\necho '{output}'\n")
     program.chmod(0o755)
     return str(program)
 
@@ -72,15 +72,17 @@ def test_interpreter_with_venv_support_is_preferred(installed):
 
 
 @pytest.mark.parametrize(
-    ("version", "said"), [("3.10", "first is 3.10"), ("", "python3 is missing")]
+    ("version", "output"), [("3.10", "first is 3.10"), ("", "python3 is missing")]
 )
-def test_old_or_missing_interpreter_error_says_how_to_fix_it(installed, version, said):
+def test_old_or_missing_interpreter_error_says_how_to_fix_it(
+    installed, version, output
+):
     if version:
         interpreter(installed, "first", version)
-    with pytest.raises(environment.SetupError) as refused:
+    with pytest.raises(environment.SetupError) as rejected:
         environment.choose_interpreter("")
-    assert said in str(refused.value)
-    assert "make run PYTHON=" in str(refused.value)
+    assert output in str(rejected.value)
+    assert "make run PYTHON=" in str(rejected.value)
 
 
 def test_incomplete_or_moved_virtual_environment_is_unusable(tmp_path):

@@ -54,7 +54,7 @@ def test_troubleshooting_page_quotes_log_messages():
     assert len(quotes()) > 25
 
 
-@pytest.mark.parametrize("quote", [each for each in quotes() if each not in OTHERS])
+@pytest.mark.parametrize("quote", [item for item in quotes() if item not in OTHERS])
 def test_every_quoted_message_exists_in_the_source(quote):
     words = quote.removeprefix("...").removesuffix("...").strip()
     assert [text for text in TEMPLATES if words in text]

@@ -26,7 +26,7 @@ def test_failing_task_is_reported_and_only_that_task_stops():
     timers.every(1, lambda: 1 / 0)
     timers.every(1, lambda: done.append(1))
     clock.pump([1, 1])
-    assert [each.type for each in failures] == [ZeroDivisionError]
+    assert [failure.type for failure in failures] == [ZeroDivisionError]
     assert done == [1, 1]
     assert timers.running
     timers.stop()
@@ -81,11 +81,11 @@ def test_task_is_not_repeated_until_its_deferred_fires(end):
     clock.advance(1)
     assert timers.running == (end == "result")
     assert len(results) == 1 + timers.running
-    assert [each.type for each in failures] == [KeyError] * (end == "failure")
+    assert [failure.type for failure in failures] == [KeyError] * (end == "failure")
 
 
-@pytest.mark.parametrize(("is_aligned", "turns"), [(False, 3), (True, 1)])
-def test_aligned_timers_fire_together_regardless_of_start_time(is_aligned, turns):
+@pytest.mark.parametrize(("is_aligned", "iterations"), [(False, 3), (True, 1)])
+def test_aligned_timers_fire_together_regardless_of_start_time(is_aligned, iterations):
     clock, times = Clock(), []
     clock.advance(7.013)
     if is_aligned:
@@ -98,8 +98,8 @@ def test_aligned_timers_fire_together_regardless_of_start_time(is_aligned, turns
         due = clock.getDelayedCalls()[0].getTime()
         # slightly late, like a real reactor
         clock.advance(due - clock.seconds() + 1e-6)
-    late = [each for each in times if 10_000 <= each < 11_000]
+    late = [item for item in times if 10_000 <= item < 11_000]
     assert len(late) == 10 + 5 + 1
-    assert len({each % 100 for each in late}) == turns
+    assert len({item % 100 for item in late}) == iterations
     assert not is_aligned or late[0] == 10_013
     timers.stop()

@@ -40,6 +40,6 @@ def test_a_baseline_keeps_the_counts_of_other_builds(tmp_path) -> None:
 
 
 def test_missing_baseline_error_lists_the_available_builds() -> None:
-    said = Baseline({"source, 3.11": BEFORE}).missing_baseline_message("source, 3.12")
-    assert said.startswith("cannot compare source, 3.12; there is a baseline for:\n")
-    assert "\n  source, 3.11\n" in said
+    output = Baseline({"source, 3.11": BEFORE}).missing_baseline_message("source, 3.12")
+    assert output.startswith("cannot compare source, 3.12; there is a baseline for:\n")
+    assert "\n  source, 3.11\n" in output

@@ -120,11 +120,11 @@ def test_wrong_range_result_is_detected(listed):
         check_range_result(before, keys, listed)
 
 
-@pytest.mark.parametrize("answered", [False, True])
-def test_key_changed_during_a_range_may_appear_in_either_state(key, answered):
+@pytest.mark.parametrize("responded", [False, True])
+def test_key_changed_during_a_range_may_appear_in_either_state(key, responded):
     before = {KEY: key.known}
     deletion = key.record_sent(b"")
-    if answered:
+    if responded:
         key.record_acknowledged(deletion, 6)
     check_range_result(before, {KEY: key}, [])
     check_range_result(before, {KEY: key}, [CREATED.kv])

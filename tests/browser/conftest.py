@@ -57,9 +57,9 @@ def visit(request, browser, tmp_path) -> Iterator[Callable[..., Visit]]:
     yield open_page
     failed = request.node.stash.get(_HAS_FAILED, False)
     problem = ""
-    for number, each in enumerate(visits):
-        problem = problem or each.problem()
-        each.close(tmp_path / f"page{number}.png" if failed or problem else None)
+    for number, visit in enumerate(visits):
+        problem = problem or visit.problem()
+        visit.close(tmp_path / f"page{number}.png" if failed or problem else None)
     assert failed or not problem, problem
 
 
@@ -69,8 +69,8 @@ def make_members(tmp_path_factory) -> Iterator[Callable[..., list[Server]]]:
     made: list[Server] = []
 
     def make(size: int, **options: object) -> list[Server]:
-        folder = tmp_path_factory.mktemp("cluster")
-        servers = cluster(Implementation.KVD, folder, size, **options)
+        directory = tmp_path_factory.mktemp("cluster")
+        servers = cluster(Implementation.KVD, directory, size, **options)
         made.extend(servers)
         start_all(servers)
         return servers

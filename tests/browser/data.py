@@ -26,9 +26,9 @@ def write(
     connection = HTTPConnection(HOST, server.port, timeout=ANSWER_SECONDS)
     try:
         connection.request(method, target, body, headers)
-        answer = connection.getresponse()
-        said = answer.read()
-        assert answer.status in {200, 201}, said
+        response = connection.getresponse()
+        output = response.read()
+        assert response.status in {200, 201}, output
     finally:
         connection.close()
 

@@ -50,8 +50,8 @@ def with_palette(page: Page, picture: bytes) -> bytes:
 
     :param page: any browser page, used to decode the pixels.
     """
-    asked = [b64encode(picture).decode(), COLORS]
-    width, height, colors, lines = page.evaluate(PIXELS, asked)
+    requested = [b64encode(picture).decode(), COLORS]
+    width, height, colors, lines = page.evaluate(PIXELS, requested)
     return b"\x89PNG\r\n\x1a\n" + b"".join(
         pack(">I", len(data)) + kind + data + pack(">I", zlib.crc32(kind + data))
         for kind, data in (

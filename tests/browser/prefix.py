@@ -40,10 +40,10 @@ class PrefixProxy:
         with client, suppress(OSError):
             data = b""
             while _HEAD_END not in data:
-                piece = client.recv(65536)
-                if not piece:
+                chunk = client.recv(65536)
+                if not chunk:
                     return
-                data += piece
+                data += chunk
             head, _, body = data.partition(_HEAD_END)
             with socket.create_connection((HOST, self._port)) as member:
                 member.sendall(self._rewrite_request(head) + _HEAD_END + body)
@@ -54,9 +54,9 @@ class PrefixProxy:
         line, *fields = head.split(b"\r\n")
         method, target, version = line.split(b" ")
         assert target.startswith(self._prefix), target
-        kept = [each for each in fields if not each.lower().startswith(b"connection:")]
+        kept = [item for item in fields if not item.lower().startswith(b"connection:")]
         if self._host is not None:
-            kept = [each for each in kept if not each.lower().startswith(b"host:")]
+            kept = [item for item in kept if not item.lower().startswith(b"host:")]
             kept.append(f"Host: {self._host}".encode())
         target = target.removeprefix(self._prefix)
         line = b" ".join((method, target, version))

@@ -64,8 +64,8 @@ def links(root: str) -> list[str]:
 @pytest.mark.parametrize("root", ["v2", "v3"])
 def test_every_name_opens_by_its_link(visit, member, root):
     page = visit(member.url).page
-    for number, each in enumerate(links(root)):
-        page.goto(f"{member.url}/ui/{each}")
+    for number, link in enumerate(links(root)):
+        page.goto(f"{member.url}/ui/{link}")
         shown = page.locator("main#keys .lines")
         expect(shown).to_have_text(f"{root} value {number}")
     assert page.evaluate("typeof hacked") == "undefined"
@@ -90,10 +90,10 @@ def test_every_hostile_name_is_listed_and_links_to_its_value(visit, member, root
     listed = len(NAMES) - 1 if root == "v2" else len(NAMES) + len(V3_ONLY)
     expect(found).to_have_count(listed)
     values = set()
-    for each in [one.get_attribute("href") or "" for one in found.all()]:
-        page.goto(f"{member.url}/ui/{each}")
+    for item in [one.get_attribute("href") or "" for one in found.all()]:
+        page.goto(f"{member.url}/ui/{item}")
         expect(page.locator("main#keys article header")).to_be_visible()
-        if root == "v3" and each.endswith("/"):
+        if root == "v3" and item.endswith("/"):
             continue
         shown = page.locator("main#keys .lines")
         expect(shown).to_have_text(re.compile(f"{root} value"))
@@ -147,8 +147,8 @@ def test_copyable_shell_command_quotes_any_key_name_safely(visit, member, root):
     page = visit(member.url).page
     names = (*NAMES.values(), *V3_ONLY.values())
     names = [f"/names/{name}" for name in NAMES.values()] if root == "v2" else names
-    for number, (name, each) in enumerate(zip(names, links(root), strict=True)):
-        page.goto(f"{member.url}/ui/{each}")
+    for number, (name, item) in enumerate(zip(names, links(root), strict=True)):
+        page.goto(f"{member.url}/ui/{item}")
         expect(page.locator("main#keys .lines")).to_have_text(f"{root} value {number}")
         command = page.locator("main#keys aside code.copy").first.evaluate(
             "code => [...code.childNodes].map(node => node.data ?? '').join('')"

@@ -39,7 +39,7 @@ COUNT = """async () => {
 
 def write_evenly(port: int, paths: list[str], seconds: float) -> int:
     """Write v2 keys at an even rate over one connection. Return the last index."""
-    began = time.monotonic()
+    started = time.monotonic()
     with (
         socket.create_connection((HOST, port)) as connection,
         ThreadPoolExecutor(1) as reader,
@@ -48,7 +48,7 @@ def write_evenly(port: int, paths: list[str], seconds: float) -> int:
         for number, path in enumerate(paths):
             line = f"PUT /v2/keys{path} {HEAD}Content-Length: 7\r\n\r\nvalue=x"
             connection.sendall(line.encode())
-            due = began + seconds * number / len(paths)
+            due = started + seconds * number / len(paths)
             time.sleep(max(0.0, due - time.monotonic()))
         return index.result()
 

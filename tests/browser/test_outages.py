@@ -56,8 +56,8 @@ def test_ui_shows_member_loss_quorum_loss_and_recovery(visit, members):
     expect(page.locator("main#keys")).to_contain_text("kept")
     expect(page.locator("main#keys")).to_contain_text("has no quorum")
 
-    for each in (leader, other):
-        each.start()
+    for item in (leader, other):
+        item.start()
     expect(page.locator(".health")).to_have_text("3 of 3 healthy")
 
 

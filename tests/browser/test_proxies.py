@@ -37,8 +37,8 @@ def behind(member):
         return made[-1].url
 
     yield behind
-    for each in made:
-        each.close()
+    for item in made:
+        item.close()
 
 
 def test_all_screens_work_under_a_path_prefix(visit, behind):

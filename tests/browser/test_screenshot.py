@@ -29,7 +29,7 @@ def use(members: list[Server]) -> None:
     leader = members[0].leader_name()
     leading, writing, _ = sorted(members, key=lambda member: member.name != leader)
     mood = Random(1)
-    began = time.monotonic()
+    started = time.monotonic()
     for second in range(SECONDS):
         if second == LEADER_FAILS_AT:
             leading.kill()
@@ -38,7 +38,7 @@ def use(members: list[Server]) -> None:
         for number in range(mood.randrange(9, 14)):
             # Writes may time out or fail while there is no leader.
             writing.fetch(f"/v2/keys/orders/{number}/state", "PUT", f"value={second}")
-        time.sleep(max(0.0, began + second + 1 - time.monotonic()))
+        time.sleep(max(0.0, started + second + 1 - time.monotonic()))
 
 
 def test_cluster_screenshot_is_within_the_size_limit(visit, make_members, tmp_path):

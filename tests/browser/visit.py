@@ -73,9 +73,9 @@ class Visit:
     def unexpected(self) -> list[str]:
         """Return the console errors that the test did not declare as expected."""
         return [
-            each
-            for each in self.console_errors
-            if not any(re.search(pattern, each) for pattern in self.expected)
+            console_error
+            for console_error in self.console_errors
+            if not any(re.search(pattern, console_error) for pattern in self.expected)
         ]
 
     def problem(self) -> str:
@@ -86,7 +86,7 @@ class Visit:
             "complaints of the browser": self.unexpected(),
         }
         return "\n".join(
-            f"{what}: {each}" for what, those in found.items() for each in those
+            f"{what}: {item}" for what, those in found.items() for item in those
         )
 
     def accessibility(self) -> str:

@@ -397,9 +397,9 @@ def test_truncated_or_modified_snapshot_is_rejected(shell):
         shell.err
         == f"kvd: {shell.file}: the snapshot's checksum does not match its contents\n"
     )
-    asked = (shell.file, "--data-dir", shell.directory / "k")
-    assert shell.run("--skip-hash-check=false", *asked) == 1
-    assert shell.run("--skip-hash-check", "--mark-compacted", *asked) == 0
+    requested = (shell.file, "--data-dir", shell.directory / "k")
+    assert shell.run("--skip-hash-check=false", *requested) == 1
+    assert shell.run("--skip-hash-check", "--mark-compacted", *requested) == 0
     shell.file.write_bytes(data[:-1])
     assert shell.run(shell.file, "--data-dir", shell.directory / "k") == 1
     assert (

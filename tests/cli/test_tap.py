@@ -339,7 +339,11 @@ def test_make_service_requires_parsed_options():
 
 
 def test_twistd_finds_the_plugin():
-    (maker,) = [each for each in getPlugins(IServiceMaker) if each.tapname == "kvd"]
+    (maker,) = [
+        getplugin
+        for getplugin in getPlugins(IServiceMaker)
+        if getplugin.tapname == "kvd"
+    ]
     assert maker.options is Options
     assert maker.makeService is makeService
 
@@ -371,8 +375,8 @@ def test_the_command_is_twistd_in_the_foreground_without_a_pid_file(monkeypatch)
 
 def test_kvd_console_script_is_installed():
     (script,) = [
-        each
-        for each in metadata.entry_points(group="console_scripts")
-        if each.name == "kvd"
+        entry_point
+        for entry_point in metadata.entry_points(group="console_scripts")
+        if entry_point.name == "kvd"
     ]
     assert script.load() is command.main

@@ -141,18 +141,18 @@ CASES = [
 ]
 
 
-@pytest.mark.parametrize(("call", "asked", "answered"), CASES)
+@pytest.mark.parametrize(("call", "requested", "responded"), CASES)
 def test_each_admin_method_sends_one_request_and_parses_its_response(
-    cluster, call, asked, answered
+    cluster, call, requested, responded
 ):
     outcome = call(cluster.client())
-    method, target, document = asked
+    method, target, document = requested
     assert (cluster.last.method, cluster.last.target) == (method, target)
     assert cluster.last.body == (json.dumps(document).encode() if document else b"")
     if document:
         assert cluster.last.headers["Content-Type"] == "application/json"
-    answer, value = answered
-    cluster.last.reply_with(200, b"" if answer is None else answer)
+    response, value = responded
+    cluster.last.reply_with(200, b"" if response is None else response)
     assert result(outcome) == value
 
 
@@ -207,31 +207,31 @@ def test_rejection_includes_the_servers_message(cluster):
     cluster.last.reply_with(409, b'{"message":"membership: peerURL exists"}')
     with pytest.raises(RequestRejected, match="409: membership: peerURL exists"):
         result(added)
-    asked = cluster.client().stats("leader")
+    requested = cluster.client().stats("leader")
     cluster.last.reply_with(403, b'{"message":"not current leader"}')
     with pytest.raises(RequestRejected, match="403: not current leader"):
-        result(asked)
+        result(requested)
 
 
 def test_health_checks_only_the_given_member(cluster):
     client = cluster.client()
-    asked = client.health(C)
+    requested = client.health(C)
     assert cluster.last.endpoint == C
     cluster.last.reply_with(503, b'{"health":"false"}\n')
-    assert result(asked) is False
-    asked = client.health(B)
+    assert result(requested) is False
+    requested = client.health(B)
     cluster.last.refuse()
     with pytest.raises(NoResponse):
-        result(asked)
+        result(requested)
     assert cluster.endpoints == [C, B]
 
 
 def test_leader_lookup_tries_all_endpoints_during_an_election(cluster):
-    asked = cluster.client().members.leader()
+    requested = cluster.client().members.leader()
     for _ in range(3):
         cluster.last.reply_with(503, b'{"message":"During election"}')
     with pytest.raises(NoResponse, match="During election"):
-        result(asked)
+        result(requested)
     assert cluster.endpoints == [A, B, C]
 
 

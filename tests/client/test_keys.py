@@ -81,10 +81,10 @@ def test_each_key_method_sends_the_expected_request(
     cluster, call, method, target, body
 ):
     call(cluster.client())
-    asked = cluster.last
-    assert (asked.method, asked.target) == (method, target)
-    assert asked.body.decode() == body
-    form = asked.headers.get("Content-Type")
+    requested = cluster.last
+    assert (requested.method, requested.target) == (method, target)
+    assert requested.body.decode() == body
+    form = requested.headers.get("Content-Type")
     assert form == ("application/x-www-form-urlencoded" if body else None)
 
 

@@ -27,8 +27,8 @@ def test_a_wrong_url_is_logged_at_once_and_every_ten_minutes(log_events):
     client = cluster.client(A)
     waits = [Lock(client, f"/lock/{number}").acquire() for number in range(5)]
     while cluster.clock.seconds() < 1201:
-        for asked in cluster.requests:
-            asked.refuse()
+        for requested in cluster.requests:
+            requested.refuse()
         cluster.requests.clear()
         cluster.clock.advance(0.2)
     assert all(map(is_pending, waits))

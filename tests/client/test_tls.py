@@ -90,5 +90,5 @@ def test_server_certificate_must_match_the_host_name(hosts, is_taken):
     )
     wire.carry()
     wire.end()
-    refusal = "the certificate of server is not valid for host localhost"
-    assert outcome[0] == (b"echo hello" if is_taken else refusal)
+    rejection = "the certificate of server is not valid for host localhost"
+    assert outcome[0] == (b"echo hello" if is_taken else rejection)

@@ -78,11 +78,11 @@ def test_watch_retries_forever_with_increasing_backoff(cluster):
     change = watch.next()
     for seconds in (0.05, 0.2, 0.5, 1.0, 2.0, 5.0, 5.0):
         cluster.last.refuse()
-        asked = len(cluster.requests)
+        requested = len(cluster.requests)
         cluster.clock.advance(seconds - 0.01)
-        assert len(cluster.requests) == asked
+        assert len(cluster.requests) == requested
         cluster.clock.advance(0.01)
-        assert len(cluster.requests) == asked + 1
+        assert len(cluster.requests) == requested + 1
     cluster.last.reply_with(200, event(index=5))
     assert result(change).index == 5
     watch.next()
@@ -136,7 +136,7 @@ def test_relisted_has_no_node_when_the_watched_key_is_gone(cluster):
 
 
 @pytest.mark.parametrize(
-    ("key", "told"),
+    ("key", "notified"),
     [
         ("/d", True),
         ("/d/a", True),
@@ -149,12 +149,12 @@ def test_relisted_has_no_node_when_the_watched_key_is_gone(cluster):
         ("/d/\ufffd", True),
     ],
 )
-def test_events_from_history_are_filtered_like_live_events(cluster, key, told):
+def test_events_from_history_are_filtered_like_live_events(cluster, key, notified):
     watch = cluster.client().watch("/d/", recursive=True, after_index=4)
     change = watch.next()
     cluster.last.reply_with(200, event("delete", key, index=5))
-    assert change.called == told
-    if not told:
+    assert change.called == notified
+    if not notified:
         assert "waitIndex=6" in cluster.last.target
 
 

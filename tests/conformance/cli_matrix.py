@@ -74,12 +74,12 @@ class CliMatrix:
         self.words: dict[str, str] = {}
 
     @classmethod
-    def lone(cls, folder: Path) -> CliMatrix:
+    def lone(cls, directory: Path) -> CliMatrix:
         """Create four single-member clusters that advertise the same identity."""
         servers = {}
         for name in PROGRAMS:
             for make in Implementation:
-                server = single_member(make, folder / name / make.value)
+                server = single_member(make, directory / name / make.value)
                 server.options["advertise-client-urls"] = server.url
                 servers[name, make] = server
         return cls(servers)

@@ -67,15 +67,15 @@ class MemberSide(ComparedServer):
         return _NEW.sub(lambda found: self.added[int(found[1]) - 1], target)
 
     def _normalize(
-        self, answer: WireResponse, now: float, *, sorted_nodes: bool
+        self, response: WireResponse, now: float, *, sorted_nodes: bool
     ) -> NormalizedResponse:
-        self._record_added_member(answer)
-        seen = super()._normalize(answer, now, sorted_nodes=sorted_nodes)
+        self._record_added_member(response)
+        seen = super()._normalize(response, now, sorted_nodes=sorted_nodes)
         return seen._replace(text=_LISTING.sub(_sort_members, seen.text))
 
-    def _record_added_member(self, answer: WireResponse) -> None:
-        if answer.code == 201 and b'"peerURLs"' in answer.body:
-            self.added.append(json.loads(answer.body)["id"])
+    def _record_added_member(self, response: WireResponse) -> None:
+        if response.code == 201 and b'"peerURLs"' in response.body:
+            self.added.append(json.loads(response.body)["id"])
             self._names[self.added[-1]] = f"<new-{len(self.added)}>"
 
 

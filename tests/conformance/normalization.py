@@ -130,16 +130,16 @@ def _normalize_header(name: str, value: str, *, moving: bool) -> str:
 
 
 def normalize_response(
-    answer: WireResponse, now: float, *, sorted_nodes: bool
+    response: WireResponse, now: float, *, sorted_nodes: bool
 ) -> NormalizedResponse:
     """Normalize a complete response, or only its headers if it has no body."""
-    body, numbers = normalize_body(answer.body, now, sorted_nodes=sorted_nodes)
+    body, numbers = normalize_body(response.body, now, sorted_nodes=sorted_nodes)
     # Timestamps and error messages vary in length.
-    moving = b"Time" in answer.body or bool(numbers) or "<bad " in body
+    moving = b"Time" in response.body or bool(numbers) or "<bad " in body
     lines = [
-        answer.status,
-        *(_normalize_header(*header, moving=moving) for header in answer.headers),
-        f"({answer.framing}{'' if answer.complete else ', not complete'})",
+        response.status,
+        *(_normalize_header(*header, moving=moving) for header in response.headers),
+        f"({response.framing}{'' if response.complete else ', not complete'})",
         body,
     ]
     return NormalizedResponse("\n".join(lines), numbers)

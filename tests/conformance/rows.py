@@ -37,14 +37,14 @@ class RawStep:
     """
     A step that sends raw bytes on a new connection.
 
-    :ivar answers: the number of responses to wait for. Fewer may arrive.
+    :ivar response_count: the number of responses to wait for. Fewer may arrive.
     :ivar heads: True for HEAD requests, whose responses have no body.
     :ivar then: more bytes to send after the first response.
     :ivar finish: True to half-close the connection after sending.
     """
 
     data: bytes
-    answers: int = 1
+    response_count: int = 1
     heads: bool = False
     then: bytes = b""
     finish: bool = False

@@ -159,17 +159,17 @@ class ComparedServer:
         response = self.exchange(step.request)
         return self._normalize(response, now, sorted_nodes=True)
 
-    def _check_head_length(self, answer: WireResponse, target: str) -> WireResponse:
+    def _check_head_length(self, response: WireResponse, target: str) -> WireResponse:
         """
         Check a HEAD response's length against a GET, since timestamps make it vary.
         """
         length = self.fetch("GET", target).header("Content-Length")
-        return answer._replace(
+        return response._replace(
             headers=tuple(
                 (name, "<same as for GET>" if name == "Content-Length" else value)
                 if value == length
                 else (name, value)
-                for name, value in answer.headers
+                for name, value in response.headers
             )
         )
 
@@ -212,7 +212,7 @@ class ComparedServer:
             connection.send(raw.data)
             if raw.finish:
                 connection.finish_sending()
-            for number in range(raw.answers):
+            for number in range(raw.response_count):
                 now = time.time()
                 response = connection.read_response(head=raw.heads)
                 seen.append(self._normalize(response, now, sorted_nodes=False))
@@ -242,13 +242,13 @@ class ComparedServer:
             time.sleep(0.02)
         self.fetch("DELETE", f"{prefix}?recursive=true")
 
-    def listen(self, heard: dict[str, list[NormalizedResponse]]) -> bool:
+    def listen(self, received: dict[str, list[NormalizedResponse]]) -> bool:
         """
         Read the pending events of the open watches. Return True if there were any.
         """
         news = False
         for name, watch in list(self._watches.items()):
-            words = heard.setdefault(name, [])
+            words = received.setdefault(name, [])
             try:
                 while True:
                     chunk = watch.read_chunk(LISTEN_SECONDS)
@@ -267,11 +267,11 @@ class ComparedServer:
         return news
 
     def _normalize(
-        self, answer: WireResponse, now: float, *, sorted_nodes: bool
+        self, response: WireResponse, now: float, *, sorted_nodes: bool
     ) -> NormalizedResponse:
-        seen = normalize_response(answer, now, sorted_nodes=sorted_nodes)
+        seen = normalize_response(response, now, sorted_nodes=sorted_nodes)
         text = seen.text
-        if any(own.encode() in answer.body for own in self._names):
+        if any(own.encode() in response.body for own in self._names):
             text = LENGTH.sub("Content-Length: <length>", text, count=1)
         return seen._replace(text=self._replace_own_names(text))
 

@@ -532,21 +532,21 @@ def fresh_pair(lone_servers):
 
 
 @pytest.mark.oracle
-@pytest.mark.parametrize("each", OFF, ids=names(OFF))
-def test_user_and_role_management_matches_etcd(auth_pair, each):
-    check(auth_pair, each)
+@pytest.mark.parametrize("item", OFF, ids=names(OFF))
+def test_user_and_role_management_matches_etcd(auth_pair, item):
+    check(auth_pair, item)
 
 
 @pytest.mark.oracle
-@pytest.mark.parametrize("each", WHO, ids=names(WHO))
-def test_requests_get_the_permissions_of_their_user(guarded_pair, each):
-    check(guarded_pair, each)
+@pytest.mark.parametrize("item", WHO, ids=names(WHO))
+def test_requests_get_the_permissions_of_their_user(guarded_pair, item):
+    check(guarded_pair, item)
 
 
 @pytest.mark.oracle
-@pytest.mark.parametrize("each", OPEN, ids=names(OPEN))
-def test_unauthenticated_endpoints_match_etcd(guarded_pair, each):
-    check(guarded_pair, each)
+@pytest.mark.parametrize("item", OPEN, ids=names(OPEN))
+def test_unauthenticated_endpoints_match_etcd(guarded_pair, item):
+    check(guarded_pair, item)
 
 
 @pytest.mark.oracle
@@ -575,9 +575,9 @@ def test_only_authorized_requests_are_counted_as_received(guarded_pair):
 
 
 @pytest.mark.oracle
-@pytest.mark.parametrize("each", MAY, ids=names(MAY))
-def test_key_permissions_are_enforced_as_in_etcd(guarded_pair, each):
-    check(guarded_pair, each)
+@pytest.mark.parametrize("item", MAY, ids=names(MAY))
+def test_key_permissions_are_enforced_as_in_etcd(guarded_pair, item):
+    check(guarded_pair, item)
 
 
 # -- random sequences --

@@ -206,8 +206,8 @@ def run_command(
     """Run a command, and return its exit status and all of its output."""
     words = [*LONG_TIMEOUTS, "--no-sync", "--endpoints", server.url]
     done = program([*words, *shlex.split(command)], stdin.encode(), {})
-    said = f"{done.out}--- stderr\n{BAD_SYNTAX.sub('<bad syntax>', done.err)}"
-    return done.status, said.replace(server.url, "<server>")
+    output = f"{done.out}--- stderr\n{BAD_SYNTAX.sub('<bad syntax>', done.err)}"
+    return done.status, output.replace(server.url, "<server>")
 
 
 @pytest.fixture(scope="module")
@@ -222,10 +222,10 @@ def test_user_and_role_commands_print_the_same_as_etcdctl(servers, commands):
     for name, program in PROGRAMS.items():
         for place, (command, status, *stdin) in enumerate(commands):
             for server in servers:
-                said = run_command(server, program, command, *stdin)
-                reported = expected.setdefault(f"{place}: {command}", said)
-                assert said == reported, (name, server.implementation, command)
-                assert said[0] == status, (name, server.implementation, said)
+                output = run_command(server, program, command, *stdin)
+                reported = expected.setdefault(f"{place}: {command}", output)
+                assert output == reported, (name, server.implementation, command)
+                assert output[0] == status, (name, server.implementation, output)
 
 
 # Only etcdctl follows redirects, which members never send.
@@ -265,8 +265,8 @@ def test_invalid_server_responses_are_handled_like_etcdctl(command):
             # The tools have different messages for connection errors, after the URL.
             if "error #0: http" in ours.err:
                 theirs, ours = (
-                    said._replace(err=re.sub("(error #0: ).*", r"\1", said.err))
-                    for said in (theirs, ours)
+                    output._replace(err=re.sub("(error #0: ).*", r"\1", output.err))
+                    for output in (theirs, ours)
                 )
             assert ours == theirs, how
 
@@ -274,7 +274,7 @@ def test_invalid_server_responses_are_handled_like_etcdctl(command):
 def test_passwd_fails_for_an_unknown_user(servers):
     """etcdctl creates the user instead, and then fails silently."""
     for server in servers:
-        status, said = run_command(server, kvctl, "user passwd nobody", "secret\n")
+        status, output = run_command(server, kvctl, "user passwd nobody", "secret\n")
         assert status == 1
-        assert said.endswith("--- stderr\nauth: User nobody does not exist.\n")
+        assert output.endswith("--- stderr\nauth: User nobody does not exist.\n")
         assert "nobody" not in run_command(server, kvctl, "user list")[1]

@@ -45,8 +45,8 @@ def _json(method: str, target: str, body: str | bytes, kind: str | None) -> Json
     return JsonStep(method, target, body, kind)
 
 
-def urls(*each: str) -> str:
-    return json.dumps({"peerURLs": each})
+def urls(*item: str) -> str:
+    return json.dumps({"peerURLs": item})
 
 
 def row(name: str, *steps: JsonStep | str) -> Row:

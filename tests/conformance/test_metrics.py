@@ -323,9 +323,9 @@ def test_peer_metrics_match_etcd(make_clusters) -> None:
 def _wait_for(server, name: str, label: str, count: int) -> None:
     """Wait until the metric has samples for ``count`` peers."""
 
-    def told() -> bool:
+    def notified() -> bool:
         found = scrape_metrics(server.port).values(name)
         assert all(label in dict(labels) for labels in found)
         return sum(map(bool, found.values())) >= count
 
-    until(told, f"{name} of {server.implementation.value}")
+    until(notified, f"{name} of {server.implementation.value}")

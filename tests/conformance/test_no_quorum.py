@@ -106,7 +106,7 @@ def test_only_the_leader_reports_follower_statistics(clusters) -> None:
     shapes = []
     for servers in clusters:
         leader = servers[0].leader_name()
-        for server in sorted(servers, key=lambda each: each.name != leader):
+        for server in sorted(servers, key=lambda item: item.name != leader):
             status, _, body = server.fetch("/v2/stats/leader")
             shapes.append((status, _shape(json.loads(body))))
     half = len(shapes) // 2
@@ -141,24 +141,24 @@ def test_writes_are_counted_on_all_members_and_gets_only_locally(clusters) -> No
     rises = []
     for servers in clusters:
         leader = servers[0].leader_name()
-        pending, *others = sorted(servers, key=lambda each: each.name == leader)
+        pending, *others = sorted(servers, key=lambda item: item.name == leader)
         members = (pending, *others)
         before = [_store_counters(member) for member in members]
         for method, path, form in AT_A_FOLLOWER:
             assert pending.fetch(path, method, form)[0]
         until(
             lambda: all(
-                _store_counters(each)["expireCount"] == was["expireCount"] + 1
-                for each, was in zip(members, before, strict=True)
+                _store_counters(item)["expireCount"] == was["expireCount"] + 1
+                for item, was in zip(members, before, strict=True)
             )
         )
         rises.append(
             [
                 {
                     name: value - was[name]
-                    for name, value in _store_counters(each).items()
+                    for name, value in _store_counters(item).items()
                 }
-                for each, was in zip(members, before, strict=True)
+                for item, was in zip(members, before, strict=True)
             ]
         )
     assert rises[0] == rises[1]
@@ -189,7 +189,7 @@ def test_self_stats_of_leader_and_followers_match_etcd(clusters) -> None:
         leader = servers[0].leader_name()
         for _ in range(3):
             servers[0].fetch("/v2/keys/traffic", "PUT", "value=1")
-        for server in sorted(servers, key=lambda each: each.name != leader):
+        for server in sorted(servers, key=lambda item: item.name != leader):
             about = json.loads(server.fetch("/v2/stats/self")[2])
             assert list(about["leaderInfo"]) == ["leader", "uptime", "startTime"]
             reported.append(
@@ -203,7 +203,7 @@ def test_self_stats_of_leader_and_followers_match_etcd(clusters) -> None:
             )
     half = len(reported) // 2
     assert reported[:half] == reported[half:]
-    assert [each[0] for each in reported[half:]] == [
+    assert [item[0] for item in reported[half:]] == [
         "StateLeader",
         "StateFollower",
         "StateFollower",
@@ -215,13 +215,13 @@ def _store_counters(server: Server) -> dict[str, int]:
     return counted
 
 
-def _shape(told: dict) -> object:
-    if "followers" not in told:
-        return told
+def _shape(notified: dict) -> object:
+    if "followers" not in notified:
+        return notified
     return sorted(
         (
             [(name, sorted(value)) for name, value in follower.items()]
-            for follower in told["followers"].values()
+            for follower in notified["followers"].values()
         ),
         key=str,
     )
@@ -305,7 +305,7 @@ def _normalize_listing(text: str) -> str:
         return text
     head, _, body = text.partition('{"members":')
     listed = json.loads('{"members":' + body)
-    return head + str(sorted(listed["members"], key=lambda each: each["name"]))
+    return head + str(sorted(listed["members"], key=lambda item: item["name"]))
 
 
 def test_cluster_recovers_when_a_second_member_returns(failing) -> None:

@@ -36,10 +36,10 @@ class ProxySide(ComparedServer):
     A proxy under comparison. Ignores the CORS headers that etcd's proxy duplicates.
     """
 
-    def _normalize(self, answer: WireResponse, now: float, *, sorted_nodes: bool):
-        once = tuple(dict.fromkeys(answer.headers))
+    def _normalize(self, response: WireResponse, now: float, *, sorted_nodes: bool):
+        once = tuple(dict.fromkeys(response.headers))
         return super()._normalize(
-            answer._replace(headers=once), now, sorted_nodes=sorted_nodes
+            response._replace(headers=once), now, sorted_nodes=sorted_nodes
         )
 
 
@@ -56,15 +56,15 @@ class ProxySetup:
         return ProxySide(which.port, {self.member.url: "<the member>"})
 
 
-def start_proxy_setup(make: Implementation, folder) -> ProxySetup:
-    member = single_member(make, folder / "member")
+def start_proxy_setup(make: Implementation, directory) -> ProxySetup:
+    member = single_member(make, directory / "member")
     member.options["advertise-client-urls"] = member.url
     peers = [str(member.options["listen-peer-urls"])]
     return ProxySetup(
         member,
-        proxy_for(make, folder / "on", peers, **OPTIONS),
-        proxy_for(make, folder / "readonly", peers, proxy="readonly", **OPTIONS),
-        proxy_for(make, folder / "alone", ["http://127.0.0.1:1"], **OPTIONS),
+        proxy_for(make, directory / "on", peers, **OPTIONS),
+        proxy_for(make, directory / "readonly", peers, proxy="readonly", **OPTIONS),
+        proxy_for(make, directory / "alone", ["http://127.0.0.1:1"], **OPTIONS),
     )
 
 
@@ -204,7 +204,7 @@ FORWARDED = [
         RawStep(
             b"PUT $/a HTTP/1.1\r\nHost: s\r\nExpect: 100-continue\r\n"
             b"Content-Length: 7\r\n" + FORM + b"\r\nvalue=1",
-            answers=2,
+            response_count=2,
         ),
     ),
     row(
@@ -231,7 +231,7 @@ FORWARDED = [
         RawStep(
             b"PUT $/a HTTP/1.1\r\nHost: s\r\nContent-Length: 7\r\n" + FORM
             + b"\r\nvalue=1GET $/a HTTP/1.1\r\nHost: s\r\n\r\n",
-            answers=2,
+            response_count=2,
         ),
     ),
     row(

@@ -29,11 +29,11 @@ indexes = st.integers(-1, STEPS_MAX + 1).map("@{}".format)
 times = st.sampled_from(["", "100", "1000"])
 
 
-def optional(*pieces: tuple[str, st.SearchStrategy[str]]) -> st.SearchStrategy[str]:
+def optional(*chunks: tuple[str, st.SearchStrategy[str]]) -> st.SearchStrategy[str]:
     """Generate a form from any subset of the fields, in any order."""
     drawn = [
         st.one_of(st.none(), values.map(f"{name}={{}}".format))
-        for name, values in pieces
+        for name, values in chunks
     ]
     return st.tuples(*drawn).map(
         lambda fields: "&".join(field for field in fields if field is not None)

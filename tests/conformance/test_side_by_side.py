@@ -60,12 +60,12 @@ def test_dates_and_raft_positions_may_differ() -> None:
 
 
 def test_the_length_may_differ_only_where_a_time_is_shown() -> None:
-    def answer(length: str, body: bytes) -> NormalizedResponse:
+    def response(length: str, body: bytes) -> NormalizedResponse:
         return normalized(body, headers=(("Content-Length", length),))
 
     timed = b'"expiration":"1970-01-01T00:00:00.5Z"'
-    assert describe_difference(answer("1", b"x"), answer("2", b"x")) != ""
-    assert describe_difference(answer("1", timed), answer("2", timed)) == ""
+    assert describe_difference(response("1", b"x"), response("2", b"x")) != ""
+    assert describe_difference(response("1", timed), response("2", timed)) == ""
 
 
 def test_expirations_are_compared_relative_to_the_request_time() -> None:

@@ -30,7 +30,7 @@ class Operator:
     def __init__(self, servers: list[Server]) -> None:
         self.endpoints = ",".join(server.url for server in servers)
         leads = servers[0].leader_name()
-        self.servers = sorted(servers, key=lambda each: each.name != leads)
+        self.servers = sorted(servers, key=lambda item: item.name != leads)
         # The messages for invalid URLs deliberately differ.
         self.words: dict[str, str] = {
             "URL scheme must be http, https, unix, or unixs": "<no URL>",
@@ -71,22 +71,24 @@ class Operator:
         """Run a command, and return its exit status and its lines in a stable order."""
         words = command.format(**self.ids).split()
         done = program([*LONG_TIMEOUTS, "--endpoints", self.endpoints, *words], b"", {})
-        said = f"{done.out}--- stderr\n{done.err}"
-        said = re.sub(r"\b(?:etcd|kv)ctl member", "<program> member", said)
-        added = re.search(r"Added member named new with ID ([0-9a-f]+) ", said)
+        output = f"{done.out}--- stderr\n{done.err}"
+        output = re.sub(r"\b(?:etcd|kv)ctl member", "<program> member", output)
+        added = re.search(r"Added member named new with ID ([0-9a-f]+) ", output)
         if added:
             self.ids["new"] = added[1]
             self.words[added[1]] = "<id of new>"
         for own, word in self.words.items():
-            said = said.replace(own, word)
-        said = _NUMBER.sub("\nerror: ", said)
+            output = output.replace(own, word)
+        output = _NUMBER.sub("\nerror: ", output)
         # Go names the system call here, and kvctl names the URL.
-        said = re.sub(r"dial tcp \S+ connect: |<client URL of \w+>: (?=conn)", "", said)
-        assert not _ID.search(said), said  # no unknown member ID remains
+        output = re.sub(
+            r"dial tcp \S+ connect: |<client URL of \w+>: (?=conn)", "", output
+        )
+        assert not _ID.search(output), output  # no unknown member ID remains
         # Leadership may move on a busy machine, so check only that there is one leader.
-        said, leaders = re.subn("isLeader=true", "isLeader=false", said)
-        said += f"\n{leaders} of them lead"
-        return done.status, sorted(map(_sort_initial_cluster, said.splitlines()))
+        output, leaders = re.subn("isLeader=true", "isLeader=false", output)
+        output += f"\n{leaders} of them lead"
+        return done.status, sorted(map(_sort_initial_cluster, output.splitlines()))
 
 
 def _sort_initial_cluster(line: str) -> str:
@@ -174,10 +176,10 @@ def compare(operators: list[Operator], commands: list[tuple[str, int]]) -> None:
     for name, program in PROGRAMS.items():
         for place, (command, status) in enumerate(commands):
             for operator in operators:
-                said = operator.type(command, program)
-                reported = expected.setdefault(f"{place}: {command}", said)
-                assert said == reported, (name, command)
-                assert said[0] == status, (name, command)
+                output = operator.type(command, program)
+                reported = expected.setdefault(f"{place}: {command}", output)
+                assert output == reported, (name, command)
+                assert output[0] == status, (name, command)
             if command.startswith("member") and status == 0:
                 time.sleep(0.1)  # etcd drops a change that follows too soon
 

@@ -61,12 +61,12 @@ CONNECTIONS = [
             + get(b"$/no")
             + method(b"DELETE", b"$/a")
             + get(b"$/a"),
-            answers=5,
+            response_count=5,
         ),
     ),
     row(
         "a pipelined HEAD between GETs",
-        RawStep(put(b"$/a", b"value=1") + get(b"/version"), answers=2),
+        RawStep(put(b"$/a", b"value=1") + get(b"/version"), response_count=2),
         RawStep(method(b"HEAD", b"$/a"), heads=True),
     ),
     row(
@@ -74,12 +74,12 @@ CONNECTIONS = [
         RawStep(
             get(b"/version") + b"GET /ver",
             then=b"sion HTTP/1.1\r\nHost: s\r\n\r\n",
-            answers=2,
+            response_count=2,
         ),
     ),
     row(
         "blank lines between requests end the connection",
-        RawStep(get(b"/version") + b"\r\n" + get(b"/version"), answers=2),
+        RawStep(get(b"/version") + b"\r\n" + get(b"/version"), response_count=2),
     ),
     row(
         "a client that half-closes gets its response",
@@ -87,7 +87,7 @@ CONNECTIONS = [
     ),
     row(
         "bytes after the body are the next request",
-        RawStep(put(b"$/a", b"value=1") + get(b"$/a"), answers=2),
+        RawStep(put(b"$/a", b"value=1") + get(b"$/a"), response_count=2),
     ),
 ]
 
@@ -363,10 +363,14 @@ REFUSALS = [
     ),
     row(
         "a later bad request line returns 400",
-        RawStep(get(b"/version") + b"nonsense\r\n\r\n", answers=2),
-        RawStep(get(b"/version") + get(b"/version", HOST, b"HTTP/2.0"), answers=2),
-        RawStep(get(b"/version") + get(b"/ver sion"), answers=2),
-        RawStep(get(b"/version") + get(b"/version", HOST, b"HTTP/9.9"), answers=2),
+        RawStep(get(b"/version") + b"nonsense\r\n\r\n", response_count=2),
+        RawStep(
+            get(b"/version") + get(b"/version", HOST, b"HTTP/2.0"), response_count=2
+        ),
+        RawStep(get(b"/version") + get(b"/ver sion"), response_count=2),
+        RawStep(
+            get(b"/version") + get(b"/version", HOST, b"HTTP/9.9"), response_count=2
+        ),
     ),
     row(
         "a truncated request",
@@ -407,7 +411,7 @@ REFUSALS = [
     ),
     row(
         "a later request line above 4096 bytes is served",
-        RawStep(get(b"/version") + get(b"/v2/keys/" + b"n" * 5000), answers=2),
+        RawStep(get(b"/version") + get(b"/v2/keys/" + b"n" * 5000), response_count=2),
     ),
 ]
 
@@ -453,21 +457,21 @@ BODIES = [
                 HOST + FORM + b"Content-Length: 7\r\nExpect: 100-continue\r\n",
             ),
             then=b"value=1",
-            answers=2,
+            response_count=2,
         ),
     ),
     row(
         "a client may send its body without waiting for the 100",
         RawStep(
             put(b"$/a", b"value=1", HOST + FORM + b"Expect: 100-continue\r\n"),
-            answers=2,
+            response_count=2,
         ),
     ),
     row(
         "an expectation may be in any case",
         RawStep(
             put(b"$/a", b"value=1", HOST + FORM + b"expect: 100-Continue\r\n"),
-            answers=2,
+            response_count=2,
         ),
     ),
     row(

@@ -130,22 +130,22 @@ class Connection:
         """Read a complete response. Set ``head`` for the response to a HEAD request."""
         return self.read_body(self.read_head(), head=head)
 
-    def read_body(self, answer: WireResponse, *, head: bool = False) -> WireResponse:
+    def read_body(self, response: WireResponse, *, head: bool = False) -> WireResponse:
         """Read the body of a response whose headers have been read."""
-        if head or answer.code < 200 or answer.code in {204, 304}:
-            return answer._replace(complete=True)
-        names = {name.lower(): value for name, value in answer.headers}
+        if head or response.code < 200 or response.code in {204, 304}:
+            return response._replace(complete=True)
+        names = {name.lower(): value for name, value in response.headers}
         if "chunked" in names.get("transfer-encoding", ""):
-            return self._read_chunked(answer)
+            return self._read_chunked(response)
         if "content-length" in names:
             try:
                 body = self._read_exactly(int(names["content-length"]))
             except (ConnectionClosed, ResponseTimeout):
-                return answer._replace(framing="length", chunks=(self._held,))
-            return answer._replace(framing="length", chunks=(body,), complete=True)
+                return response._replace(framing="length", chunks=(self._held,))
+            return response._replace(framing="length", chunks=(body,), complete=True)
         complete = self._until_closed()
         body, self._held = self._held, b""
-        return answer._replace(framing="close", chunks=(body,), complete=complete)
+        return response._replace(framing="close", chunks=(body,), complete=complete)
 
     def _until_closed(self) -> bool:
         while True:
@@ -156,7 +156,7 @@ class Connection:
             except ResponseTimeout:
                 return False
 
-    def _read_chunked(self, answer: WireResponse) -> WireResponse:
+    def _read_chunked(self, response: WireResponse) -> WireResponse:
         chunks: list[bytes] = []
         complete = False
         try:
@@ -165,7 +165,7 @@ class Connection:
             complete = True
         except (ConnectionClosed, ResponseTimeout):
             pass
-        return answer._replace(
+        return response._replace(
             framing="chunked", chunks=tuple(chunks), complete=complete
         )
 

@@ -58,18 +58,18 @@ class MountedMember(EmbeddedMember):
         self.port.settle()
         return transport.value()
 
-    def request_port(self, *asked, **options):
+    def request_port(self, *requested, **options):
         """Send a request to the member's own port, and return the response."""
-        said, _ = self.port.fetch(_request("", *asked, **options))
-        return _without_date(said)
+        output, _ = self.port.fetch(_request("", *requested, **options))
+        return _without_date(output)
 
-    def request_site(self, *asked, **options):
+    def request_site(self, *requested, **options):
         """Send a request to the site under the mount point, and return the response."""
-        return _without_date(self.fetch(_request(self.place, *asked, **options)))
+        return _without_date(self.fetch(_request(self.place, *requested, **options)))
 
-    def request_both(self, *asked, **options):
-        return self.request_port(*asked, **options), self.request_site(
-            *asked, **options
+    def request_both(self, *requested, **options):
+        return self.request_port(*requested, **options), self.request_site(
+            *requested, **options
         )
 
     def put(self, key, value):
@@ -86,8 +86,8 @@ def _request(place, method, target, head="", body="", version="1.1"):
     return text.encode("utf-8", "surrogateescape")
 
 
-def _without_date(said):
-    return re.sub(rb"Date: [^\r]+", b"Date: now", said)
+def _without_date(output):
+    return re.sub(rb"Date: [^\r]+", b"Date: now", output)
 
 
 FORM = "Content-Type: application/x-www-form-urlencoded\r\n"
@@ -219,8 +219,8 @@ def test_http2_request_needs_no_host_header():
 
     outer = MountedMember()
     outer.web.requestFactory = Http2Request
-    said = outer.fetch(b"GET /kvd/health HTTP/1.1\r\n\r\n")
-    assert b'{"health":"true"}' in said
+    output = outer.fetch(b"GET /kvd/health HTTP/1.1\r\n\r\n")
+    assert b'{"health":"true"}' in output
 
 
 @pytest.mark.parametrize("method", ["GET", "HEAD", "PUT"])
@@ -235,16 +235,16 @@ def test_unclean_path_redirect_includes_the_mount_point(method, place, target):
     length = re.compile(rb"Content-Length: (\d+)")
     assert length.sub(b"", reported) == length.sub(b"", own)
     longer = len(place) if method == "GET" else 0
-    lengths = [int(item) for said in (own, site) for item in length.findall(said)]
+    lengths = [int(item) for output in (own, site) for item in length.findall(output)]
     assert method == "HEAD" or lengths[1] == lengths[0] + longer
 
 
 def test_handler_exception_keeps_the_site_connection_open(logged_failures, monkeypatch):
     outer = MountedMember()
     monkeypatch.setattr(outer.port.v2, "get", lambda *_, **__: 1 / 0)
-    said = outer.request_site("GET", "/v2/keys/a")
-    assert said.startswith(b"HTTP/1.1 500 Internal Server Error\r\n")
-    assert b"Connection" not in said
+    output = outer.request_site("GET", "/v2/keys/a")
+    assert output.startswith(b"HTTP/1.1 500 Internal Server Error\r\n")
+    assert b"Connection" not in output
     assert [failure.type for failure in logged_failures] == [ZeroDivisionError]
     logged_failures.clear()
 
@@ -343,9 +343,9 @@ def test_client_disconnect_removes_its_watcher(stream):
     channel.connectionLost(Failure(ConnectionDone()))
     assert outer.site.watches.watcher_count == 0
     assert not outer.site.calls
-    said = transport.value()
+    output = transport.value()
     outer.put("w", "1")
-    assert transport.value() == said
+    assert transport.value() == output
 
 
 def test_client_disconnect_stops_waiting_for_its_write():
@@ -430,11 +430,11 @@ def test_client_certificates_count_only_when_enabled(monkeypatch, enabled, statu
 def test_a_body_above_the_limit_is_not_read():
     outer = MountedMember(request_bytes_max=100)
     size = 300_000  # twisted.web buffers this in a file
-    said = outer.fetch(
+    output = outer.fetch(
         f"PUT /kvd/v2/keys/a HTTP/1.1\r\nHost: x\r\n{FORM}Content-Length: {size}\r\n"
         "\r\n".encode()
         + b"value="
         + b"x" * (size - 6)
     )
-    assert b"too large" in said
+    assert b"too large" in output
     assert not outer.member.proposals

@@ -54,9 +54,9 @@ class Machines:
     :param folder: the parent of each machine's overlay directory.
     """
 
-    def __init__(self, root: Path, folder: Path) -> None:
+    def __init__(self, root: Path, directory: Path) -> None:
         self._root = root
-        self._directory = folder
+        self._directory = directory
         self._lan = Lan()
         self._machines: dict[int, subprocess.Popen[bytes]] = {}
 
@@ -96,8 +96,8 @@ class Machines:
 
     def _is_booted(self, number: int) -> bool:
         pending = [*self.enter(number), "systemctl", "is-system-running"]
-        said = subprocess.run(pending, capture_output=True, check=False).stdout
-        return said.strip() in {b"running", b"degraded"}
+        output = subprocess.run(pending, capture_output=True, check=False).stdout
+        return output.strip() in {b"running", b"degraded"}
 
     def _cgroup_path(self, number: int) -> Path:
         """Return the path of a machine's cgroup (version 2)."""

@@ -77,8 +77,8 @@ def main() -> None:
     port = Port(
         clock=reactor,
         rpcs={
-            path: Rpc(path, unary=answer, open_=open_)
-            for path, answer, open_ in (
+            path: Rpc(path, unary=response, open_=open_)
+            for path, response, open_ in (
                 ("/etcdserverpb.KV/Put", put, None),
                 ("/etcdserverpb.KV/Range", handle_range, None),
                 ("/etcdserverpb.Watch/Watch", None, Watch),

@@ -49,19 +49,19 @@ class DocsRunner:
     Executes documented commands in a temporary directory, with the ports remapped.
     """
 
-    def __init__(self, folder: Path) -> None:
-        self.directory = folder
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
         # Keep the ports in the same order, because some output is sorted by URL.
         ports = map(str, sorted(free_ports(len(PORTS))))
         self.ports = dict(zip(PORTS, ports, strict=True))
         self.servers: list[BackgroundProcess] = []
         self.waiting: list[BackgroundProcess] = []
         self._logs = count()
-        shutil.copytree(ROOT / "conf", folder / "conf")
-        for file in (folder / "conf").rglob("*.yml"):
+        shutil.copytree(ROOT / "conf", directory / "conf")
+        for file in (directory / "conf").rglob("*.yml"):
             file.write_text(self.remap_ports(file.read_text()))
         for name in (".venv", "Makefile"):
-            (folder / name).symlink_to(ROOT / name)
+            (directory / name).symlink_to(ROOT / name)
         self.environment = {
             name: value
             for name, value in os.environ.items()
@@ -77,7 +77,7 @@ class DocsRunner:
             # Keep password checks within client timeouts on a busy machine.
             "KVD_BCRYPT_COST": "4",
         }
-        self.terminal = Terminal(folder, self.environment, self._log(), self.shell())
+        self.terminal = Terminal(directory, self.environment, self._log(), self.shell())
 
     def shell(self) -> list[str]:
         """Return the command that starts the shell for documented commands."""
@@ -131,9 +131,9 @@ class DocsRunner:
         """
         for line in map(self._remap_line, lines):
             assert self.terminal.status == 0 or "$?" in line.command, line
-            said = trimmed(self.terminal.type(line.command))
-            assert line.pattern().fullmatch(said), (
-                f"$ {line.command}\n{said}\ninstead of\n{line.shown}"
+            output = trimmed(self.terminal.type(line.command))
+            assert line.pattern().fullmatch(output), (
+                f"$ {line.command}\n{output}\ninstead of\n{line.shown}"
             )
         assert self.terminal.status == 0, lines
 

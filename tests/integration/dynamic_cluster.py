@@ -112,14 +112,14 @@ class DynamicCluster:
         """
         # A request forwarded to a departing leader would only time out.
         self.leader()
-        answers: list[tuple[int, dict]] = []
+        responses: list[tuple[int, dict]] = []
 
-        def answered() -> bool:
-            answers.append(request_change(self.any_running(but), method, path, urls))
-            return answers[-1][0] != 500
+        def responded() -> bool:
+            responses.append(request_change(self.any_running(but), method, path, urls))
+            return responses[-1][0] != 500
 
-        until(answered, f"{method} {path} {urls}")
-        return answers[-1]
+        until(responded, f"{method} {path} {urls}")
+        return responses[-1]
 
     def add(self, name: str, *, urls: Sequence[str] = ()) -> Server:
         """Add a member at a free address, or at these URLs; it is not started."""

@@ -28,34 +28,34 @@ Attack = Callable[["AttackConnection"], str]
 class AttackConnection:
     """One attacking connection and its random generator."""
 
-    def __init__(self, port: int, chance: random.Random, seconds: float = 3.0) -> None:
-        self.random = chance
+    def __init__(self, port: int, rng: random.Random, seconds: float = 3.0) -> None:
+        self.random = rng
         self.socket = socket.create_connection((HOST, port), timeout=seconds)
 
-    def say(self, *pieces: bytes) -> None:
-        for piece in pieces:
-            self.socket.sendall(piece)
+    def say(self, *chunks: bytes) -> None:
+        for chunk in chunks:
+            self.socket.sendall(chunk)
 
     def hear(self, size: int = 4096) -> bytes:
         """Receive until the other side closes, has sent enough, or is silent."""
-        heard = b""
+        received = b""
         try:
-            while len(heard) < size:
+            while len(received) < size:
                 data = self.socket.recv(4096)
                 if not data:
                     break
-                heard += data
+                received += data
         except (TimeoutError, ConnectionError):
             pass
-        return heard
+        return received
 
     def answer(self) -> str:
         """Receive an HTTP response, and check that its status is acceptable."""
-        heard = self.hear()
-        for status in map(int, _STATUS.findall(heard)):
+        received = self.hear()
+        for status in map(int, _STATUS.findall(received)):
             if status not in _FINE:
-                raise AssertionError(f"status {status}: {heard[:300]!r}")
-        found = _STATUS.search(heard)
+                raise AssertionError(f"status {status}: {received[:300]!r}")
+        found = _STATUS.search(received)
         return found[1].decode() if found else "closed"
 
 
@@ -90,14 +90,14 @@ def request_smuggling(visit: AttackConnection) -> str:
 
 
 def malformed_target(visit: AttackConnection) -> str:
-    chance = visit.random
-    target = chance.choice(
+    rng = visit.random
+    target = rng.choice(
         [
             b"/v2/keys/%zz",
             b"/v2/keys/%00%ff%fe",
             b"/v2/keys/\xff\xfe\x00",
-            b"/v2/keys" + b"/d" * chance.randrange(1, 20_000),
-            b"/v2/keys/" + b"x" * chance.randrange(1, 60_000),
+            b"/v2/keys" + b"/d" * rng.randrange(1, 20_000),
+            b"/v2/keys/" + b"x" * rng.randrange(1, 60_000),
             b"/v2/keys/..%2f..%2f..%2fetc/passwd",
             b"/v2/keys/a?ttl=" + b"9" * 6000,
             b"/v2/keys/a?prevIndex=1_000&waitIndex=%EF%BC%91",
@@ -105,7 +105,7 @@ def malformed_target(visit: AttackConnection) -> str:
             b"http://[::1/v2/keys",
         ]
     )
-    method = chance.choice([b"GET", b"PUT", b"DELETE", b"POST", b"HEAD", b"BREW"])
+    method = rng.choice([b"GET", b"PUT", b"DELETE", b"POST", b"HEAD", b"BREW"])
     visit.say(
         method, b" ", target, b" HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n"
     )
@@ -213,9 +213,9 @@ def _box(**values: bytes) -> bytes:
 
 
 def malformed_amp_box(visit: AttackConnection) -> str:
-    chance = visit.random
-    number = struct.pack(">Q", chance.randrange(1 << 64))
-    box = chance.choice(
+    rng = visit.random
+    number = struct.pack(">Q", rng.randrange(1 << 64))
+    box = rng.choice(
         [
             _box(_command=b"Hello", _ask=b"1"),
             _box(_command=b"Hello", _ask=b"1", newest=b"x", oldest=b""),
@@ -230,7 +230,7 @@ def malformed_amp_box(visit: AttackConnection) -> str:
                 purpose=b"messages",
                 ping_milliseconds=number,
             ),
-            _box(_command=b"Batch", piece=chance.randbytes(100)),
+            _box(_command=b"Batch", piece=rng.randbytes(100)),
             _box(_command=b"SnapshotStart", _ask=b"2", message=b"", size=number),
             _box(_answer=b"1", _error=b"x"),
             _box(**{f"k{n}": b"v" for n in range(60)}),
@@ -238,7 +238,7 @@ def malformed_amp_box(visit: AttackConnection) -> str:
             b"\xff\xff" * 10,
         ]
     )
-    visit.say(box, chance.randbytes(chance.randrange(200)))
+    visit.say(box, rng.randbytes(rng.randrange(200)))
     visit.hear()
     return "closed"
 

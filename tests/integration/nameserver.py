@@ -68,8 +68,8 @@ def name_server(domain: str, *services: str) -> Iterator[str]:
         text=True,
     )
     try:
-        said = process.stdout.readline().strip()
-        assert said == str(port), "the name server did not start"
+        output = process.stdout.readline().strip()
+        assert output == str(port), "the name server did not start"
         yield f"127.0.0.1:{port}"
     finally:
         process.kill()

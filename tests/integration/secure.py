@@ -59,7 +59,7 @@ class CertificateDirectory:
 
 
 def tls_cluster(
-    folder: Path,
+    directory: Path,
     files: CertificateDirectory,
     size: int,
     make: Implementation = Implementation.KVD,
@@ -69,7 +69,7 @@ def tls_cluster(
 
     Each also has a plain HTTP client port, which the tests use for monitoring.
     """
-    servers = cluster(make, folder, size)
+    servers = cluster(make, directory, size)
     ports = free_ports(size)
     for server, port in zip(servers, ports, strict=True):
         plain = str(server.options["listen-client-urls"])

@@ -31,13 +31,13 @@ class BackgroundProcess:
     def wait_for_output(self, text: str) -> None:
         """Wait until the output contains ``text``. Fail if the process exits first."""
 
-        def said() -> bool:
+        def output() -> bool:
             ended = self.process.poll() is not None
             found = text in self.output()
             assert found or not ended, self.output()
             return found
 
-        until(said, self.output)
+        until(output, self.output)
 
     def wait_for_documented_output(self) -> None:
         """Wait until the output matches the documented output."""
@@ -65,7 +65,7 @@ class Terminal:
 
     def __init__(
         self,
-        folder: Path,
+        directory: Path,
         environment: dict[str, str],
         log: Path,
         shell: Sequence[str] = ("bash",),
@@ -77,7 +77,7 @@ class Terminal:
         with open(log, "wb") as out:
             self.process = subprocess.Popen(
                 shell,
-                cwd=folder,
+                cwd=directory,
                 env=environment,
                 stdin=subprocess.PIPE,
                 stdout=out,
@@ -99,12 +99,12 @@ class Terminal:
             lambda: end.search(self._said()) is not None,
             lambda: f"$ {command}\n{self._said()}",
         )
-        said = self._said()
-        found = end.search(said)
+        output = self._said()
+        found = end.search(output)
         assert found is not None
-        self._read += len(said[: found.end()].encode())
+        self._read += len(output[: found.end()].encode())
         self.status = int(found[1])
-        return said[: found.start()]
+        return output[: found.start()]
 
     def close(self) -> None:
         """Kill the shell and its background jobs."""

@@ -31,7 +31,7 @@ def test_aetcd_key_operations_and_transactions_work(with_client):
         for key in (b"k/2", b"k/1", b"k/3"):
             await client.put(key, key.upper())
         found = await client.get_prefix(b"k/", sort_order="descend")
-        assert [each.value for each in found] == [b"K/3", b"K/2", b"K/1"]
+        assert [item.value for item in found] == [b"K/3", b"K/2", b"K/1"]
         before = await client.put(b"k/1", b"new", prev_kv=True)
         assert before.prev_kv.value == b"K/1"
         assert await client.replace(b"k/1", b"new", b"newer")
@@ -59,13 +59,13 @@ def test_watch_delivers_events_and_can_be_canceled(with_client):
         events = aiter(watch)
         await client.put(b"w/0", b"new")
         await client.delete(b"w/0")
-        told = [await asyncio.wait_for(anext(events), EVENT_SECONDS) for _ in "123"]
-        assert [(each.kind, each.kv.value) for each in told] == [
+        notified = [await asyncio.wait_for(anext(events), EVENT_SECONDS) for _ in "123"]
+        assert [(item.kind, item.kv.value) for item in notified] == [
             (EventKind.PUT, b"old"),
             (EventKind.PUT, b"new"),
             (EventKind.DELETE, b""),
         ]
-        assert [each.prev_kv and each.prev_kv.value for each in told[1:]] == [
+        assert [item.prev_kv and item.prev_kv.value for item in notified[1:]] == [
             b"old",
             b"new",
         ]

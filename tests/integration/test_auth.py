@@ -124,32 +124,32 @@ def test_a_flood_of_wrong_passwords_delays_no_other_client(make_cluster):
     enable_auth(server)
     assert send_request(server, "GET", "/v2/keys/mine/k", user="ann:pw")[0] == 404
     over = threading.Event()
-    answers = []
+    responses = []
 
     def guess(number):
         tries = 0
         while not over.is_set():
             tries += 1
             user = f"root:{number}.{tries}"
-            answers.append(send_request(server, "GET", "/v2/keys/x", user=user)[0])
+            responses.append(send_request(server, "GET", "/v2/keys/x", user=user)[0])
 
     guessers = [threading.Thread(target=guess, args=(n,)) for n in range(8)]
-    for each in guessers:
-        each.start()
+    for guesser in guessers:
+        guesser.start()
     try:
-        before = len(answers)
+        before = len(responses)
         for _ in range(50):
             assert (
                 send_request(server, "GET", "/v2/keys/mine/k", user="ann:pw")[0] == 404
             )
             assert send_request(server, "GET", "/health")[0] == 200
         # Otherwise, each of these requests would have waited for one or two checks.
-        assert len(answers) - before < 100
+        assert len(responses) - before < 100
     finally:
         over.set()
-        for each in guessers:
-            each.join()
-    assert set(answers) == {401}
+        for guesser in guessers:
+            guesser.join()
+    assert set(responses) == {401}
 
 
 def test_passwords_never_appear_in_logs_or_data_files(make_cluster):
@@ -168,5 +168,5 @@ def test_passwords_never_appear_in_logs_or_data_files(make_cluster):
         if path.is_file():
             looked_at += 1
             data = path.read_bytes()
-            assert not [each for each in clear if each in data], path
+            assert not [item for item in clear if item in data], path
     assert looked_at > 3

@@ -67,10 +67,10 @@ def start_members(tmp_path) -> Iterator[Callable[..., list[Server]]]:
 
 
 def initial_members(
-    make: Implementation, folder: Path, count: int, **options: object
+    make: Implementation, directory: Path, count: int, **options: object
 ) -> list[Server]:
     """Create unstarted members without an ``initial-cluster`` option."""
-    members = cluster(make, folder, count, **{**FAST, **options})
+    members = cluster(make, directory, count, **{**FAST, **options})
     for item in members:
         del item.options["initial-cluster"]
     return members

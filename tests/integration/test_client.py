@@ -72,10 +72,10 @@ def pause(reactor, seconds):
     return deferLater(reactor, seconds)
 
 
-async def expect_error(kind, asked: Deferred):
-    with pytest.raises(kind) as said:
-        await asked
-    return said.value
+async def expect_error(kind, requested: Deferred):
+    with pytest.raises(kind) as output:
+        await requested
+    return output.value
 
 
 async def every_operation(reactor, url):
@@ -208,13 +208,13 @@ def test_client_reads_members_health_version_and_statistics(alone):
 def test_connection_refused_raises_no_response():
     (port,) = free_ports(1)
 
-    async def ask(reactor):
+    async def send_request(reactor):
         client = Client(reactor, [f"http://{HOST}:{port}"])
         problem = await expect_error(NoResponse, client.set("/k", "v"))
         assert "refused" in str(problem)
         await client.close()
 
-    react(ask)
+    react(send_request)
 
 
 async def create_with_retries(reactor, client, key, value):
@@ -236,15 +236,15 @@ def test_client_fails_over_when_its_member_is_killed(three):
         assert set(await client.sync()) == set(by_url)
         watch = client.watch("/over", recursive=True)
         await watch.start()
-        heard = []
-        listening = watch.each(heard.append)
+        received = []
+        listening = watch.each(received.append)
         for number in range(30):
             if number == 15:
                 by_url[client.endpoints[0]].kill()
             await create_with_retries(reactor, client, f"/over/{number}", "x")
-        while len(heard) < 30:
+        while len(received) < 30:
             await pause(reactor, 0.05)
-        assert [item.node.key for item in heard] == [
+        assert [item.node.key for item in received] == [
             f"/over/{number}" for number in range(30)
         ]
         watch.close()
@@ -328,7 +328,7 @@ def test_client_works_with_mutual_tls_and_password_auth(make, tmp_path):
         tls = TLS.from_files(ca_file=files.file(ca), **(own if name else {}))
         return Client(reactor, [url], tls=tls, auth=user)
 
-    async def ask(reactor):
+    async def send_request(reactor):
         anna = client(reactor, "anna")
         await anna.set("/tls", "1")
         assert await anna.sync() == (url,)
@@ -358,6 +358,6 @@ def test_client_works_with_mutual_tls_and_password_auth(make, tmp_path):
         await gatherResults([item.close() for item in (root, ann, anna)])
 
     try:
-        react(ask)
+        react(send_request)
     finally:
         kill_all([server])

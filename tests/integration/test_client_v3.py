@@ -71,10 +71,10 @@ def three(make, tmp_path):
         kill_all(servers)
 
 
-async def expect_error(kind, asked):
-    with pytest.raises(kind) as said:
-        await asked
-    return said.value
+async def expect_error(kind, requested):
+    with pytest.raises(kind) as output:
+        await requested
+    return output.value
 
 
 async def every_operation(reactor, url):
@@ -234,8 +234,8 @@ def test_a_lease_and_a_watch_outlive_the_member_that_serves_them(three):
         await client.put("/alive", "yes", lease=lease)
         watch = client.watch(prefix("/over/"))
         await watch.start()
-        heard = []
-        listening = watch.each(heard.append)
+        received = []
+        listening = watch.each(received.append)
         for number in range(30):
             if number == 15:
                 by_url[client.endpoints[0]].kill()
@@ -243,8 +243,8 @@ def test_a_lease_and_a_watch_outlive_the_member_that_serves_them(three):
         await deferLater(reactor, 2 * TTL)
         assert lease.is_held
         assert (await client.get("/alive")).lease == lease.id
-        assert all(isinstance(item, Changes) for item in heard)
-        assert [[event.kv.name for event in item.events] for item in heard] == [
+        assert all(isinstance(item, Changes) for item in received)
+        assert [[event.kv.name for event in item.events] for item in received] == [
             [f"/over/{number}/{part}" for part in "abc"] for number in range(30)
         ]
         watch.close()

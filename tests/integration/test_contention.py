@@ -109,14 +109,14 @@ class CheckedRun:
     Runs all recipes under fault injection, and collects each checker's violations.
     """
 
-    def __init__(self, members, folder):
+    def __init__(self, members, directory):
         root = "/storm"
         self.storm = FaultInjectionRun(
             members,
-            folder / "notes",
+            directory / "notes",
             seed=SEED,
             root=root,
-            roles=[f"{HERE}.roles:{each}" for each in ROLES],
+            roles=[f"{HERE}.roles:{role}" for role in ROLES],
             workers=WORKERS,
             seconds=SECONDS,
         )
@@ -173,8 +173,8 @@ CHECKERS = (
 def checked_run(members, tmp_path_factory):
     """The checked result of one fault-injection run."""
     print(REPRODUCE)
-    folder = tmp_path_factory.mktemp("storm")
-    checked = CheckedRun(members, folder)
+    directory = tmp_path_factory.mktemp("storm")
+    checked = CheckedRun(members, directory)
     if SECONDS >= 12:
         assert set(FAULTS) <= set(checked.storm.faults), f"no storm; {REPRODUCE}"
     return checked

@@ -33,19 +33,19 @@ class LogBuilder:
         self,
         who,
         token,
-        begun,
+        started,
         over,
         *,
         of="lock",
         why="released by this client",
         **facts,
     ):
-        self.note(who, begun, "held", of=of, token=token, **facts)
+        self.note(who, started, "held", of=of, token=token, **facts)
         if over is not None:
             self.note(who, over, "over", of=of, token=token, why=why)
 
-    def stall(self, who, begun, over):
-        self.note(who, over - 0.1, "stalled", since=begun)
+    def stall(self, who, started, over):
+        self.note(who, over - 0.1, "stalled", since=started)
         self.note(who, over, "awake")
 
     def kill(self, who, at):
@@ -174,8 +174,8 @@ def test_observer_with_wrong_leader_name_is_detected(builder):
     assert "a had 3" in check_observers(builder.record, HISTORY, "/e")[0]
 
 
-def add(builder, who, begun, over=None, number=None, what="added"):
-    builder.note(who, begun, "adding", of="c")
+def add(builder, who, started, over=None, number=None, what="added"):
+    builder.note(who, started, "adding", of="c")
     if over is not None:
         facts = {} if number is None else {"number": number}
         builder.note(who, over, what, of="c", **facts)
@@ -279,8 +279,8 @@ class QueueLogBuilder(LogBuilder):
     def happened(self, index, action, name, value="c"):
         return HistoryEvent(index, action, f"/q/{name}", value, index)
 
-    def try_item(self, who, text, token, begun, over, *, attempts):
-        self.hold(who, token, begun, over, of=f"item {text}", attempts=attempts)
+    def try_item(self, who, text, token, started, over, *, attempts):
+        self.hold(who, token, started, over, of=f"item {text}", attempts=attempts)
 
     def forget(self, what, text):
         self.notes = [
@@ -305,7 +305,7 @@ def test_dead_lettered_item_need_not_be_completed():
 
 
 @pytest.mark.parametrize(
-    ("breach", "said"),
+    ("breach", "output"),
     [
         (lambda builder: builder.forget("worked", "a"), "never done"),
         (lambda builder: builder.forget("worked", "a"), "nobody worked on it"),
@@ -330,17 +330,17 @@ def test_dead_lettered_item_need_not_be_completed():
         (lambda builder: builder.failed.update(b=2), "set aside after 2"),
     ],
 )
-def test_queue_violations_are_detected(breach, said):
+def test_queue_violations_are_detected(breach, output):
     builder = QueueLogBuilder()
     breach(builder)
-    assert any(said in problem for problem in builder.judged())
+    assert any(output in problem for problem in builder.judged())
 
 
 def meet(
     builder,
     who,
     came,
-    begun,
+    started,
     over,
     left=None,
     *,
@@ -349,7 +349,7 @@ def meet(
 ):
     token = 100 * number + ord(who)
     builder.note(who, came, "entering")
-    builder.hold(who, token, begun, over, of="meeting", why=why, round=number)
+    builder.hold(who, token, started, over, of="meeting", why=why, round=number)
     if left is not None:
         builder.note(who, left, "left", round=number)
 

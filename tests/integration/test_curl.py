@@ -113,7 +113,7 @@ def test_curl_reads_the_version_health_and_machines_endpoints(curl, shared_clust
     assert (status, json.loads(body)) == (200, {"health": "true"})
     status, _, body = curl("/v2/machines")
     assert status == 200
-    assert sorted(body.split(", ")) == sorted(each.url for each in shared_cluster)
+    assert sorted(body.split(", ")) == sorted(item.url for item in shared_cluster)
 
 
 def test_curl_reads_the_statistics_endpoints(curl, shared_cluster):

@@ -21,7 +21,7 @@ from tests.integration.reactor_thread import react
 from tests.servers import HOST, free_ports
 
 
-def configurations(folder):
+def configurations(directory):
     """Return the configurations of a three-member cluster on loopback."""
     ports = free_ports(6)
     names = ("one", "two", "three")
@@ -35,7 +35,7 @@ def configurations(folder):
         made.append(
             Config(
                 name=name,
-                data_dir=str(folder / name),
+                data_dir=str(directory / name),
                 listen_peer_urls=peers[name],
                 initial_advertise_peer_urls=peers[name],
                 listen_client_urls=client,
@@ -81,17 +81,17 @@ def test_three_members_in_one_process_are_a_cluster(tmp_path):
     async def work(reactor):
         program = Program(reactor)
         members = [program.member(config) for config in configs]
-        clients = [local_client(each) for each in members]
+        clients = [local_client(member) for member in members]
         first = clients[0].set("/before", "1")  # before anything has started
         program.startService()
-        await gatherResults([each.serving for each in members])
+        await gatherResults([member.serving for member in members])
         assert (await first).node.value == "1"
         read = await clients[2].get("/before", quorum=True)
         assert read.node.value == "1"
         assert len(await clients[1].members.list()) == 3
         for number in range(3):
             await clients[0].set("/k", str(number))
-        assert [await puts(reactor, each) for each in members] == [4, 0, 0]
+        assert [await puts(reactor, member) for member in members] == [4, 0, 0]
         await restart(program, members, clients, reactor)
         await maybeDeferred(program.stopService)
         assert program.ended == []
@@ -141,21 +141,21 @@ def test_member_can_be_mounted_as_a_resource_in_a_twisted_site(tmp_path):
         assert made.code == 201
         assert (await made.json())["node"]["value"] == "x y"
         watching = treq.get(f"{url}/a", params={"wait": "true"})
-        answer = await watching
+        response = await watching
         client = Client(reactor, config.advertise_client_urls)
         await client.set("/a", "z")
-        assert (await answer.json())["node"]["value"] == "z"
+        assert (await response.json())["node"]["value"] == "z"
         stream = await treq.get(
             f"{url}/", params={"wait": "true", "stream": "true", "recursive": "true"}
         )
-        pieces = []
-        ended = stream.collect(pieces.append)
+        chunks = []
+        ended = stream.collect(chunks.append)
         await client.set("/b", "1")
-        while not pieces:
+        while not chunks:
             await deferLater(reactor, 0.01)
         stopped = maybeDeferred(program.stopService)
         await gatherResults([stopped, ended])
-        assert b'"key":"/b"' in b"".join(pieces)
+        assert b'"key":"/b"' in b"".join(chunks)
         gone = await treq.get(f"{url}/a")
         assert gone.code == 503
         assert await gone.text() == "the member is stopping\n"

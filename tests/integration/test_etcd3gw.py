@@ -20,7 +20,7 @@ def test_etcd3gw_key_operations(client):
     assert not client.replace("a", "1", "3")
     client.put("ab", b"\xff\x00" * 100_000)
     found = client.get_prefix("a")
-    assert [(each["key"], len(value)) for value, each in found] == [
+    assert [(item["key"], len(value)) for value, item in found] == [
         (b"a", 1),
         (b"ab", 200_000),
     ]
@@ -49,7 +49,7 @@ def test_etcd3gw_leases_and_locks_work(client):
 def test_etcd3gw_watch_receives_events(client):
     revision = int(client.status()["header"]["revision"])
     events, cancel = client.watch("w", start_revision=revision + 1)
-    writing = threading.Timer(0.3, lambda: [client.put("w", each) for each in "123"])
+    writing = threading.Timer(0.3, lambda: [client.put("w", item) for item in "123"])
     writing.start()
     values = [next(events)["kv"]["value"] for _ in range(3)]
     writing.join()

@@ -46,8 +46,8 @@ def test_mk_in_order_keys_sort_by_creation(etcdctl, key):
 
 def test_etcdctl_compare_and_swap_and_compare_and_delete_work(etcdctl, key):
     etcdctl("set", key, "one")
-    refused = etcdctl("set", key, "two", "--swap-with-value", "no", fails=True)
-    assert "101: Compare failed ([no != one])" in refused
+    rejected = etcdctl("set", key, "two", "--swap-with-value", "no", fails=True)
+    assert "101: Compare failed ([no != one])" in rejected
     assert lines(etcdctl("set", key, "two", "--swap-with-value", "one")) == ["two"]
     assert "101:" in etcdctl("rm", key, "--with-value", "one", fails=True)
     etcdctl("rm", key, "--with-value", "two")
@@ -104,8 +104,8 @@ def test_watch_receives_changes(etcdctl, shared_cluster, key):
         until(lambda: watchers(*shared_cluster), "the watch")
         etcdctl("set", key, "after")
         etcdctl("rm", key)
-        heard = [watcher.stdout.readline().strip() for _ in range(3)]
-        assert heard == [f"[set] {key}", "after", f"[delete] {key}"]
+        received = [watcher.stdout.readline().strip() for _ in range(3)]
+        assert received == [f"[set] {key}", "after", f"[delete] {key}"]
     finally:
         watcher.kill()
         watcher.wait()
@@ -130,9 +130,9 @@ def test_member_list_names_each_member_and_one_leader(etcdctl, shared_cluster):
 
 
 def test_cluster_health_finds_every_member_healthy(etcdctl, shared_cluster):
-    said = lines(etcdctl("cluster-health"))
-    assert said[-1] == "cluster is healthy"
-    healthy = [line for line in said if "is healthy: got healthy result from" in line]
+    output = lines(etcdctl("cluster-health"))
+    assert output[-1] == "cluster is healthy"
+    healthy = [line for line in output if "is healthy: got healthy result from" in line]
     assert len(healthy) == len(shared_cluster)
 
 

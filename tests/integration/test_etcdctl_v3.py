@@ -117,9 +117,9 @@ def test_etcdctl_reads_old_revisions_and_compacts_them(ctl):
 
 
 def test_etcdctl_transactions_work(ctl):
-    asked = 'mod("t") = "0"\n\nput t 1\n\nput t 2\nget t\n\n'
-    assert ctl("txn", text=asked) == "SUCCESS\n\nOK\n"
-    assert ctl("txn", text=asked) == "FAILURE\n\nOK\n\nt\n2\n"
+    requested = 'mod("t") = "0"\n\nput t 1\n\nput t 2\nget t\n\n'
+    assert ctl("txn", text=requested) == "SUCCESS\n\nOK\n"
+    assert ctl("txn", text=requested) == "FAILURE\n\nOK\n\nt\n2\n"
 
 
 def test_watch_prints_history_and_new_events(ctl, start_etcdctl):
@@ -155,11 +155,11 @@ def test_etcdctl_lease_commands_work(ctl, start_etcdctl):
     assert ctl("lease", "keep-alive", "--once", lease) == (
         f"lease {lease} keepalived with TTL(60)\n"
     )
-    told = ctl("lease", "timetolive", lease, "--keys")
+    notified = ctl("lease", "timetolive", lease, "--keys")
     assert re.fullmatch(
         rf"lease {lease} granted with TTL\(60s\), remaining\(\d+s\), attached "
         r"keys\(\[l\]\)\n",
-        told,
+        notified,
     )
     assert lease in ctl("lease", "list")
     short = ctl("lease", "grant", "9").split()[1]

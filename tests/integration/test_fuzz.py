@@ -67,17 +67,17 @@ def test_hostile_input_harms_no_other_client(member, capsys):
     honest = LoadThread(
         Client(member, member.files.context("anna"), keep=True), "honest"
     )
-    for each in (*attackers, honest):
-        each.start()
+    for item in (*attackers, honest):
+        item.start()
     time.sleep(SECONDS)
-    for each in (*attackers, honest):
-        each.end()
-    counts = sum((each.counts for each in attackers), Counter())
+    for item in (*attackers, honest):
+        item.end()
+    counts = sum((item.counts for item in attackers), Counter())
     with capsys.disabled():
         print(f"\nfuzz, seed {SEED}: {sum(counts.values())} visits")
         for name, count in sorted(counts.items()):
             print(f"  {name}: {count}")
-    assert [each.errors for each in attackers] == [[]] * len(attackers), SEED
+    assert [item.errors for item in attackers] == [[]] * len(attackers), SEED
     assert honest.errors == [], SEED
     assert honest.done > SECONDS, SEED
     for attack in (*CLIENT, *SECURE, *PEER):
@@ -104,31 +104,31 @@ def test_idle_watchers_survive_a_connection_flood(member):
         for _ in range(WATCHERS)
     ]
     try:
-        for each in watchers:
-            each.sendall(b"GET /v2/keys/w?wait=true HTTP/1.1\r\nHost: h\r\n\r\n")
-        for each in watchers:
-            assert each.recv(4096).startswith(b"HTTP/1.1 200")
+        for item in watchers:
+            item.sendall(b"GET /v2/keys/w?wait=true HTTP/1.1\r\nHost: h\r\n\r\n")
+        for item in watchers:
+            assert item.recv(4096).startswith(b"HTTP/1.1 200")
         flood = [
             socket.create_connection((HOST, member.port), timeout=WAIT_TIMEOUT_SECONDS)
             for _ in range(400)
         ]
-        refused = 0
-        for each in flood:
+        rejected = 0
+        for item in flood:
             try:
-                each.sendall(GET)
-                said = each.recv(4096)  # empty if closed without a 503
-                refused += not said or said.startswith(b"HTTP/1.1 503")
+                item.sendall(GET)
+                output = item.recv(4096)  # empty if closed without a 503
+                rejected += not output or output.startswith(b"HTTP/1.1 503")
             except ConnectionError:
-                refused += 1
+                rejected += 1
         # Close them only now, because a freed slot would go to a waiting connection.
-        for each in flood:
-            each.close()
-        assert refused >= 200
+        for item in flood:
+            item.close()
+        assert rejected >= 200
         until(lambda: member.fetch("/v2/keys/w", "PUT", "value=now")[0] == 201)
-        for each in watchers:
-            answer = each.recv(4096)
-            assert b'"value":"now"' in answer
+        for item in watchers:
+            response = item.recv(4096)
+            assert b'"value":"now"' in response
     finally:
-        for each in watchers:
-            each.close()
+        for item in watchers:
+            item.close()
     assert "Traceback" not in log_of(member)

@@ -89,20 +89,20 @@ def test_grpcio_sequential_and_concurrent_calls_succeed(channel):
 
 
 def test_grpcio_receives_error_codes_and_deadlines(channel):
-    def refused(path, request, **options):
+    def rejected(path, request, **options):
         with pytest.raises(grpc.RpcError) as error:
             unary(channel, path)(request, **options)
         return error.value.code(), error.value.details()
 
-    assert refused(PUT, pb.PutRequest(value=bytes(3 << 20))) == (
+    assert rejected(PUT, pb.PutRequest(value=bytes(3 << 20))) == (
         grpc.StatusCode.RESOURCE_EXHAUSTED,
         "grpc: received message larger than max (3145733 vs. 2097152)",
     )
-    assert refused("/etcdserverpb.KV/Txn", pb.TxnRequest()) == (
+    assert rejected("/etcdserverpb.KV/Txn", pb.TxnRequest()) == (
         grpc.StatusCode.UNIMPLEMENTED,
         "unknown method Txn for service etcdserverpb.KV",
     )
-    code, _ = refused(RANGE, pb.RangeRequest(key=b"slow"), timeout=0.2)
+    code, _ = rejected(RANGE, pb.RangeRequest(key=b"slow"), timeout=0.2)
     assert code == grpc.StatusCode.DEADLINE_EXCEEDED
 
 
@@ -190,9 +190,9 @@ def test_large_responses_do_not_delay_watch_events(call_port):
     passed, body = [], b""
     while not long_ones <= reader.ended:
         events, body = messages(body + reader.read(), pb.WatchResponse)
-        passed += [reader.bytes_since(each.header.revision) for each in events]
+        passed += [reader.bytes_since(item.header.revision) for item in events]
     reader.close()
-    assert all(reader.sizes[each] > 100_000_000 for each in long_ones)
+    assert all(reader.sizes[item] > 100_000_000 for item in long_ones)
     assert len(passed) > 10
     print(max(passed))
     assert max(passed) < PASSED_BYTES_MAX
@@ -242,7 +242,7 @@ def test_watch_event_overtakes_ten_large_responses_over_tls(secure_member):  # T
         ]
     reader.close()
     writer.close()
-    assert all(reader.sizes[each] > 10_000_000 for each in streams)
+    assert all(reader.sizes[stream] > 10_000_000 for stream in streams)
     assert passed
     print(max(passed))
     assert max(passed) < PASSED_BYTES_MAX
@@ -290,22 +290,22 @@ def curl(curl_installed, secure_member):
 
 
 def test_curl_speaks_http2_over_tls_without_a_flag(curl):
-    def ask(path, *options, **others):
+    def send_request(path, *options, **others):
         done = run(*curl(path, *options, **others))
         body, _, last = done.stdout.rpartition("\n")
         version, status = last.split()
         assert version == ("1.1" if "--http1.1" in options else "2"), done
         return int(status), json.loads(body)
 
-    assert ask("/v2/keys/a", "-XPUT", "-d", "value=1")[0] == 201
-    assert ask("/v2/keys/a")[1]["node"]["value"] == "1"
-    assert ask("/v2/keys/a", "--http1.1")[1]["node"]["value"] == "1"
-    assert ask("/version")[1]["etcdserver"]
+    assert send_request("/v2/keys/a", "-XPUT", "-d", "value=1")[0] == 201
+    assert send_request("/v2/keys/a")[1]["node"]["value"] == "1"
+    assert send_request("/v2/keys/a", "--http1.1")[1]["node"]["value"] == "1"
+    assert send_request("/version")[1]["etcdserver"]
     with subprocess.Popen(
         curl("/v2/keys/b?wait=true"), stdout=subprocess.PIPE, text=True
     ) as watcher:
         for value in range(50):
-            ask("/v2/keys/b", "-XPUT", "-d", f"value={value}")
+            send_request("/v2/keys/b", "-XPUT", "-d", f"value={value}")
             if watcher.poll() is not None:
                 break
         assert '"action":"set"' in watcher.communicate(timeout=WAIT_TIMEOUT_SECONDS)[0]
@@ -363,8 +363,8 @@ def test_etcdctl_needs_a_certificate(etcdctl_installed, secure_member):
     own = ("--cert", certificate, "--key", key)
     assert etcdctl(*own, "put", "secure", "1").stdout == "OK\n"
     assert etcdctl(*own, "get", "secure").stdout == "secure\n1\n"
-    refused = etcdctl("get", "secure")
-    assert (refused.returncode != 0, refused.stdout) == (True, "")
+    rejected = etcdctl("get", "secure")
+    assert (rejected.returncode != 0, rejected.stdout) == (True, "")
 
 
 def test_nghttp_speaks_http2_with_prior_knowledge(secure_member):

@@ -39,15 +39,15 @@ def second(first, tmp_path) -> Iterator[Server]:
     made.kill()
 
 
-def joiner(first: Server, folder: Path) -> Server:
+def joiner(first: Server, directory: Path) -> Server:
     client_port, peer_port = free_ports(2)
     own = f"http://{HOST}:{peer_port}"
     return Server(
         SUBJECT,
-        ServerLocation(folder, client_port, peer_port),
+        ServerLocation(directory, client_port, peer_port),
         {
             "name": "second",
-            "data-dir": str(folder / "data"),
+            "data-dir": str(directory / "data"),
             "listen-client-urls": f"http://{HOST}:{client_port}",
             "advertise-client-urls": f"http://{HOST}:{client_port}",
             "listen-peer-urls": own,
@@ -64,11 +64,11 @@ def add(first: Server, second: Server) -> str:
     body = json.dumps({"peerURLs": [second.options["listen-peer-urls"]]})
     kind = {"Content-Type": "application/json"}
     connection.request("POST", "/v2/members", body, kind)
-    answer = connection.getresponse()
-    told = json.loads(answer.read())
+    response = connection.getresponse()
+    notified = json.loads(response.read())
     connection.close()
-    assert answer.status == 201, told
-    return str(told["id"])
+    assert response.status == 201, notified
+    return str(notified["id"])
 
 
 def test_a_new_member_joins_and_catches_up(first, second):
@@ -79,7 +79,7 @@ def test_a_new_member_joins_and_catches_up(first, second):
     second.wait_ready()
     assert second.fetch("/v2/keys/99?quorum=true")[0] == 200
     members = json.loads(first.fetch("/v2/members")[2])["members"]
-    assert {each["name"]: each["id"] for each in members}["second"] == member_id
+    assert {member["name"]: member["id"] for member in members}["second"] == member_id
     assert second.cluster_id() == first.cluster_id()
     # After a restart, its identity comes from the data directory, not the options.
     second.kill()

@@ -295,7 +295,7 @@ def test_dead_members_are_skipped(make_cluster):
     """This applies to both configured and discovered endpoints."""
     require(not missing_tools("etcdctl"), "etcdctl 3.4 (Debian 12: etcd-client)")
     servers = make_cluster(3)
-    servers.sort(key=lambda each: each.name == each.leader_name())
+    servers.sort(key=lambda item: item.name == item.leader_name())
     follower, other, leader = servers
     follower.kill()
     for key, program in PROGRAMS.items():

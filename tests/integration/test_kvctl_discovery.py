@@ -110,9 +110,9 @@ def run_client(namespace, program, line, **environ):
         timeout=COMMAND_SECONDS,
         check=False,
     )
-    said = CONNECTION_ERROR.sub(r"\1\2<connection>", done.stderr)
-    said = re.sub("(?<=dns lookup errors: ).*", "<words>", said)
-    return done.returncode, done.stdout, said
+    output = CONNECTION_ERROR.sub(r"\1\2<connection>", done.stderr)
+    output = re.sub("(?<=dns lookup errors: ).*", "<words>", output)
+    return done.returncode, done.stdout, output
 
 
 @pytest.mark.parametrize(
@@ -140,9 +140,9 @@ def run_client(namespace, program, line, **environ):
 def test_srv_discovery_matches_etcdctl(namespace, status, line, environ):
     line = line.format(domain=DOMAIN)
     environ = {name: text.format(domain=DOMAIN) for name, text in environ.items()}
-    told = run_client(namespace, "etcdctl", line, **environ)
-    assert run_client(namespace, "kvctl", line, **environ) == told
-    assert told[0] == status
+    notified = run_client(namespace, "etcdctl", line, **environ)
+    assert run_client(namespace, "kvctl", line, **environ) == notified
+    assert notified[0] == status
 
 
 def test_more_records_than_fit_into_a_datagram_are_found(namespace):

@@ -510,7 +510,7 @@ def test_interrupted_bench_reports_partial_results_and_cleans_up(three):
 
 
 @pytest.mark.parametrize(
-    ("words", "said"),
+    ("words", "output"),
     [
         (["delete"], "bench: expected one of put, get, quorum-get, mixed"),
         (["put", "get"], "bench: expected one of put, get, quorum-get, mixed"),
@@ -518,8 +518,8 @@ def test_interrupted_bench_reports_partial_results_and_cleans_up(three):
         (["--seconds", "-1s"], "bench: --seconds must be between 0s and 86400s"),
     ],
 )
-def test_bench_rejects_invalid_arguments(words, said):
-    assert run_kvctl("bench", *words) == (1, "", f"{said}\n")
+def test_bench_rejects_invalid_arguments(words, output):
+    assert run_kvctl("bench", *words) == (1, "", f"{output}\n")
 
 
 # A terminal, and a shell
@@ -546,9 +546,9 @@ def test_ctrl_c_does_not_wait_for_unresponsive_member(command):
         with silent.accept()[0]:
             threads = {int(item) for item in os.listdir(f"/proc/{process.pid}/task")}
             os.kill(max(threads - {process.pid}), signal.SIGINT)
-            _, said = process.communicate(timeout=WAIT_TIMEOUT_SECONDS)
+            _, output = process.communicate(timeout=WAIT_TIMEOUT_SECONDS)
     assert process.returncode == 130
-    assert b"Traceback" not in said
+    assert b"Traceback" not in output
 
 
 def test_second_ctrl_c_skips_cleanup():

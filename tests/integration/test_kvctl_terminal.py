@@ -106,13 +106,13 @@ def start_on_terminal(server, program, line):
     return Terminal([*program, *flags, "--no-sync", *line.split()])
 
 
-def run_with_prompts(server, program, line, *answers):
+def run_with_prompts(server, program, line, *responses):
     """Run a command, respond to each prompt, and return the output and exit status."""
     with start_on_terminal(server, program, line) as terminal:
-        for question, answer in answers:
-            terminal.wait_for_documented_output(question)
+        for rpc_request, response in responses:
+            terminal.wait_for_documented_output(rpc_request)
             terminal.wait_hidden()
-            terminal.type(f"{answer}\n")
+            terminal.type(f"{response}\n")
         return terminal.end()
 
 
@@ -134,10 +134,12 @@ def test_password_prompts_do_not_echo_input(server, program):
     shown = run_with_prompts(
         server, program, "-u root user list", ("Password: ", "wrong")
     )
-    said = "Password: \r\nInsufficient credentials\r\n"
+    output = "Password: \r\nInsufficient credentials\r\n"
     if program is KVCTL:  # kvctl adds a hint, but only on a terminal
-        said += "hint: use --username to authenticate as a user with the root role\r\n"
-    assert shown == (said, 1)
+        output += (
+            "hint: use --username to authenticate as a user with the root role\r\n"
+        )
+    assert shown == (output, 1)
     assert run_with_prompts(server, program, "-u root auth disable", own)[1] == 0
     for name in ("ann", "root"):
         assert run_with_prompts(server, program, f"user remove {name}")[1] == 0

@@ -31,17 +31,17 @@ def test_a_learner_copies_the_data_and_votes_once_it_is_promoted(growing):
     member_id = str(int(growing.id_of(""), 16))
     promotion = {"ID": member_id}
     # A learner that has never started cannot be promoted (T35).
-    refused = call_v3(growing.leader(), "cluster/member/promote", **promotion)
-    assert refused["error"] == NOT_READY
+    rejected = call_v3(growing.leader(), "cluster/member/promote", **promotion)
+    assert rejected["error"] == NOT_READY
     second_one = {"peerURLs": ["http://127.0.0.1:1"], "isLearner": True}
-    refused = call_v3(first, "cluster/member/add", **second_one)
-    assert refused["error"] == "etcdserver: too many learner members in cluster"
+    rejected = call_v3(first, "cluster/member/add", **second_one)
+    assert rejected["error"] == "etcdserver: too many learner members in cluster"
 
     learner.start()
 
     def copied() -> bool:
-        asked = call_v3(learner, "kv/range", key=KEY, serializable=True)
-        return "kvs" in asked
+        requested = call_v3(learner, "kv/range", key=KEY, serializable=True)
+        return "kvs" in requested
 
     until(lambda: learner.fetch("/version")[0] == 200, "the learner answers")
     until(copied, "the learner's copy")

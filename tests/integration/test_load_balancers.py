@@ -135,5 +135,5 @@ def test_clients_behind_load_balancers_survive_member_failure(reader):
 
 def in_order(words: list[str]) -> bool:
     """Return whether all written values were received in order, ignoring duplicates."""
-    values = [each for each in words if each in {"first", "second", "end"}]
+    values = [word for word in words if word in {"first", "second", "end"}]
     return list(dict.fromkeys(values)) == ["first", "second", "end"]

@@ -39,13 +39,15 @@ def test_member_that_lost_its_data_cannot_rejoin(make_cluster):
     if SUBJECT is Implementation.KVD:
         assert f"data-dir {first.options['data-dir']}" in log
         assert "InvariantViolated" not in log
-        others = [(each.location.directory / "log").read_text() for each in servers[1:]]
+        others = [
+            (server.location.directory / "log").read_text() for server in servers[1:]
+        ]
         assert any(BOOTSTRAPPED in other for other in others)
     until(
         lambda: second.fetch("/v2/keys/kept", "PUT", "value=2")[0] == 200,
         "a leader of the two that are left",
     )
-    assert all(b'"value":"2"' in said for said in values([second, third], "/kept"))
+    assert all(b'"value":"2"' in output for output in values([second, third], "/kept"))
 
 
 def test_cluster_without_any_data_bootstraps_again(make_cluster):

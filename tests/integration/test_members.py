@@ -33,14 +33,14 @@ def grow(tmp_path_factory) -> Iterator[Callable[..., DynamicCluster]]:
     made: list[DynamicCluster] = []
 
     def make(size: int) -> DynamicCluster:
-        folder = tmp_path_factory.mktemp("growing")
-        made.append(DynamicCluster(SUBJECT, folder, size, **ELECTION))
+        directory = tmp_path_factory.mktemp("growing")
+        made.append(DynamicCluster(SUBJECT, directory, size, **ELECTION))
         made[-1].start()
         return made[-1]
 
     yield make
-    for each in made:
-        each.kill()
+    for item in made:
+        item.kill()
 
 
 @pytest.fixture(scope="module")
@@ -53,7 +53,7 @@ def check_counts_toward_quorum(growing: DynamicCluster, server: Server) -> None:
     """
     Check that ``server`` counts toward the quorum, by writing while another is down.
     """
-    others = [each for each in growing.followers() if each is not server]
+    others = [follower for follower in growing.followers() if follower is not server]
     missing = others[0] if others else growing.leader()
     missing.kill()
     until(
@@ -124,15 +124,15 @@ def test_cluster_survives_leader_stopping_during_its_own_removal(
     leader = growing.leader()
     (other,) = growing.followers()
     path = f"/v2/members/{growing.id_of(leader.name)}"
-    answers = []
-    asking = threading.Thread(
-        target=lambda: answers.append(request_change(leader, "DELETE", path)[0])
+    responses = []
+    requesting = threading.Thread(
+        target=lambda: responses.append(request_change(leader, "DELETE", path)[0])
     )
-    asking.start()
+    requesting.start()
     time.sleep(milliseconds / 1000)
     leader.stop()
-    asking.join()
-    if answers == [204]:
+    requesting.join()
+    if responses == [204]:
         shutil.rmtree(leader.options["data-dir"])  # the removed member is gone for good
     else:
         leader.start()
@@ -196,8 +196,8 @@ def test_a_member_moves_to_another_address(three) -> None:
     member_id = growing.id_of(moving.name)
     (port,) = free_ports(1)
     url = f"http://{HOST}:{port}"
-    status, told = growing.change("PUT", f"/v2/members/{member_id}", [url])
-    assert status == 204, told
+    status, notified = growing.change("PUT", f"/v2/members/{member_id}", [url])
+    assert status == 204, notified
     moving.stop()
     moving.options["listen-peer-urls"] = url
     moving.options["initial-advertise-peer-urls"] = url
@@ -224,12 +224,12 @@ def test_adding_member_with_wrong_peer_url_does_not_harm_the_cluster(
     alias = str(leader.options["listen-peer-urls"]).replace(HOST, "localhost")
     with background_writes(growing.serving) as written:
         for urls in (*WRONG, [stranger_url], [leader.url], [alias]):
-            status, told = request_change(leader, "POST", "/v2/members", urls)
-            assert status == 201, told
+            status, notified = request_change(leader, "POST", "/v2/members", urls)
+            assert status == 201, notified
             time.sleep(0.7)
-            path = f"/v2/members/{told['id']}"
+            path = f"/v2/members/{notified['id']}"
             # Whatever listens at that URL must not have joined the cluster.
-            assert growing.members()[told["id"]]["name"] == ""
+            assert growing.members()[notified["id"]]["name"] == ""
             assert growing.change("DELETE", path)[0] == 204
     for server in growing.servers.values():
         check_writes_present(written, server)

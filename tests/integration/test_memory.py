@@ -33,9 +33,9 @@ def write(server: Server, key: str, value: bytes, times: int) -> None:
     connection = HTTPConnection(HOST, server.port, timeout=SECONDS)
     for _ in range(times):
         connection.request("PUT", f"/v2/keys{key}", b"value=" + value, FORM)
-        answer = connection.getresponse()
-        answer.read()
-        assert answer.status in {200, 201}
+        response = connection.getresponse()
+        response.read()
+        assert response.status in {200, 201}
     connection.close()
 
 

@@ -28,7 +28,7 @@ GATEWAY = {"enable-grpc-gateway": True}
 
 
 def urls(servers):
-    return ",".join(each.url for each in servers)
+    return ",".join(server.url for server in servers)
 
 
 def switch(process, log, writer):
@@ -44,9 +44,9 @@ def switch(process, log, writer):
 
 
 @contextmanager
-def moving(folder, source, target, *flags):
+def moving(directory, source, target, *flags):
     """Run ``kvctl move``, and yield its process and a function that reads its log."""
-    log = folder / "log"
+    log = directory / "log"
     with open(log, "wb") as output:
         process = subprocess.Popen(
             [*KVCTL, "move", "--from", source, "--to", target, *flags],
@@ -61,11 +61,11 @@ def moving(folder, source, target, *flags):
         process.communicate()
 
 
-def etcd_cluster(folder, size, programs):
+def etcd_cluster(directory, size, programs):
     """
     Create etcd members that serve both APIs, using etcd 3.4 if ``programs`` is None.
     """
-    servers = cluster(Implementation.ETCD, folder, size, **GATEWAY)
+    servers = cluster(Implementation.ETCD, directory, size, **GATEWAY)
     for server in servers:
         server.program = str(programs / "etcd") if programs else "etcd"
     return servers
@@ -73,7 +73,7 @@ def etcd_cluster(folder, size, programs):
 
 def kill_and_start_the_leader(servers, writer):
     name = until(servers[0].leader_name, "a leader")
-    (leader,) = (each for each in servers if each.name == name)
+    (leader,) = (server for server in servers if server.name == name)
     leader.kill()
     writer.wait(10)
     leader.start()
@@ -154,9 +154,9 @@ def etcdctl(server, *words, typed=""):
     subprocess.run(command, input=typed.encode(), env=environment, check=True)
 
 
-def with_tls(server, folder):
+def with_tls(server, directory):
     """Add a TLS client port with its own CA, and return its URL and the CA file."""
-    files, url = CertificateDirectory(folder), f"https://{HOST}:{free_ports(1)[0]}"
+    files, url = CertificateDirectory(directory), f"https://{HOST}:{free_ports(1)[0]}"
     server.options |= {
         "auth-token-ttl": 1,
         "bcrypt-cost": 4,

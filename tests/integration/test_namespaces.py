@@ -51,12 +51,12 @@ def namespaces_possible() -> bool:
 class Cluster:
     """Three members on separate virtual hosts, with client helpers."""
 
-    def __init__(self, lan: Lan, folder: Path) -> None:
+    def __init__(self, lan: Lan, directory: Path) -> None:
         self.lan = lan
-        self.directory = folder
+        self.directory = directory
         for number in HOSTS:
-            file = folder / f"etcd-{number}.yml"
-            file.write_text(FILE.format(number=number, folder=folder))
+            file = directory / f"etcd-{number}.yml"
+            file.write_text(FILE.format(number=number, folder=directory))
 
     def start(self, number):
         file = self.directory / f"etcd-{number}.yml"
@@ -167,7 +167,7 @@ def test_partitioned_leader_is_replaced_and_catches_up(guide):
     here = guide.lan.host(leader)
 
     def led_by_another():
-        return {guide.leader_seen_by(each) for each in others} < {*others}
+        return {guide.leader_seen_by(other) for other in others} < {*others}
 
     until(led_by_another, "the others have a leader")
     # The majority keeps serving reads and writes.
@@ -197,13 +197,13 @@ def test_partitioned_follower_rejoins_without_causing_an_election(guide):
     follower = next(number for number in HOSTS if number != leader)
     term = term_seen_by(guide, leader)
     guide.lan.pull_cable(follower)
-    for each in range(5):
-        assert guide.put(leader, f"/while/{each}", each) == 201
+    for item in range(5):
+        assert guide.put(leader, f"/while/{item}", item) == 201
         time.sleep(1)  # more than two election timeouts in total
     guide.lan.plug_in(follower)
     until(guide.healthy, "all are healthy")
-    for each in range(5):
-        assert guide.get(follower, f"/while/{each}", quorum=True) == str(each)
+    for item in range(5):
+        assert guide.get(follower, f"/while/{item}", quorum=True) == str(item)
     # Thanks to pre-vote, the term and the leader are unchanged.
     assert guide.leader_seen_by(follower) == leader
     assert term_seen_by(guide, leader) == term

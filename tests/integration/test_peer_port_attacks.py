@@ -37,11 +37,11 @@ class PeerAttacker:
         box = command.makeArguments(values, None)
         box[b"_command"], box[b"_ask"] = command.commandName, b"1"
         self.socket.sendall(box.serialize())
-        with self.socket.makefile("rb") as answer:
+        with self.socket.makefile("rb") as response:
             found = amp.AmpBox()
-            while size := struct.unpack(">H", answer.read(2))[0]:
-                key = answer.read(size)
-                found[key] = answer.read(struct.unpack(">H", answer.read(2))[0])
+            while size := struct.unpack(">H", response.read(2))[0]:
+                key = response.read(size)
+                found[key] = response.read(struct.unpack(">H", response.read(2))[0])
         return command.parseResponse(found, None)
 
 
@@ -63,9 +63,9 @@ def test_peer_port_attacker_causes_no_lasting_damage(make_cluster):
     first, second, _ = servers
     versions = {"newest": PROTOCOL_VERSION, "oldest": PROTOCOL_VERSION}
     with PeerAttacker(first) as stranger:
-        piece = stranger.fetch(Members, **versions, start=0)["piece"]
-    assert b"folder" not in piece
-    facts = decode_cluster_info(piece)
+        chunk = stranger.fetch(Members, **versions, start=0)["piece"]
+    assert b"folder" not in chunk
+    facts = decode_cluster_info(chunk)
     ids = {record.name: record.member_id for record in facts.members}
     me, you = ids[second.name], ids[first.name]
     hello = {
@@ -76,9 +76,9 @@ def test_peer_port_attacker_causes_no_lasting_damage(make_cluster):
         "purpose": b"messages",
         "ping_milliseconds": 60_000,
     }
-    for folder in (None, 1):
+    for directory in (None, 1):
         with PeerAttacker(first) as stranger:
-            assert stranger.fetch(Hello, **hello, folder=folder)["refusal"]
+            assert stranger.fetch(Hello, **hello, folder=directory)["refusal"]
     # An attacker who knows the directory ID gets in, but cannot exhaust the terms.
     with PeerAttacker(first) as insider:
         assert not insider.fetch(Hello, **hello, folder=folder_id(second))["refusal"]

@@ -84,7 +84,7 @@ def test_sigterm_ends_with_status_0_and_a_second_start_recovers(started, tmp_pat
     server = single_member(Implementation.KVD, tmp_path)
     started.append(server)
     start_all([server])
-    index = [put(server, f"/kept/{each}", each) for each in range(20)][-1]
+    index = [put(server, f"/kept/{number}", number) for number in range(20)][-1]
     cluster_id = server.cluster_id()
     assert server.stop() == 0
     start_all([server])
@@ -103,15 +103,15 @@ def test_sigterm_during_a_snapshot_finishes_it_for_the_next_start(started, tmp_p
     started.append(server)
     start_all([server])
     value = "v" * 100_000
-    begun = None
+    started_at = None
     number = 0
-    while begun is None:
+    while started_at is None:
         put(server, f"/large/{number}", value)
         number += 1
-        begun = re.search("saving a snapshot at index (\\d+)", log_of(server))
+        started_at = re.search("saving a snapshot at index (\\d+)", log_of(server))
     assert server.stop() == 0
     start_all([server])
-    assert f": snapshot at index {begun[1]}, " in log_of(server)
+    assert f": snapshot at index {started_at[1]}, " in log_of(server)
     assert value_of(server, f"/large/{number - 1}") == value
     assert "Traceback" not in log_of(server)
 
@@ -125,8 +125,8 @@ def test_sigterm_transfers_leadership_and_completes_in_flight_requests(
     servers = cluster(Implementation.KVD, tmp_path, 3, **{"election-timeout": 3000})
     started.extend(servers)
     start_all(servers)
-    leader = next(each for each in servers if each.leader_name() == each.name)
-    others = [each for each in servers if each is not leader]
+    leader = next(item for item in servers if item.leader_name() == item.name)
+    others = [item for item in servers if item is not leader]
     put(leader, "/before", 1)
     results, over = [], threading.Event()
 
@@ -142,16 +142,16 @@ def test_sigterm_transfers_leadership_and_completes_in_flight_requests(
                 return  # the leader has exited
 
     threads = [
-        threading.Thread(target=write, args=(server, f"{server.name}-{each}"))
+        threading.Thread(target=write, args=(server, f"{server.name}-{item}"))
         for server in servers
-        for each in range(2)
+        for item in range(2)
     ]
     for thread in threads:
         thread.start()
     time.sleep(1)
     assert leader.stop() == 0
-    leaders = {each.leader_name() for each in others}
-    assert leaders < {each.name for each in others}, "leadership was transferred"
+    leaders = {item.leader_name() for item in others}
+    assert leaders < {item.name for item in others}, "leadership was transferred"
 
     def are_written_to() -> bool:
         taken = [name for name, _, status in results if status == 201]
@@ -167,7 +167,7 @@ def test_sigterm_transfers_leadership_and_completes_in_flight_requests(
         assert set(taken) <= set(re.findall(r'"key":"([^"]+)","value":"x"', listed))
     # A request that a follower has just forwarded may be lost, and cannot be resent
     # safely. Each writer therefore loses at most one request.
-    through_others = [each for each in results if not each[0].startswith(leader.name)]
+    through_others = [item for item in results if not item[0].startswith(leader.name)]
     lost = [name for name, _, status in through_others if status != 201]
     assert len(lost) == len(set(lost)) <= 4
     # The leader responded to in-flight requests before closing its port.
@@ -358,9 +358,9 @@ def test_connection_flood_leaves_file_descriptors_for_the_wal(started, tmp_path)
                 one.setblocking(False)
                 one.connect_ex(("127.0.0.1", server.port))
             writer.request("PUT", f"/v2/keys/{number}", value, form)
-            answer = writer.getresponse()
-            answer.read()
-            assert answer.status == 201
+            response = writer.getresponse()
+            response.read()
+            assert response.status == 201
     assert "EMFILE" not in log_of(server)
     assert "Traceback" not in log_of(server)
 
@@ -397,12 +397,12 @@ def test_low_descriptor_limit_still_allows_128_clients(started, tmp_path):
 class BlockedStartup:
     """A starting member that is blocked on reading its configuration from a FIFO."""
 
-    def __init__(self, folder, *before):
-        file = folder / "kvd.yml"
+    def __init__(self, directory, *before):
+        file = directory / "kvd.yml"
         os.mkfifo(file)
         self.process = subprocess.Popen(
             [*before, *KVD, "--config", str(file)],
-            cwd=folder,
+            cwd=directory,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
         )

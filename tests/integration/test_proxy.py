@@ -151,16 +151,16 @@ def test_proxy_fails_over_to_surviving_members(started, open_watch, tmp_path):
     stream = open_watch(proxy, "/v2/keys/a?wait=true&stream=true")
     assert put(proxy, "/a", 2) == 200
     assert value_of(stream.read_chunk()) == "2"
-    serving = next(each for each in servers if watchers(each))
+    serving = next(item for item in servers if watchers(item))
     serving.kill()
     with pytest.raises(ConnectionClosed):
         stream.read_chunk()
-    rest = [each for each in servers if each is not serving]
+    rest = [item for item in servers if item is not serving]
 
     def is_left_out() -> bool:
         # Each refresh shuffles the members, so the dead one may not be tried at once.
         assert proxy.fetch("/v2/keys/a")[0] == 200
-        return proxy.endpoints() == sorted(each.url for each in rest)
+        return proxy.endpoints() == sorted(item.url for item in rest)
 
     # Reads never fail, and writes fail only during an election.
     until(is_left_out, proxy.log_tail)
@@ -223,8 +223,8 @@ def post_member(connection: Connection, peer_url: str) -> tuple[int, bytes]:
         "Content-Type: application/json\r\n\r\n"
     )
     connection.send(head.encode() + body)
-    answer = connection.read_response()
-    return answer.code, answer.body
+    response = connection.read_response()
+    return response.code, response.body
 
 
 def test_proxy_times_out_on_frozen_member(started, connect, tmp_path):
@@ -248,11 +248,11 @@ def test_proxy_times_out_on_frozen_member(started, connect, tmp_path):
             % length
             + bytes(length)
         )
-        answer = connection.read_response()
+        response = connection.read_response()
     finally:
         os.kill(member.pid, signal.SIGCONT)
-    assert answer.code == 502
-    assert b"the request may have taken effect" in answer.body
+    assert response.code == 502
+    assert b"the request may have taken effect" in response.body
     until(lambda: put(proxy, "/small", 1) in {200, 201}, proxy.log_tail)
 
 
@@ -289,8 +289,8 @@ def test_proxy_works_with_tls_to_clients_and_members(started, tmp_path, curl_ins
         "peer-trusted-ca-file": authority,
     }
     (member,) = cluster(Implementation.KVD, tmp_path, 1, **peers_own)
-    for name, said in member.options.items():
-        member.options[name] = str(said).replace("http:", "https:")
+    for name, output in member.options.items():
+        member.options[name] = str(output).replace("http:", "https:")
     member.options |= {
         "cert-file": str(certs / "server.pem"),
         "key-file": str(certs / "server.key"),
@@ -343,9 +343,9 @@ def test_second_process_on_proxy_data_dir_exits_with_error(started, tmp_path):
     started.append(second)
     second.start()
     assert second._process.wait(WAIT_TIMEOUT_SECONDS) == 1
-    said = [line for line in log_of(second).splitlines() if "critical" in line]
-    assert len(said) == 1
-    assert "another kvd" in said[0]
+    output = [line for line in log_of(second).splitlines() if "critical" in line]
+    assert len(output) == 1
+    assert "another kvd" in output[0]
     assert "Traceback" not in log_of(second)
 
 

@@ -56,9 +56,9 @@ def test_python_etcd_handles_directories_and_errors(client):
 
 
 def test_python_etcd_creates_in_order_keys(client):
-    made = [client.write("/pe/queue", str(each), append=True) for each in range(5)]
-    assert [each.value for each in client.get("/pe/queue").leaves] != []
-    indexes = [each.createdIndex for each in made]
+    made = [client.write("/pe/queue", str(item), append=True) for item in range(5)]
+    assert [item.value for item in client.get("/pe/queue").leaves] != []
+    indexes = [item.createdIndex for item in made]
     assert indexes == sorted(set(indexes))
 
 
@@ -77,10 +77,10 @@ def test_python_etcd_watch_and_eternal_watch_receive_events(client, shared_clust
     events = client.eternal_watch("/pe/watch", index=start + 1, recursive=True)
     assert [next(events).value for _ in range(3)] == ["1", "2", "3"]
     other = etcd.Client(host=host_ports(shared_cluster), allow_reconnect=True)
-    heard = []
+    received = []
     until(lambda: not watchers(*shared_cluster), "the end of other watches")
     thread = threading.Thread(
-        target=lambda: heard.append(
+        target=lambda: received.append(
             other.watch("/pe/later", timeout=WAIT_TIMEOUT_SECONDS)
         )
     )
@@ -89,14 +89,14 @@ def test_python_etcd_watch_and_eternal_watch_receive_events(client, shared_clust
     client.write("/pe/later", "now")
     thread.join(WAIT_TIMEOUT_SECONDS)
     other.http.clear()
-    assert heard[0].value == "now"
+    assert received[0].value == "now"
 
 
 def test_python_etcd_reads_machines_leader_and_members(client, shared_cluster):
-    assert sorted(client.machines) == sorted(each.url for each in shared_cluster)
-    names = {each.name for each in shared_cluster}
+    assert sorted(client.machines) == sorted(item.url for item in shared_cluster)
+    names = {item.name for item in shared_cluster}
     assert client.leader["name"] in names
-    assert {each["name"] for each in client.members.values()} == names
+    assert {item["name"] for item in client.members.values()} == names
     assert client.stats["name"] in names
 
 
@@ -104,7 +104,7 @@ def test_client_discovers_other_members_from_one(shared_cluster):
     first = shared_cluster[0]
     client = etcd.Client(host="127.0.0.1", port=first.port, allow_reconnect=True)
     known = {client.base_uri, *client._machines_cache}
-    assert known == {each.url for each in shared_cluster}
+    assert known == {item.url for item in shared_cluster}
     client.http.clear()
 
 
@@ -123,7 +123,7 @@ def test_client_fails_over_when_its_member_is_killed(make_cluster):
     servers = make_cluster(3)
     client = etcd.Client(host=host_ports(servers), allow_reconnect=True, read_timeout=5)
     client.write("/before", "1")
-    used = next(each for each in servers if each.url == client.base_uri)
+    used = next(server for server in servers if server.url == client.base_uri)
     used.kill()
     end = time.monotonic() + WAIT_TIMEOUT_SECONDS
     while True:  # writes may fail during the election

@@ -99,7 +99,7 @@ def test_lock_passes_to_next_waiter_on_release_or_expiry(server):
         gone = last.when_lost()
         await first.delete(node.key)
         assert await gone == "the key expired or was deleted"
-        await gatherResults([each.close() for each in (first, third)])
+        await gatherResults([item.close() for item in (first, third)])
 
     react(work)
 
@@ -108,7 +108,7 @@ def test_queue_delivers_in_order_and_redelivers_after_worker_loss(server):
     async def work(reactor):
         first, second = (Client(reactor, [server.url]) for _ in range(2))
         times = {"ttl": TTL, "margin_seconds": 0.3, "attempts_max": 2}
-        queue, other = (Queue(each, "/queue", **times) for each in (first, second))
+        queue, other = (Queue(item, "/queue", **times) for item in (first, second))
         waiting = other.take()
         for text in ("a", "b b", "c\n"):
             await queue.put(text)
@@ -157,14 +157,14 @@ def test_queue_delivers_in_order_and_redelivers_after_worker_loss(server):
 def test_counter_and_barriers_work_with_two_clients(server):
     async def work(reactor):
         first, second = (Client(reactor, [server.url]) for _ in range(2))
-        counters = [Counter(each, "/counter") for each in (first, second)]
+        counters = [Counter(item, "/counter") for item in (first, second)]
         additions = [counters[number % 2].add() for number in range(20)]
         assert sorted(await gatherResults(additions)) == list(range(1, 21))
-        named = [each.add(5, operation="once") for each in counters]
+        named = [item.add(5, operation="once") for item in counters]
         assert 25 in await gatherResults(named)
         assert await counters[0].value() == 25
 
-        barrier, other = (Barrier(each, "/barrier") for each in (first, second))
+        barrier, other = (Barrier(item, "/barrier") for item in (first, second))
         await other.wait()
         for _ in range(2):
             await barrier.block()
@@ -174,9 +174,9 @@ def test_counter_and_barriers_work_with_two_clients(server):
             await barrier.release()
             await passing
 
-        meeting = [DoubleBarrier(each, "/meet", 2, ttl=TTL) for each in (first, second)]
+        meeting = [DoubleBarrier(item, "/meet", 2, ttl=TTL) for item in (first, second)]
         for _ in range(2):
-            inside = await gatherResults([each.enter() for each in meeting])
+            inside = await gatherResults([item.enter() for item in meeting])
             assert inside[0].round == inside[1].round
             leaving = inside[0].leave()
             early = meeting[0].enter()
@@ -186,7 +186,7 @@ def test_counter_and_barriers_work_with_two_clients(server):
             await leaving
             assert not early.called
             early.addErrback(lambda _: None).cancel()
-        await gatherResults([each.close() for each in (first, second)])
+        await gatherResults([item.close() for item in (first, second)])
 
     react(work)
 
@@ -194,7 +194,7 @@ def test_counter_and_barriers_work_with_two_clients(server):
 def test_leaders_are_observed_in_order(server):
     async def work(reactor):
         first, second = (Client(reactor, [server.url]) for _ in range(2))
-        elections = [Election(each, "/election", ttl=TTL) for each in (first, second)]
+        elections = [Election(item, "/election", ttl=TTL) for item in (first, second)]
         observer = elections[0].observe()
         assert await observer.next() is None
         leading = await elections[0].campaign("ann")
@@ -207,7 +207,7 @@ def test_leaders_are_observed_in_order(server):
         assert (await observer.next()).name == "bob"
         await followed.release()
         assert await observer.next() is None
-        await gatherResults([each.close() for each in (first, second)])
+        await gatherResults([item.close() for item in (first, second)])
 
     react(work)
 
@@ -226,13 +226,13 @@ def test_v3_lock_interoperates_with_etcdctl_lock(server, start_etcdctl):
         lock = Lock(client, path, ttl=TTL)
         first = await lock.acquire()
         etcdctl = start_etcdctl("lock", path)
-        said = deferToThread(etcdctl.stdout.readline)
+        output = deferToThread(etcdctl.stdout.readline)
         await wait_for_contenders(reactor, client, path, 2)
         waiting = lock.acquire()
         await wait_for_contenders(reactor, client, path, 3)
-        assert not said.called
+        assert not output.called
         await first.release()
-        theirs = await client.get((await said).strip())
+        theirs = await client.get((await output).strip())
         assert theirs.create_revision > first.token
         assert not waiting.called
         etcdctl.send_signal(signal.SIGINT)

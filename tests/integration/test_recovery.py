@@ -35,8 +35,12 @@ class Operator(DocsRunner):
         )
         try:
             connection.request(method, path, form, FORM if form else {})
-            answer = connection.getresponse()
-            return answer.status, answer.headers, json.loads(answer.read() or b"null")
+            response = connection.getresponse()
+            return (
+                response.status,
+                response.headers,
+                json.loads(response.read() or b"null"),
+            )
         finally:
             connection.close()
 
@@ -146,15 +150,15 @@ def test_backup_flags_and_exit_statuses_match_etcdctl(
         check=False,
     )
     monkeypatch.chdir(tmp_path / "ours")
-    status, said = type_backup(arguments)
+    status, output = type_backup(arguments)
     assert status == theirs.returncode
     assert words in theirs.stdout + theirs.stderr
-    assert words in said
+    assert words in output
     assert list((tmp_path / "ours").iterdir()) == []
     if arguments == ["--help"]:
         flags = re.findall(r"^ +(--[a-z0-9-]+)", theirs.stdout, re.MULTILINE)
         assert len(flags) == 5
-        assert [flag for flag in flags if f"  {flag}" not in said] == []
+        assert [flag for flag in flags if f"  {flag}" not in output] == []
 
 
 def test_documented_backup_restore_move_and_quorum_recovery_work(operator):

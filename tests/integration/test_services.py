@@ -56,17 +56,17 @@ async def until(reactor, come):
 
 
 def ids(instances):
-    return [each.id for each in instances.now]
+    return [item.id for item in instances.now]
 
 
 def test_instance_list_survives_server_restart_and_reports_its_age(server):
-    told = []
+    notified = []
 
     async def work(reactor):
         client = Client(reactor, [server.url], limits=LIMITS)
         registry = ServiceRegistry(client, "/registry", ttl=TTL)
         first = await registry.register("web", "web-1", "10.0.0.1:80")
-        instances = registry.instances("web", told.append)
+        instances = registry.instances("web", notified.append)
         await instances.start()
         second = await registry.register("web", "web-2", "10.0.0.2:80")
         await until(reactor, lambda: ids(instances) == ["web-1", "web-2"])
@@ -78,7 +78,7 @@ def test_instance_list_survives_server_restart_and_reports_its_age(server):
         await until(reactor, lambda: instances.age_seconds > 0.5)
         assert ids(instances) == ["web-1", "web-2"]
         server.start()
-        await gatherResults([each.when_registered() for each in (first, second)])
+        await gatherResults([item.when_registered() for item in (first, second)])
         await until(reactor, lambda: instances.age_seconds < 1)
         await until(reactor, lambda: ids(instances) == ["web-1", "web-2"])
         # A new registration with the same ID replaces the old one.
@@ -95,8 +95,8 @@ def test_instance_list_survives_server_restart_and_reports_its_age(server):
         await client.close()
 
     react(work)
-    lists = [tuple(each.id for each in now) for now in told]
-    assert all(before != after for before, after in pairwise(told))
+    lists = [tuple(item.id for item in now) for now in notified]
+    assert all(before != after for before, after in pairwise(notified))
     assert lists[0] == ("web-1",)
     assert lists[-1] == ()
 
@@ -167,7 +167,7 @@ def test_topic_retains_recent_messages_and_reports_missed_ones(server):
         kept = [await late.next() for _ in range(20)]
         oldest = offsets.index(missed.before)
         assert 20 <= len(offsets[oldest:]) <= 22, "at most 10% above the limit"
-        assert [each.offset for each in kept] == offsets[oldest : oldest + 20]
+        assert [item.offset for item in kept] == offsets[oldest : oldest + 20]
         assert missed.after == first.offset
         await late.done(kept[-1])
         late.close()
@@ -178,7 +178,7 @@ def test_topic_retains_recent_messages_and_reports_missed_ones(server):
 
 
 def test_config_watcher_tracks_added_and_removed_settings(server):
-    told = []
+    notified = []
 
     async def work(reactor):
         client = Client(reactor, [server.url], limits=LIMITS)
@@ -187,7 +187,7 @@ def test_config_watcher_tracks_added_and_removed_settings(server):
             "/config",
             decode=json.loads,
             defaults={"d/a": 0},
-            changed=lambda settings, changes: told.append((settings, changes)),
+            changed=lambda settings, changes: notified.append((settings, changes)),
         )
         await config.start()
         await client.set("/config/d/a", "1")
@@ -204,12 +204,12 @@ def test_config_watcher_tracks_added_and_removed_settings(server):
         await client.close()
 
     react(work)
-    assert [[each.name for each in changes] for _, changes in told] == [
+    assert [[change.name for change in changes] for _, changes in notified] == [
         ["d/a"],
         ["d/b"],
         ["e"],
         ["e"],
         ["d/a", "d/b"],
     ]
-    indexes = [settings.index for settings, _ in told]
+    indexes = [settings.index for settings, _ in notified]
     assert indexes == sorted(set(indexes))

@@ -151,9 +151,9 @@ ROWS = (
 @pytest.fixture(scope="module")
 def startup_results(tmp_path_factory):
     """Run kvd and etcd for every case, and return their exit statuses and output."""
-    folder = tmp_path_factory.mktemp("first")
-    (folder / "binary").write_bytes(b"name: \xff")
-    (folder / "wrong.yml").write_text("name: m1\nsnapshot-count: many\n")
+    directory = tmp_path_factory.mktemp("first")
+    (directory / "binary").write_bytes(b"name: \xff")
+    (directory / "wrong.yml").write_text("name: m1\nsnapshot-count: many\n")
     environment = {
         name: text
         for name, text in os.environ.items()
@@ -169,7 +169,7 @@ def startup_results(tmp_path_factory):
         for row in ROWS:
             free, other = free_ports(2)
             places[row.name] = place = {
-                "folder": folder,
+                "folder": directory,
                 "taken": taken,
                 "free": free,
                 "ports": f"--listen-peer-urls http://127.0.0.1:{free} "
@@ -179,7 +179,7 @@ def startup_results(tmp_path_factory):
             for command in (KVD, *((name,) for name in etcd if row.etcd)):
                 is_etcd = command[0] == "etcd"
                 # kvd and etcd cannot share a data directory.
-                data = folder / ("etcd" if is_etcd else "kvd")
+                data = directory / ("etcd" if is_etcd else "kvd")
                 arguments = row.flags.format(**place, data=data).split()
                 running[row.name, is_etcd] = subprocess.Popen(
                     [*command, *arguments],
@@ -187,7 +187,7 @@ def startup_results(tmp_path_factory):
                     stdout=subprocess.PIPE,
                     stderr=subprocess.STDOUT,
                     text=True,
-                    cwd=folder,
+                    cwd=directory,
                     env=environment,
                 )
         results = {}

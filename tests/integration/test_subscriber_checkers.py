@@ -208,29 +208,29 @@ def test_topic_converges_when_all_subscribers_reach_last_message(builder):
     assert all_caught_up(builder.record, "t", {"n"})
 
 
-def durable_violations(builder, resumed, *, heard=(9,)):
+def durable_violations(builder, resumed, *, received=(9,)):
     for item in (5, 7, 9):
         builder.say(item)
     builder.listen("a", 4, 5, 7, by="n")
     builder.tell("a", "finishing", by="n", position=5)
     builder.tell("a", "finished", by="n", position=5)
     builder.tell("a", "finishing", by="n", position=7)
-    builder.listen("b", resumed, *heard, by="n")
+    builder.listen("b", resumed, *received, by="n")
     return check_durable_subscription(builder.record, "t", "n")
 
 
 def test_durable_subscription_may_resume_after_saved_or_pending_position(builder):
     assert durable_violations(builder, 7) == []
-    assert durable_violations(SubscriberLogBuilder(), 5, heard=(7, 9)) == []
+    assert durable_violations(SubscriberLogBuilder(), 5, received=(7, 9)) == []
 
 
 @pytest.mark.parametrize(
-    ("resumed", "said"), [(9, "skips"), (4, "goes back"), (8, "skips")]
+    ("resumed", "output"), [(9, "skips"), (4, "goes back"), (8, "skips")]
 )
 def test_durable_subscription_resuming_at_wrong_position_is_detected(
-    builder, resumed, said
+    builder, resumed, output
 ):
-    assert said in durable_violations(builder, resumed)[0]
+    assert output in durable_violations(builder, resumed)[0]
 
 
 def test_message_missed_by_durable_subscription_is_detected(builder):

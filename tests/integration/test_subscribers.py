@@ -103,14 +103,14 @@ class CheckedRun:
     Runs the recipes under fault injection, and collects each checker's violations.
     """
 
-    def __init__(self, members, folder):
+    def __init__(self, members, directory):
         root = "/storm"
         self.storm = FaultInjectionRun(
             members,
-            folder / "notes",
+            directory / "notes",
             seed=SEED,
             root=root,
-            roles=[f"{HERE}.subscriber_roles:{each}" for each in ROLES],
+            roles=[f"{HERE}.subscriber_roles:{role}" for role in ROLES],
             workers=WORKERS,
             seconds=SECONDS / 2,  # or until every kind of fault has occurred
         )
@@ -138,8 +138,8 @@ CHECKERS = ("each", "one", "kept", "short", "nothing missed", "durable", "config
 def checked_run(members, tmp_path_factory):
     """The checked result of one fault-injection run."""
     print(REPRODUCE)
-    folder = tmp_path_factory.mktemp("storm")
-    checked = CheckedRun(members, folder)
+    directory = tmp_path_factory.mktemp("storm")
+    checked = CheckedRun(members, directory)
     assert set(FAULTS) <= set(checked.storm.faults), f"no storm; {REPRODUCE}"
     return checked
 

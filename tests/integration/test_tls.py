@@ -73,8 +73,8 @@ def test_certificate_rotation_and_revocation_do_not_disrupt_other_clients(
         for server in servers
         for keep in (True, False)
     ]
-    for each in busy:
-        each.start()
+    for item in busy:
+        item.start()
     time.sleep(1)
     bert = files.context("bert")
     assert not any(is_rejected(server, bert) for server in servers)
@@ -90,19 +90,19 @@ def test_certificate_rotation_and_revocation_do_not_disrupt_other_clients(
     # New peer connections also use the new files.
     follower = next(server for server in servers if not is_leader(server))
     follower.kill()
-    done = [each.done for each in busy]
-    others = [each for each in busy if not each._key.startswith(follower.name)]
+    done = [item.done for item in busy]
+    others = [item for item in busy if not item._key.startswith(follower.name)]
     until(
         lambda: all(
-            each.done > count + 5
-            for each, count in zip(busy, done, strict=True)
-            if each in others
+            item.done > count + 5
+            for item, count in zip(busy, done, strict=True)
+            if item in others
         ),
         "the rest goes on",
     )
-    for each in busy:
-        each.end()
-    assert [each.errors for each in others] == [[]] * len(others)
+    for item in busy:
+        item.end()
+    assert [item.errors for item in others] == [[]] * len(others)
     follower.start()
     follower.wait_ready()
     assert any(
@@ -150,8 +150,8 @@ def test_member_starts_with_k3s_etcd_configuration(files, tmp_path):
         start_all([server])
         url = f"https://{HOST}:{port}/health"
         context = files.context("anna")
-        with urllib.request.urlopen(url, timeout=10, context=context) as answer:
-            assert answer.status == 200
+        with urllib.request.urlopen(url, timeout=10, context=context) as response:
+            assert response.status == 200
         assert not is_rejected(server, context)
         assert '"level":"warn"' not in server.log_tail()
     finally:

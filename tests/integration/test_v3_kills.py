@@ -60,13 +60,13 @@ class Client:
         Call a unary method, and return its response, or None if the outcome is unknown.
         """
         method = pb.METHODS[path]
-        ask = self._channel.unary_unary(
+        send_request = self._channel.unary_unary(
             path,
             request_serializer=lambda request: request.SerializeToString(),
             response_deserializer=method.response.FromString,
         )
         try:
-            return ask(method.request(**fields), timeout=CALL_SECONDS)
+            return send_request(method.request(**fields), timeout=CALL_SECONDS)
         except grpc.RpcError as error:
             if error.code() in UNKNOWN:
                 return None
@@ -111,9 +111,9 @@ class Clients:
     Writer, watcher and lock workloads that run until stopped, and their observations.
     """
 
-    def __init__(self, servers, chance) -> None:
+    def __init__(self, servers, rng) -> None:
         self._servers = servers
-        self._random = chance
+        self._random = rng
         self.ending, self.heard_last = threading.Event(), threading.Event()
         self.acknowledged: dict[bytes, int] = {}
         self.events: list[tuple[int, bytes]] = []
@@ -126,10 +126,10 @@ class Clients:
 
     def write(self, number):
         with Client(self._servers) as client:
-            for each in count():
+            for item in count():
                 if self.ending.is_set():
                     return
-                value = b"%d %d" % (number, each)
+                value = b"%d %d" % (number, item)
                 put = client.call(
                     "/etcdserverpb.KV/Put", key=b"written/%d" % number, value=value
                 )
@@ -143,9 +143,9 @@ class Clients:
             while not self.heard_last.is_set():
                 revision = self.events[-1][0] + 1 if self.events else 1
                 for events in client.watch(revision):
-                    for each in events:
-                        self.events.append((each.kv.mod_revision, each.kv.value))
-                        if each.kv.value == LAST:
+                    for event in events:
+                        self.events.append((event.kv.mod_revision, event.kv.value))
+                        if event.kv.value == LAST:
                             self.heard_last.set()
                     if self.heard_last.is_set() or self._random.random() < 0.01:
                         break
@@ -162,27 +162,27 @@ class Clients:
                     assert self._holders == 1
                     time.sleep(self._random.random())
                     found = client.insist("/etcdserverpb.KV/Range", key=lock.key)
-                    assert [each.lease for each in found.kvs] == [lease_id]
+                    assert [item.lease for item in found.kvs] == [lease_id]
                     assert self._holders == 1
                     self._holders -= 1
                     self.held += 1
                 client.revoke(lease_id)
 
 
-def kill_leader(servers, chance):
+def kill_leader(servers, rng):
     """Kill the leader, and start it again after a while."""
     until(servers[0].leader_name, "there is a leader")
     name = servers[0].leader_name()
     (leader,) = [server for server in servers if server.name == name]
     leader.kill()
-    time.sleep(chance.uniform(1, 2))
+    time.sleep(rng.uniform(1, 2))
     leader.start()
     leader.wait_ready()
 
 
 def test_nothing_is_lost_while_leaders_are_killed(make_cluster):
     servers = make_cluster(3)
-    chance = random.Random(SEED)
+    rng = random.Random(SEED)
     clients = Clients(servers, random.Random(SEED))
     with ThreadPoolExecutor() as pool, Client(servers) as client:
         running = [pool.submit(clients.write, number) for number in range(WRITERS)]
@@ -190,19 +190,19 @@ def test_nothing_is_lost_while_leaders_are_killed(make_cluster):
         watching = pool.submit(clients.watch)
         try:
             for _ in range(2):
-                time.sleep(chance.uniform(0.5, 1))
-                kill_leader(servers, chance)
+                time.sleep(rng.uniform(0.5, 1))
+                kill_leader(servers, rng)
             until(clients.have_done_much, "there is something to compare")
         finally:
             clients.ending.set()
-        for each in running:
-            each.result()
+        for item in running:
+            item.result()
         client.insist("/etcdserverpb.KV/Put", key=LAST, value=LAST)
-        heard = clients.heard_last.wait(WAIT_TIMEOUT_SECONDS)
+        received = clients.heard_last.wait(WAIT_TIMEOUT_SECONDS)
         clients.heard_last.set()
         watching.result()
 
-    assert heard
+    assert received
     revisions = [revision for revision, _ in clients.events]
     assert revisions == list(range(2, revisions[-1] + 1))
     values = {value: revision for revision, value in clients.events if value}

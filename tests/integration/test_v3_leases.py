@@ -34,8 +34,8 @@ def etcdctl3(etcdctl_installed):
 def test_a_lease_that_is_kept_alive_outlives_the_leader(make_cluster, etcdctl3, how):
     servers = make_cluster(3)
     leader_name = servers[0].leader_name()
-    (leader,) = [each for each in servers if each.name == leader_name]
-    others = [each for each in servers if each is not leader]
+    (leader,) = [item for item in servers if item.name == leader_name]
+    others = [item for item in servers if item is not leader]
     lease_id = etcdctl3(others, "lease", "grant", str(TTL)).split()[1]
     etcdctl3(others, "put", "kept", "alive", f"--lease={lease_id}")
     endpoints = ",".join(server.url for server in others)

@@ -18,8 +18,8 @@ def put(member: Server, path: str, value: str) -> None:
 def ui_history(member: Server) -> list[object]:
     """Return the web UI's history of one key and its list of all recent changes."""
     key, events = (
-        json.loads(member.fetch(f"/ui/api/{question}")[2])
-        for question in ("key?path=/config/a", "events?below=/")
+        json.loads(member.fetch(f"/ui/api/{rpc_request}")[2])
+        for rpc_request in ("key?path=/config/a", "events?below=/")
     )
     return [
         *(key[name] for name in ("changed", "changes", "changes_since")),

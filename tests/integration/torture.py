@@ -48,10 +48,10 @@ class HttpResult:
 class Client:
     """A keep-alive HTTP client that switches to a random member after an error."""
 
-    def __init__(self, ports: Sequence[int], chance: random.Random) -> None:
+    def __init__(self, ports: Sequence[int], rng: random.Random) -> None:
         self._ports = list(ports)
-        self._random = chance
-        self._port = chance.choice(self._ports)
+        self._random = rng
+        self._port = rng.choice(self._ports)
         self._connection: HTTPConnection | None = None
 
     def hop(self) -> None:
@@ -119,7 +119,7 @@ class ClientHistory:
         )
 
     def problem(self, text: str) -> None:
-        self.note(lambda book: book.problems.append(text))
+        self.note(lambda history: history.problems.append(text))
 
 
 class Torture:
@@ -180,34 +180,34 @@ class Torture:
 
     # -- Fault injection ---------------------------------------------------------------
 
-    def _inject_faults(self, chance: random.Random) -> None:
+    def _inject_faults(self, rng: random.Random) -> None:
         end = time.monotonic() + self.seconds
         latest = end + WAIT_TIMEOUT_SECONDS  # extra time for a busy machine
         while not self.history.problems and (
             time.monotonic() < end
             or (time.monotonic() < latest and not self.history.has_enough())
         ):
-            time.sleep(chance.uniform(0.2, 1.0))
+            time.sleep(rng.uniform(0.2, 1.0))
             leader = next(
                 (item for item in self.servers if item.leader_name() == item.name), None
             )
-            victims = chance.sample(self.servers, 2)
-            if leader is not None and chance.random() < 0.75:
+            victims = rng.sample(self.servers, 2)
+            if leader is not None and rng.random() < 0.75:
                 victims.remove(leader) if leader in victims else victims.pop()
                 victims.insert(0, leader)
-            if chance.random() < 0.2:
-                self._freeze(victims[0], chance.uniform(0.3, 3.0))
+            if rng.random() < 0.2:
+                self._freeze(victims[0], rng.uniform(0.3, 3.0))
                 continue
-            count = 2 if chance.random() < 0.2 else 1
+            count = 2 if rng.random() < 0.2 else 1
             for victim in victims[:count]:
                 victim.kill()
                 self.history.kills += 1
                 self.history.leader_kills += victim is leader
-            time.sleep(chance.uniform(0.0, 1.5))
+            time.sleep(rng.uniform(0.0, 1.5))
             for victim in victims[:count]:
                 victim.start()
             # Sometimes skip the wait, so that a member can be killed during startup.
-            if chance.random() < 0.8:
+            if rng.random() < 0.8:
                 for victim in victims[:count]:
                     victim.wait_ready()
         for server in self.servers:
@@ -226,28 +226,28 @@ class Torture:
 
     # -- Client workloads --------------------------------------------------------------
 
-    def _client(self, chance: random.Random) -> Client:
-        self._clients.append(Client(self._ports, chance))
+    def _client(self, rng: random.Random) -> Client:
+        self._clients.append(Client(self._ports, rng))
         return self._clients[-1]
 
     def _keep_running(self) -> bool:
         return not self._over.wait(PAUSE_SECONDS)
 
     def _write(self, number: int) -> Callable[[random.Random], None]:
-        def write(chance: random.Random) -> None:
-            client, other = self._client(chance), self._client(chance)
+        def write(rng: random.Random) -> None:
+            client, other = self._client(rng), self._client(rng)
             serial = 0
             while self._keep_running():
                 serial += 1
                 key = f"/torture/w{number}/{serial}"
-                value = f"{number}-{serial}-" + "x" * chance.randrange(4000)
-                self.history.note(lambda book: book.tried.update({key: value}))
+                value = f"{number}-{serial}-" + "x" * rng.randrange(4000)
+                self.history.note(lambda history: history.tried.update({key: value}))
                 response = client.fetch("PUT", f"/v2/keys{key}", value=value)
                 if response.status not in (200, 201):
                     continue
                 index = response.node["modifiedIndex"]
                 self.history.note(
-                    lambda book: book.writes.update({key: (value, index)})
+                    lambda history: history.writes.update({key: (value, index)})
                 )
                 if serial % 5 == 0:
                     other.hop()
@@ -261,9 +261,9 @@ class Torture:
 
         return write
 
-    def _swap(self, chance: random.Random) -> None:
+    def _swap(self, rng: random.Random) -> None:
         """Count upwards by compare-and-swap; each number is reached once."""
-        client = self._client(chance)
+        client = self._client(rng)
         path = "/v2/keys/torture-counter"
         while self._keep_running():
             seen = client.fetch("GET", f"{path}?quorum=true")
@@ -277,16 +277,16 @@ class Torture:
                 index = response.node["modifiedIndex"]
 
                 def note(
-                    book: ClientHistory, reached: int = now + 1, index: int = index
+                    history: ClientHistory, reached: int = now + 1, index: int = index
                 ) -> None:
-                    if reached in book.swaps:
-                        book.problems.append(f"the counter reached {reached} twice")
-                    book.swaps[reached] = index
+                    if reached in history.swaps:
+                        history.problems.append(f"the counter reached {reached} twice")
+                    history.swaps[reached] = index
 
                 self.history.note(note)
 
-    def _post(self, chance: random.Random) -> None:
-        client = self._client(chance)
+    def _post(self, rng: random.Random) -> None:
+        client = self._client(rng)
         serial = 0
         while self._keep_running():
             serial += 1
@@ -295,20 +295,20 @@ class Torture:
                 key, index = response.node["key"], response.node["modifiedIndex"]
 
                 def note(
-                    book: ClientHistory,
+                    history: ClientHistory,
                     key: str = key,
                     index: int = index,
                     value: int = serial,
                 ) -> None:
-                    if key in book.posts:
-                        book.problems.append(f"{key} was given out twice")
-                    book.posts[key] = (str(value), index)
+                    if key in history.posts:
+                        history.problems.append(f"{key} was given out twice")
+                    history.posts[key] = (str(value), index)
 
                 self.history.note(note)
 
-    def _watch(self, chance: random.Random) -> None:
+    def _watch(self, rng: random.Random) -> None:
         """Watch one writer's keys with long polls, on any member that responds."""
-        client = self._client(chance)
+        client = self._client(rng)
         wanted = 1
         while not self._over.is_set():
             response = client.fetch(
@@ -328,13 +328,13 @@ class Torture:
             self.history.watch_passed = index
             wanted = index + 1
 
-    def _stream(self, chance: random.Random) -> None:
+    def _stream(self, rng: random.Random) -> None:
         """
         Watch another writer's keys with streams, each starting at the current index.
         """
         path = "/v2/keys/torture/w1?wait=true&recursive=true&stream=true"
         while not self._over.wait(PAUSE_SECONDS):
-            connection = HTTPConnection(HOST, chance.choice(self._ports), timeout=2)
+            connection = HTTPConnection(HOST, rng.choice(self._ports), timeout=2)
             with (
                 contextlib.closing(connection),
                 contextlib.suppress(OSError, HTTPException, ValueError),
@@ -382,37 +382,41 @@ def converged_trees(
         time.sleep(0.2)
 
 
-def find_violations(book: ClientHistory, leaves: dict[str, dict]) -> list[str]:
+def find_violations(history: ClientHistory, leaves: dict[str, dict]) -> list[str]:
     """
     Return the violations found by comparing the client history with the final tree.
     """
-    problems = list(book.problems)
-    for key, (value, index) in [*book.writes.items(), *book.posts.items()]:
+    problems = list(history.problems)
+    for key, (value, index) in [*history.writes.items(), *history.posts.items()]:
         node = leaves.get(key)
         if node is None or (node["value"], node["modifiedIndex"]) != (value, index):
             problems.append(
                 f"{key}={value} at {index} was acknowledged, there is {node}"
             )
     for key, node in leaves.items():
-        if key.startswith("/torture/") and book.tried.get(key) != node["value"]:
+        if key.startswith("/torture/") and history.tried.get(key) != node["value"]:
             problems.append(f"{node} was never written")
-    counter = int(leaves["/torture-counter"]["value"]) if book.swaps else 0
-    if book.swaps and counter < max(book.swaps):
-        problems.append(f"the counter is {counter}, {max(book.swaps)} was acknowledged")
-    indexes = [index for _, index in [*book.writes.values(), *book.posts.values()]]
-    indexes += book.swaps.values()
+    counter = int(leaves["/torture-counter"]["value"]) if history.swaps else 0
+    if history.swaps and counter < max(history.swaps):
+        problems.append(
+            f"the counter is {counter}, {max(history.swaps)} was acknowledged"
+        )
+    indexes = [
+        index for _, index in [*history.writes.values(), *history.posts.values()]
+    ]
+    indexes += history.swaps.values()
     if len(set(indexes)) != len(indexes):
         problems.append("two acknowledged writes have the same index")
-    for key, (_, index) in book.writes.items():
-        missed = index <= book.watch_passed and index not in book.watched
+    for key, (_, index) in history.writes.items():
+        missed = index <= history.watch_passed and index not in history.watched
         if key.startswith("/torture/w0/") and missed:
             problems.append(f"the watch passed {index} and did not see {key}")
     written = {
         index
-        for key, (_, index) in book.writes.items()
+        for key, (_, index) in history.writes.items()
         if key.startswith("/torture/w1/")
     }
-    for start, seen in book.streams:
+    for start, seen in history.streams:
         if seen != sorted(set(seen)) or (seen and seen[0] <= start):
             problems.append(f"a stream after {start} went {seen}")
         passed = {item for item in written if start < item <= max(seen, default=0)}

@@ -96,13 +96,13 @@ def fill(server, number):
             {
                 "request_put": {
                     "key": text(
-                        b"/many/%d/" % (each % 100) + each.to_bytes(3) + b"/ \xc3"
+                        b"/many/%d/" % (item % 100) + item.to_bytes(3) + b"/ \xc3"
                     ),
-                    "value": text(each.to_bytes(4) * (each % 50)),
-                    "lease": 10**9 + each % 10 if each % 7 == 0 else 0,
+                    "value": text(item.to_bytes(4) * (item % 50)),
+                    "lease": 10**9 + item % 10 if item % 7 == 0 else 0,
                 }
             }
-            for each in range(first, min(first + _OPERATIONS_MAX, number))
+            for item in range(first, min(first + _OPERATIONS_MAX, number))
         ]
         body = json.dumps({"success": operations})
         assert server.fetch("/v3/kv/txn", "POST", body)[0] == 200
@@ -121,7 +121,7 @@ def stored_keys(server):
         if not b64decode(kv["key"]).startswith(b"/brief/")
     }
     tree = fetch_json("/v2/keys/live?recursive=true&quorum=true")
-    return keys | {(2, each["key"]): each["value"] for each in tree["node"]["nodes"]}
+    return keys | {(2, item["key"]): item["value"] for item in tree["node"]["nodes"]}
 
 
 def revisions(server, api):

@@ -43,8 +43,8 @@ def vote_request(term, last=(0, 0), *, sender=2, pre=False, transfer=False):
 
 
 def take_vote_response(member):
-    (answer,) = take_sent(member, VoteResponse)
-    return answer
+    (response,) = take_sent(member, VoteResponse)
+    return response
 
 
 # -- votes and the disk ----------------------------------------------------------------
@@ -180,7 +180,7 @@ def test_pre_vote_rejection_with_a_higher_term_is_adopted():
     assert (member.raft.role, member.raft.term) == (Role.FOLLOWER, 9)
 
 
-def test_vote_compares_logs_by_last_term_and_then_by_last_index():  # R12, raft paper 5.4.1
+def test_vote_compares_last_term_and_then_last_index():  # R12, raft paper 5.4.1
     for last, granted in (
         ((2, 3), True),  # equal
         ((2, 4), True),  # longer
@@ -452,8 +452,8 @@ def test_unsent_responses_are_dropped_when_the_term_changes():
     member.step(vote_request(3, sender=3))
     member.saved()
     member.saved()
-    answers = take_sent(member, VoteResponse)
-    assert [(a.to, a.term) for a in answers] in ([(3, 3)], [(2, 2), (3, 3)])
+    responses = take_sent(member, VoteResponse)
+    assert [(a.to, a.term) for a in responses] in ([(3, 3)], [(2, 2), (3, 3)])
 
 
 # -- who may campaign ------------------------------------------------------------------

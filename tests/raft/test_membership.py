@@ -140,8 +140,8 @@ def test_new_leader_rederives_pending_change():  # M03
     # Our own entry commits, and the change with it, but it is not applied yet.
     member.raft.step(AppendResponse(1, 2, member.raft.term, 3, False, 0, 0))
     assert member.raft.commit == 3
-    refusal = member.raft.propose_change(ConfigChange(ChangeKind.REMOVE, 2))
-    assert refusal is ChangeRejection.PENDING
+    rejection = member.raft.propose_change(ConfigChange(ChangeKind.REMOVE, 2))
+    assert rejection is ChangeRejection.PENDING
     member.process_ready()
     ack(member, 2, 3)
     assert member.change(ChangeKind.REMOVE, 2) is None
@@ -404,8 +404,8 @@ def test_learner_discovers_its_promotion_from_a_vote_request():
     member.tick(20)
     take_sent(member)
     member.step(RequestVote(1, 3, 2, 5, 1, True, False, 5, 1))
-    (answer,) = take_sent(member, VoteResponse)
-    assert not answer.granted
+    (response,) = take_sent(member, VoteResponse)
+    assert not response.granted
     assert member.state.configuration == configuration(1, 2, 3, 4)
     time_out(member)
     assert {m.to for m in take_sent(member, RequestVote)} == {2, 3, 4}
@@ -419,8 +419,8 @@ def test_commit_index_in_a_vote_request_needs_a_matching_entry():
         assert member.raft.commit == 1
     member.step(RequestVote(1, 3, 3, 0, 0, True, False, 2, 1))
     assert member.raft.commit == 2
-    (*_, answer) = take_sent(member, VoteResponse)
-    assert (answer.commit, answer.commit_term) == (2, 1)
+    (*_, response) = take_sent(member, VoteResponse)
+    assert (response.commit, response.commit_term) == (2, 1)
     # A leader ignores the commit index in vote messages.
     make_leader(member)
     member.step(RequestVote(1, 3, 2, 0, 0, True, False, 3, 2))
@@ -566,15 +566,15 @@ def test_rejection_of_a_forwarded_change_is_sent_to_its_proposer():  # M02
     proposal = ((EntryKind.CHANGE, change),)
     assert leader.change(ChangeKind.UPDATE, 2) is None
     leader.step(Propose(1, 3, 0, proposal))
-    refused = [m for m in network.sent if isinstance(m, ChangeRejected)]
-    assert refused == [ChangeRejected(3, 1, 0, ChangeRejection.PENDING, change)]
+    rejected = [m for m in network.sent if isinstance(m, ChangeRejected)]
+    assert rejected == [ChangeRejected(3, 1, 0, ChangeRejection.PENDING, change)]
     # A member that is not the leader rejects the change instead of forwarding it.
     network[2].step(Propose(2, 3, 0, proposal))
     assert network.sent[-1] == ChangeRejected(
         3, 2, 0, ChangeRejection.NO_LEADER, change
     )
     # The proposer's Raft core ignores the rejection, which is meant for the driver.
-    network[3].step(refused[0])
+    network[3].step(rejected[0])
     network.settle()
     assert leader.state.configuration == configuration(1, 2, 3)
 
@@ -950,8 +950,8 @@ def test_log_of_an_empty_follower_is_filled_from_the_first_entry():
 def test_learner_can_skip_a_rejected_change():
     member = start_lone_member(voters=(2, 3), learners=(1,))
     member.apply = lambda entry: member.raft.skip_change()
-    refused = change_entry(1, 1, ChangeKind.REMOVE, 3)
-    member.step(AppendEntries(1, 2, 1, 0, 0, (refused,), 1))
+    rejected = change_entry(1, 1, ChangeKind.REMOVE, 3)
+    member.step(AppendEntries(1, 2, 1, 0, 0, (rejected,), 1))
     assert member.raft.applied_index == 1
     assert member.state.configuration == configuration(2, 3, learners=[1])
 

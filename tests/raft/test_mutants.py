@@ -304,9 +304,9 @@ def change_before_a_commit_in_the_term(patch):
     original = membership.validate_change
 
     def lax(state, change):
-        refusal = original(state, change)
-        ready = refusal is not membership.ChangeRejection.NOT_READY
-        return refusal if ready else None
+        rejection = original(state, change)
+        ready = rejection is not membership.ChangeRejection.NOT_READY
+        return rejection if ready else None
 
     patch.setattr(membership, "validate_change", lax)
 
@@ -505,7 +505,7 @@ PLANTED = [
     (
         "R12",
         longer_log_wins,
-        E.test_vote_compares_logs_by_last_term_and_then_by_last_index,
+        E.test_vote_compares_last_term_and_then_last_index,
     ),
     ("R13", no_pre_vote, E.test_isolated_member_keeps_its_term_with_pre_vote),
     (

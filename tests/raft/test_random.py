@@ -35,20 +35,20 @@ class RandomFaultRun:
         self.asked = {}
         for member in self.network:
             member.saves_at_once = self.random.random() < 0.5
-        chance = self.random
-        self.disorder = chance.choice((0, 0.05, 0.3))
-        self.loss = chance.choice((0, 0.01, 0.1))
+        rng = self.random
+        self.disorder = rng.choice((0, 0.05, 0.3))
+        self.loss = rng.choice((0, 0.01, 0.1))
         often = {
             self.deliver: 60,
             self.tick: 12,
             self.save: 15,
             self.propose: 6,
             self.read: 4,
-            self.snapshot: chance.choice((0, 1, 3)),
-            self.cut: chance.choice((0, 0.3, 1)),
-            self.transfer: chance.choice((0, 0.5)),
-            self.change: chance.choice((0, 0, 2)),
-            self.crash: chance.choice((0, 0.3, 1)),
+            self.snapshot: rng.choice((0, 1, 3)),
+            self.cut: rng.choice((0, 0.3, 1)),
+            self.transfer: rng.choice((0, 0.5)),
+            self.change: rng.choice((0, 0, 2)),
+            self.crash: rng.choice((0, 0.3, 1)),
         }
         self.events = list(often)
         self.weights = list(often.values())
@@ -66,25 +66,23 @@ class RandomFaultRun:
         what(self.random.choice(list(self.network)))
 
     def deliver(self, _):
-        network, chance = self.network, self.random
+        network, rng = self.network, self.random
         if not network.inflight:
             return
         # Messages usually arrive in order, as on a single connection.
-        late = chance.random() < self.disorder
-        first = chance.randrange(len(network.inflight)) if late else 0
+        late = rng.random() < self.disorder
+        first = rng.randrange(len(network.inflight)) if late else 0
         message = network.inflight.pop(first)
-        fate = chance.random()
+        fate = rng.random()
         if fate < self.loss:
             if isinstance(message, InstallSnapshot):
                 network.report_snapshot(message, ok=False)
-            elif network[message.sender].up and chance.random() < 0.5:
+            elif network[message.sender].up and rng.random() < 0.5:
                 network[message.sender].raft.report_unreachable(message.to)
                 network[message.sender].process_ready()
             return
         if fate < 2 * self.loss:
-            network.inflight.insert(
-                chance.randrange(len(network.inflight) + 1), message
-            )
+            network.inflight.insert(rng.randrange(len(network.inflight) + 1), message)
         network.hand_over(message)
 
     def tick(self, member):
@@ -253,8 +251,8 @@ class RandomRemovalRun(RandomFaultRun):
             some = members[:count]
             ids = {member.id for member in some}
             if all(
-                len(ids & each.voters) >= majority(len(each.voters))
-                for each in configurations
+                len(ids & configuration.voters) >= majority(len(configuration.voters))
+                for configuration in configurations
             ):
                 return some
         raise AssertionError("not even all of them are a majority")
@@ -283,15 +281,15 @@ class RandomRemovalRun(RandomFaultRun):
 
 def storm(seed, **how):
     try:
-        chance = random.Random(f"how {seed}")
-        size = chance.choice((3, 3, 5))
-        how.setdefault("election_ticks", chance.choice((3, 3, 10)))
-        how.setdefault("pre_vote", chance.random() < 0.8)
-        how.setdefault("check_quorum", chance.random() < 0.8)
-        how.setdefault("append_bytes_max", chance.choice((30, 100, 1 << 20)))
-        how.setdefault("inflight_messages_max", chance.choice((1, 3, 64)))
+        rng = random.Random(f"how {seed}")
+        size = rng.choice((3, 3, 5))
+        how.setdefault("election_ticks", rng.choice((3, 3, 10)))
+        how.setdefault("pre_vote", rng.random() < 0.8)
+        how.setdefault("check_quorum", rng.random() < 0.8)
+        how.setdefault("append_bytes_max", rng.choice((30, 100, 1 << 20)))
+        how.setdefault("inflight_messages_max", rng.choice((1, 3, 64)))
         how.setdefault("snapshot_retry_ticks", 20)
-        how.setdefault("strict_reconfig", chance.random() < 0.5)
+        how.setdefault("strict_reconfig", rng.random() < 0.5)
         storm = RandomFaultRun(seed, size, **how)
         storm.run(STEPS)
         storm.heal_and_converge()
@@ -318,16 +316,16 @@ def test_any_majority_of_the_remaining_members_can_make_progress(seed):
 
 def run_random_removals(seed):
     try:
-        chance = random.Random(f"departures {seed}")
+        rng = random.Random(f"departures {seed}")
         storm = RandomRemovalRun(
             seed,
-            chance.choice((2, 4, 4, 5)),
-            election_ticks=chance.choice((3, 10)),
-            pre_vote=chance.random() < 0.8,
-            strict_reconfig=chance.random() < 0.5,
+            rng.choice((2, 4, 4, 5)),
+            election_ticks=rng.choice((3, 10)),
+            pre_vote=rng.random() < 0.8,
+            strict_reconfig=rng.random() < 0.5,
             snapshot_retry_ticks=20,
         )
-        for _ in range(chance.choice((1, 1, 2, 3))):
+        for _ in range(rng.choice((1, 1, 2, 3))):
             storm.run_until_removal_established(STEPS)
         storm.leave()
     except BaseException as error:

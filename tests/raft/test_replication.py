@@ -53,7 +53,8 @@ def progress_of(member, other):
 # -- what is committed -----------------------------------------------------------------
 
 
-def test_old_term_entry_is_not_committed_by_counting_replicas():  # R01, raft paper 5.4.2 figure 8
+def test_old_term_entry_is_not_committed_by_counting_replicas():
+    # R01, Raft paper 5.4.2 and figure 8.
     # (c): S1 leads in term 4 and has copied its entry of term 2 to a majority.
     member = start_lone_member((1, 2), term=3, voters=(1, 2, 3, 4, 5))
     term = make_leader(member)
@@ -207,8 +208,8 @@ def test_heartbeat_commit_index_is_capped_at_the_match_index():
     ack(member, 3, index=1)
     take_sent(member)
     member.tick()
-    told = {m.to: m.commit for m in take_sent(member, Heartbeat)}
-    assert told == {2: 4, 3: 1}
+    notified = {m.to: m.commit for m in take_sent(member, Heartbeat)}
+    assert notified == {2: 4, 3: 1}
 
 
 def test_follower_that_lost_acknowledged_entries_stops():
@@ -270,12 +271,12 @@ def test_append_rejection_carries_the_conflicting_term(follower):  # R32, raft p
     network.tick(count=3)
     network.settle()
     assert terms_of(network[2]) == terms_of(leader)
-    refusals = [
+    rejections = [
         m
         for m in network.sent
         if isinstance(m, AppendResponse) and m.sender == 2 and m.rejected and m.index
     ]
-    assert len(refusals) <= 2, "more round trips than conflicting terms"
+    assert len(rejections) <= 2, "more round trips than conflicting terms"
     network.check()
 
 
@@ -294,8 +295,10 @@ def test_a_long_conflict_is_skipped_in_a_few_round_trips():  # R32
     network.elect(1)
     network.tick(count=2)
     assert terms_of(network[2]) == terms_of(network[1])
-    refusals = [m for m in network.sent if isinstance(m, AppendResponse) and m.rejected]
-    assert len(refusals) <= 4
+    rejections = [
+        m for m in network.sent if isinstance(m, AppendResponse) and m.rejected
+    ]
+    assert len(rejections) <= 4
 
 
 # -- flow control ----------------------------------------------------------------------
@@ -355,9 +358,9 @@ def test_inflight_window_limits_appends_and_probing_recovers():  # R29
         member.tick()
         take_sent(member)
         member.step(HeartbeatResponse(1, 2, member.raft.term, tick + 2))
-    (question,) = appends_to(member, 2)
-    assert question.entries == ()
-    assert question.prev_index == 5
+    (rpc_request,) = appends_to(member, 2)
+    assert rpc_request.entries == ()
+    assert rpc_request.prev_index == 5
     member.step(AppendResponse(1, 2, member.raft.term, 5, True, 2, 2))
     assert progress_of(member, 2).state is ProgressState.PROBE
     (probe,) = appends_to(member, 2)
@@ -466,12 +469,14 @@ def test_new_commit_index_is_sent_to_followers_immediately():
 def test_commit_only_append_gets_no_response():
     network = Network([1, 2, 3])
     leader = network.elect(1)
-    answers = []
-    network.lose = lambda m: isinstance(m, AppendResponse) and answers.append(m.sender)
+    responses = []
+    network.lose = lambda m: (
+        isinstance(m, AppendResponse) and responses.append(m.sender)
+    )
     leader.propose(b"x")
     network.settle()
     assert [member.applied for member in network] == [leader.applied] * 3
-    assert sorted(answers) == [2, 3], "one for the entry"
+    assert sorted(responses) == [2, 3], "one for the entry"
 
 
 def test_lost_append_response_is_recovered_after_a_heartbeat():  # R29

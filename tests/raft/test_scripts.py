@@ -228,8 +228,8 @@ class Script:
         self.say("taken" if taken else "refused")
 
     def change(self, member, kind, target):
-        refusal = self.network[int(member)].change(kind, int(target))
-        self.say("taken" if refusal is None else refusal.value)
+        rejection = self.network[int(member)].change(kind, int(target))
+        self.say("taken" if rejection is None else rejection.value)
 
     def remove(self, member, target):
         self.change(member, ChangeKind.REMOVE, target)

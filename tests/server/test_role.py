@@ -67,9 +67,9 @@ KEPT = "/data/proxy/"
 def test_existing_data_decides_the_role_before_the_proxy_option(
     paths, config, role, note
 ):
-    found, said = determine_role(disk_with(*paths), config)
+    found, output = determine_role(disk_with(*paths), config)
     assert found is role
-    assert said.startswith(note) and bool(said) == bool(note)
+    assert output.startswith(note) and bool(output) == bool(note)
 
 
 def test_directory_with_member_and_proxy_data_is_rejected():

@@ -130,8 +130,8 @@ class Worker:
         self.call_with_callback(done.callback, job)
         return done
 
-    def call_with_callback(self, told, job):
-        self.jobs.append((job, told))
+    def call_with_callback(self, notified, job):
+        self.jobs.append((job, notified))
         self.clock.callLater(0, self._next)
 
     def _next(self):
@@ -204,9 +204,9 @@ class MemberHarness:
         self.reactor = Reactor()
         self.lines = []
 
-    def start(self, config=None, *, reactor=None, room=None, **others):
+    def start(self, config=None, *, reactor=None, capacity=None, **others):
         self.reactor = reactor or Reactor()
-        self.process = Process(room)
+        self.process = Process(capacity)
         self.worker = Worker(self.reactor)
         self.service = KvdService(
             reactor=self.reactor,
@@ -343,7 +343,7 @@ def test_unset_system_clock_causes_a_warning(harness, monkeypatch):
 
 
 def test_client_connections_are_limited_by_process_capacity(harness):
-    harness.start(room=ConnectionLimits(clients=1, handshakes=1))
+    harness.start(capacity=ConnectionLimits(clients=1, handshakes=1))
     harness.run()
     assert b"HTTP/1.1 404" in harness.fetch(GET)  # this connection stays open
     assert b"too many connections" in harness.fetch(GET)
@@ -473,19 +473,19 @@ def test_corrupt_newest_snapshot_loses_no_data(harness):
         max_snapshots=2,
     )
     directory = "/data/member/snap"
-    chance = Random(3)
+    rng = Random(3)
     number = 0
     for _ in range(6):
         harness.start(config)
         harness.run(2.0)
         if number:
             assert b'"value":"%d"' % number in harness.fetch(GET)
-        for _ in range(chance.randint(1, 20)):
+        for _ in range(rng.randint(1, 20)):
             number += 1
             put = PUT.replace(b": 7", b": %d" % len(b"value=%d" % number))
             put = put.removesuffix(b"value=1") + b"value=%d" % number
             assert b'"value":"%d"' % number in harness.fetch(put)
-        if chance.random() < 0.5:
+        if rng.random() < 0.5:
             harness.stop()
         else:
             harness.disk.power_cut()
@@ -493,7 +493,7 @@ def test_corrupt_newest_snapshot_loses_no_data(harness):
             name for name in harness.disk.list(directory) if name.endswith(".snap")
         ][-1]
         path = f"{directory}/{name}"
-        harness.disk.truncate(path, chance.randrange(harness.disk.size(path)))
+        harness.disk.truncate(path, rng.randrange(harness.disk.size(path)))
     assert harness.disk.list("/data/member/wal")[0] > "0000000000000010"
     assert any("and skipping it" in line for _, line in harness.lines)
 
@@ -553,8 +553,8 @@ def test_strict_reconfig_check_is_passed_to_raft(harness, strict):
 class FakeAgreement:
     """A fake ``BootstrapAgreement`` with a fixed result."""
 
-    def __init__(self, answer):
-        self.answer = answer
+    def __init__(self, response):
+        self.answer = response
 
     def __call__(self, **_asked):
         return self
@@ -563,11 +563,11 @@ class FakeAgreement:
         return await self.answer
 
 
-def skip_bootstrap_agreement(monkeypatch, answer=None):
+def skip_bootstrap_agreement(monkeypatch, response=None):
     """Make the bootstrap agreement succeed, although no peer is reachable afterward."""
-    answer = answer or succeed(InitialMembers({1: 0xF1, 2: 0xF2, 3: 0xF3}, NEWEST))
+    response = response or succeed(InitialMembers({1: 0xF1, 2: 0xF2, 3: 0xF3}, NEWEST))
     monkeypatch.setattr(
-        "kvd.server.bootstrap.start.BootstrapAgreement", FakeAgreement(answer)
+        "kvd.server.bootstrap.start.BootstrapAgreement", FakeAgreement(response)
     )
 
 
@@ -657,8 +657,8 @@ def test_log_level_request_changes_the_process_log_level(harness):
     harness.start()
     harness.run()
     for body in (b'{"Level":"loud"}', b'{"Level":"W"}'):
-        said = harness.fetch(LOG % (len(body), body))
-    assert said.startswith(b"HTTP/1.1 204 ")
+        output = harness.fetch(LOG % (len(body), body))
+    assert output.startswith(b"HTTP/1.1 204 ")
     assert harness.process.output == ["prepare", "recovered", "serving", "warn"]
     harness.stop()
 
@@ -971,9 +971,9 @@ def test_the_event_history_survives_restarts_from_a_snapshot(harness):
         harness.stop()
 
 
-def fake_member_query(*answers):
+def fake_member_query(*responses):
     """Return a fake member query with these results. Later queries fail."""
-    left = list(answers)
+    left = list(responses)
 
     async def ask_members(*args, **options):
         return await (left.pop(0) if left else fail(PeerError("nobody")))
@@ -1038,9 +1038,9 @@ def test_joining_member_keeps_its_term_across_a_restart(harness, monkeypatch):
     harness.stop()
 
 
-@pytest.mark.parametrize("heard", [True, False])
+@pytest.mark.parametrize("received", [True, False])
 def test_joined_member_ignores_the_initial_options_on_restart(
-    harness, monkeypatch, heard
+    harness, monkeypatch, received
 ):
     """The data directory holds its identity even before the first snapshot arrives."""
     monkeypatch.setattr(
@@ -1048,7 +1048,7 @@ def test_joined_member_ignores_the_initial_options_on_restart(
     )
     harness.start(EXISTING)
     harness.run(0.5)
-    if heard:
+    if received:
         harness.service._components.node.received(Heartbeat(1, 2, 7, 0, 1))
         harness.run(0.5)
     harness.stop()
@@ -1327,10 +1327,10 @@ def test_member_stopped_before_it_has_a_leader_never_serves(harness):
 class Recorder:
     """A fake component that records the service's calls in order."""
 
-    def __init__(self, name, calls, **answers):
+    def __init__(self, name, calls, **responses):
         self._name = name
         self._calls = calls
-        self._answers = answers
+        self._answers = responses
 
     def __getattr__(self, method):
         response = self._answers.get(method)

@@ -46,25 +46,25 @@ class LeaseChecker:
         self.broken = []
         self.kept = 0
 
-    def promise(self, lease_id, *, asked, ttl):
+    def promise(self, lease_id, *, requested, ttl):
         self.kept += 1
-        self.until[lease_id] = max(asked + ttl, self.until.get(lease_id, 0.0))
+        self.until[lease_id] = max(requested + ttl, self.until.get(lease_id, 0.0))
         self._check(lease_id)
 
-    def gone(self, lease_id, *, asked):
+    def gone(self, lease_id, *, requested):
         """Record that a client was told that its lease does not exist."""
         if lease_id in self.until and lease_id not in self.ended:
             self.broken.append(
                 f"lease {lease_id} is alive, and was said to be gone, "
-                f"asked at {asked:.3f}"
+                f"asked at {requested:.3f}"
             )
 
-    def alive(self, lease_id, *, asked):
+    def alive(self, lease_id, *, requested):
         """Record that a client was told that its lease is alive."""
-        if self.ended.get(lease_id, asked) < asked:
+        if self.ended.get(lease_id, requested) < requested:
             self.broken.append(
                 f"lease {lease_id} ended at {self.ended[lease_id]:.3f}, and was said to"
-                f" be alive, asked at {asked:.3f}"
+                f" be alive, asked at {requested:.3f}"
             )
 
     def end(self, lease_id):
@@ -90,8 +90,8 @@ class Outlet:
     def send(self, response):
         self.responses.append(LeaseKeepAliveResponse.FromString(response))
 
-    def end(self, refusal=None):
-        self._ended(self.responses, refusal)
+    def end(self, rejection=None):
+        self._ended(self.responses, rejection)
 
 
 class LeaseWorld(World):
@@ -161,10 +161,10 @@ class LeaseWorld(World):
                 return bool(results)
 
             def __getitem__(self, at):
-                answer = results[at]
-                if isinstance(answer, bytes):
-                    return rpc.method.response.FromString(answer)
-                return answer
+                response = results[at]
+                if isinstance(response, bytes):
+                    return rpc.method.response.FromString(response)
+                return response
 
         return Decoded()
 
@@ -174,28 +174,30 @@ class LeaseWorld(World):
         return results[0]
 
     def grant(self, run, ttl, lease_id=0):
-        asked = self.timeline.now
+        requested = self.timeline.now
         response = self.result(
             run, "LeaseGrant", LeaseGrantRequest(TTL=ttl, ID=lease_id)
         )
-        self.promises.promise(response.ID, asked=asked, ttl=response.TTL)
+        self.promises.promise(response.ID, requested=requested, ttl=response.TTL)
         return response.ID
 
     def keep_alive(self, run, lease_id):
         """Renew a lease once, and return a list that will hold the TTL or the error."""
         results = []
-        asked = self.timeline.now
+        requested = self.timeline.now
 
-        def ended(responses, refusal):
+        def ended(responses, rejection):
             for response in responses:
                 if response.TTL:
-                    self.promises.alive(lease_id, asked=asked)
-                    self.promises.promise(lease_id, asked=asked, ttl=response.TTL)
+                    self.promises.alive(lease_id, requested=requested)
+                    self.promises.promise(
+                        lease_id, requested=requested, ttl=response.TTL
+                    )
                 else:
-                    self.promises.gone(lease_id, asked=asked)
+                    self.promises.gone(lease_id, requested=requested)
                 results.append(response.TTL)
-            if refusal is not None:
-                results.append(refusal)
+            if rejection is not None:
+                results.append(rejection)
 
         def begin():
             rpc = coroutine_rpcs(NAME, self.services[run.member_id])[
@@ -247,7 +249,7 @@ class Client:
         if run is None:
             self._later(self._grant)
             return
-        world, asked = self.world, self.world.timeline.now
+        world, requested = self.world, self.world.timeline.now
         ttl = self.random.randrange(2, 6)
         lease_id = self.random.randrange(1, 2**63)
         request = LeaseGrantRequest(TTL=ttl, ID=lease_id)
@@ -256,7 +258,7 @@ class Client:
         ]
 
         def granted(_):
-            world.promises.promise(lease_id, asked=asked, ttl=ttl)
+            world.promises.promise(lease_id, requested=requested, ttl=ttl)
             self._later(self._renew, lease_id, ttl, self.random.randrange(12))
 
         def begin():

@@ -13,13 +13,15 @@ from .test_mutants import expect
 
 def test_simulator_finds_member_names_in_bootstrap_entries(monkeypatch):
     """Each member's configuration has different names, so their logs diverge."""
-    founders = start.initial_member_records
+    initial_members = start.initial_member_records
 
     def with_names(config, member_id_of):
         return tuple(
             attrs.evolve(record, name=name)
             for record, (name, _) in zip(
-                founders(config, member_id_of), config.initial_cluster, strict=True
+                initial_members(config, member_id_of),
+                config.initial_cluster,
+                strict=True,
             )
         )
 
@@ -31,12 +33,12 @@ def test_simulator_finds_joined_member_that_revalidates_its_options(monkeypatch)
     find_own = JoinRequest._find_own_member
 
     async def compare(self, facts):
-        begun, self._stored_identity = self._stored_identity, None
+        started, self._stored_identity = self._stored_identity, None
         unpublished = [attrs.evolve(member, client_urls=()) for member in facts.members]
         try:
             return await find_own(self, attrs.evolve(facts, members=tuple(unpublished)))
         finally:
-            self._stored_identity = begun
+            self._stored_identity = started
 
     monkeypatch.setattr(JoinRequest, "_find_own_member", compare)
     expect(
@@ -55,11 +57,11 @@ class _CopiedFolder:
         return getattr(self._inner, name)
 
     def directory_identity(self):
-        def known(folder):
-            if folder.initial_members.directory_ids:
-                return folder
-            own = dict.fromkeys((1, 2, 3), folder.directory_id)
-            return DirectoryIdentity(folder.directory_id, InitialMembers(own))
+        def known(directory):
+            if directory.initial_members.directory_ids:
+                return directory
+            own = dict.fromkeys((1, 2, 3), directory.directory_id)
+            return DirectoryIdentity(directory.directory_id, InitialMembers(own))
 
         return self._inner.directory_identity().addCallback(known)
 

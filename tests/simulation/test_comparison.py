@@ -36,8 +36,8 @@ def test_bit_flip_in_memory_stops_the_member_permanently(which):
     # Recover by removing the quarantined member from the cluster.
     machine.removed = True
     remove = ConfigChange(ChangeKind.REMOVE, machine.member_id)
-    answers = world.submit(rest, lambda run: run.node.reconfigure(remove))
-    world.until(lambda: answers)
+    responses = world.submit(rest, lambda run: run.node.reconfigure(remove))
+    world.until(lambda: responses)
     assert len(rest.membership().voters) == 2
     world.run(10.0)
     world.settle()

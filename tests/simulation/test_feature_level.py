@@ -80,10 +80,10 @@ def test_rolling_upgrade_enables_new_state_machine_after_last_member():
         run = world.install(member_id, NEW)
         world.put(run, "/k", str(member_id))
         if member_id < 3:
-            refused = world.write(run, "too early")
-            assert isinstance(refused, Unavailable)
-            assert refused.reason is UnavailableReason.FEATURE_LEVEL
-            assert not refused.may_take_effect
+            rejected = world.write(run, "too early")
+            assert isinstance(rejected, Unavailable)
+            assert rejected.reason is UnavailableReason.FEATURE_LEVEL
+            assert not rejected.may_take_effect
     # Once the last member is ready to serve, the new state machine is available.
     assert world.write(run, "first").value
     world.settle()
@@ -107,8 +107,8 @@ def test_members_can_be_downgraded_until_all_have_been_upgraded():
 def test_new_request_forwarded_by_old_member_is_rejected_by_all():
     world = MixedReleaseWorld(NEW, OLD, NEW)
     world.lead()
-    refused = world.write(world.member(2), "line")
-    assert refused.value.code == 300
+    rejected = world.write(world.member(2), "line")
+    assert rejected.value.code == 300
     world.settle()
     assert world.ledgers() == {b"[{}, 0]"}
 

@@ -64,14 +64,14 @@ class RemovalScenario:
             record = encode_record(record_of(victim, learner=True))
             change = ConfigChange(ChangeKind.ADD_LEARNER, victim, record)
 
-        def answered(outcome):
+        def responded(outcome):
             done = isinstance(outcome, AppliedResult)
             if done and isinstance(outcome.value, MemberRecord) and then is not None:
                 self.world.timeline.after(0, then)
 
         def begin():
-            asked = self.asked.node.reconfigure(change)
-            asked.addErrback(lambda failure: failure.value).addCallback(answered)
+            requested = self.asked.node.reconfigure(change)
+            requested.addErrback(lambda failure: failure.value).addCallback(responded)
 
         self.asked.process.after(0, begin)
 

@@ -590,13 +590,13 @@ def test_simulator_finds_forwarded_write_proposed_twice():  # R26
 def test_simulator_finds_unknown_outcome_reported_as_failure():  # R27
     class Sure(Node):
         def propose(self, machine, body, observer=None):
-            answer = super().propose(machine, body, observer)
+            response = super().propose(machine, body, observer)
 
             def lie(failure):
                 failure.value.may_take_effect = False
                 return failure
 
-            return answer.addErrback(lie)
+            return response.addErrback(lie)
 
     expect(
         "refused, and took effect all the same",
@@ -754,9 +754,9 @@ def test_simulator_finds_removed_leader_that_transfers_leadership_too_early(
 
     def begin(state, target):
         leaving, state.leaving_at = state.leaving_at, 0
-        begun = original(state, target)
+        started = original(state, target)
         state.leaving_at = leaving
-        return begun
+        return started
 
     monkeypatch.setattr(transfer, "start", begin)
     inject_unconfirmed_exit(monkeypatch)

@@ -40,7 +40,7 @@ def test_keys_expire_exactly_once_and_never_early():
     leader = world.lead()
     for number in range(30):
         world.put(leader, f"/t{number}", "v", ttl=3 + number * 0.2)
-    began = world.timeline.now
+    started = world.timeline.now
     world.cluster.kill(leader.machine)
     leader = world.lead()
     leader.machine.clock.step_wall(-2)
@@ -54,7 +54,7 @@ def test_keys_expire_exactly_once_and_never_early():
     world.run(2.0)
     leader.machine.clock.correct(1_700_000_000 * 10**9)
     world.heal()
-    world.run(max(0.0, began + 14.0 - world.timeline.now))
+    world.run(max(0.0, started + 14.0 - world.timeline.now))
     world.settle()
     for number in range(30):
         assert world.actions(f"/t{number}") == ["set", "expire"]
@@ -71,13 +71,13 @@ def test_watch_from_future_index_waits_on_lagging_follower():
     index = slow.v2.index
     for number in range(10):
         world.put(leader, "/k", str(number))
-    told = world.watch(slow, since=index + 8)
+    notified = world.watch(slow, since=index + 8)
     once = world.watch(slow, since=index + 8, stream=False)
     world.run(2.0)
-    assert told == once == []
+    assert notified == once == []
     world.heal()
     world.settle()
-    assert [event.node.modified_index for event in told] == list(
+    assert [event.node.modified_index for event in notified] == list(
         range(index + 8, index + 11)
     )
     assert [event.node.modified_index for event in once] == [index + 8]
@@ -108,7 +108,7 @@ def test_snapshot_restore_delivers_no_event_early_and_skips_none():
     slow = world.others(leader)[0]
     world.settle()
     since = slow.v2.index + 1
-    told = world.watch(slow, since=since)
+    notified = world.watch(slow, since=since)
     seen_early = []
     world.isolate(slow.member_id)
     expected = [
@@ -117,7 +117,7 @@ def test_snapshot_restore_delivers_no_event_early_and_skips_none():
     restored = world.cluster.counts["snapshot_restored"]
 
     def early():
-        for event in told:
+        for event in notified:
             if event.node.modified_index > slow.v2.index:
                 seen_early.append(event)
         return world.cluster.counts["snapshot_restored"] > restored
@@ -126,7 +126,7 @@ def test_snapshot_restore_delivers_no_event_early_and_skips_none():
     world.until(early)
     expected += [world.put(leader, "/k", str(number)) for number in range(5)]
     world.settle()
-    assert told == expected
+    assert notified == expected
     assert seen_early == []
 
 
@@ -140,21 +140,21 @@ def test_watch_order_is_kept_across_leader_and_member_changes():
     for step in range(60):
         runs = world.cluster.serving()
         run = runs[step % len(runs)]
-        told = world.watch(run, since=since, stream=False)
+        notified = world.watch(run, since=since, stream=False)
         if step % 10 == 5:
             world.cluster.kill(world.lead().machine)
-        answers = []
-        while not told:
+        responses = []
+        while not notified:
             leader = world.lead()
-            if not answers or isinstance(answers[0], (Unavailable, RequestError)):
-                answers = world.begin(leader, Op.SET, "/k", str(written))
+            if not responses or isinstance(responses[0], (Unavailable, RequestError)):
+                responses = world.begin(leader, Op.SET, "/k", str(written))
                 written += 1
             world.run(0.05)
             if not run.process.alive:
                 runs = world.cluster.serving()
                 run = runs[0]
-                told = world.watch(run, since=since, stream=False)
-        (event,) = told
+                notified = world.watch(run, since=since, stream=False)
+        (event,) = notified
         got.append(event)
         since = event.node.modified_index + 1
     world.settle()
@@ -182,11 +182,11 @@ def test_enable_auth_keeps_members_identical():
     world.change_auth(
         leader, PutRole("guest", revoke=Permissions(("/*",), ("/*",))), root
     )
-    refused = world.begin(leader, Op.SET, "/k", "v")
+    rejected = world.begin(leader, Op.SET, "/k", "v")
     ann = Principal("ann", leader.auth.index)
     written = world.begin(leader, Op.SET, "/mine/k", "v", by=ann)
-    world.until(lambda: refused and written)
-    assert refused[0].value.code == 110
+    world.until(lambda: rejected and written)
+    assert rejected[0].value.code == 110
     assert written[0].value.action == "set"
     assert not slow.auth.enabled
     lacks = slow.raft.status().last_index + 1
@@ -199,8 +199,8 @@ def test_enable_auth_keeps_members_identical():
     leader = world.lead()
     world.settle()
     assert all(run.auth.enabled for run in world.cluster.serving())
-    refusal = AuthRejection(401, "Insufficient credentials")
-    assert world.change_auth(leader, SetAuthEnabled(False)) == refusal
+    rejection = AuthRejection(401, "Insufficient credentials")
+    assert world.change_auth(leader, SetAuthEnabled(False)) == rejection
 
 
 def test_revoked_permission_is_denied_on_every_member():
@@ -219,12 +219,12 @@ def test_revoked_permission_is_denied_on_every_member():
     world.isolate(slow.member_id)
     world.change_auth(leader, PutUser("ann", revoke=("r",)), root)
     # The isolated member has not seen the revocation, so it still allows ann to write.
-    answer = world.begin(slow, Op.SET, "/mine/k", "v", by=ann)
+    response = world.begin(slow, Op.SET, "/mine/k", "v", by=ann)
     world.run(0.5)
     world.heal()
-    world.until(lambda: answer)
-    if not isinstance(answer[0], Unavailable):
-        assert answer[0].value.code == 110
+    world.until(lambda: response)
+    if not isinstance(response[0], Unavailable):
+        assert response[0].value.code == 110
     world.settle()
     for run in world.cluster.serving():
         denied = world.begin(run, Op.SET, "/mine/k", "v", by=ann)

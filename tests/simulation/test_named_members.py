@@ -22,10 +22,12 @@ def change(world, kind, member_id, *, peer_urls=None):
     if peer_urls is not None:
         record = attrs.evolve(record, peer_urls=peer_urls)
     context = b"" if kind is ChangeKind.REMOVE else encode_record(record)
-    asked = ConfigChange(kind, member_id, context)
+    requested = ConfigChange(kind, member_id, context)
 
     def done():
-        results = world.submit(world.lead(), lambda run: run.node.reconfigure(asked))
+        results = world.submit(
+            world.lead(), lambda run: run.node.reconfigure(requested)
+        )
         world.until(lambda: results)
         return results[0] if not isinstance(results[0], Exception) else None
 
@@ -253,9 +255,9 @@ def one_of_two_is_removed(seed, **how):
     world = World(2, seed=f"two {seed}", **how)
     leader = world.lead()
     stays, goes = leader.member_id, 3 - leader.member_id
-    asked = ConfigChange(ChangeKind.REMOVE, goes)
+    requested = ConfigChange(ChangeKind.REMOVE, goes)
     machine = world.machine(stays)
-    world.submit(leader, lambda run: run.node.reconfigure(asked))
+    world.submit(leader, lambda run: run.node.reconfigure(requested))
     machine.disk.crash_after = seed
     world.run(0.2)
     machine.disk.crash_after = -1
@@ -280,15 +282,17 @@ def two_changes_at_once():
     results = []
     for run, number in ((one, 8), (two, 9)):
         record = MemberRecord(number, "", (peer_url_of(number),), ())
-        asked = ConfigChange(ChangeKind.ADD_LEARNER, number, encode_record(record))
+        requested = ConfigChange(ChangeKind.ADD_LEARNER, number, encode_record(record))
         results.append(
-            world.submit(run, lambda run, asked=asked: run.node.reconfigure(asked))
+            world.submit(
+                run, lambda run, requested=requested: run.node.reconfigure(requested)
+            )
         )
-    began = world.timeline.now
+    started = world.timeline.now
     world.until(lambda: all(results))
-    assert world.timeline.now - began < world.cluster.tuning.election_seconds
-    refused = [a[0] for a in results if isinstance(a[0], ReconfigurationRejected)]
-    assert len(refused) == 1
+    assert world.timeline.now - started < world.cluster.tuning.election_seconds
+    rejected = [a[0] for a in results if isinstance(a[0], ReconfigurationRejected)]
+    assert len(rejected) == 1
     assert len(world.lead().cluster.members()) == 4
 
 

@@ -229,8 +229,8 @@ def test_forwarded_write_never_proposed_twice():
     values = [event.node.value for event in world.cluster.chronicle.events]
     assert len(values) == len(set(values))
     assert len(values) > 30
-    for number, answer in enumerate(results):
-        if answer and not isinstance(answer[0], Exception):
+    for number, response in enumerate(results):
+        if response and not isinstance(response[0], Exception):
             assert str(number) in values
 
 
@@ -301,16 +301,16 @@ def core_breaks():
     failed = []
     world.cluster.failed = lambda run, error: failed.append((run, error))
     Clumsy.broken = leader.member_id
-    answer = world.begin(leader, Op.SET, "/k", "after")
+    response = world.begin(leader, Op.SET, "/k", "after")
     world.until(lambda: failed)
     assert failed[0][0] is leader
     assert isinstance(failed[0][1], Broken)
     Clumsy.broken = 0
     applied = leader.node.applied_index
     sent = world.network.counts.delivered
-    world.until(lambda: answer)
-    assert isinstance(answer[0], Unavailable)
-    assert answer[0].may_take_effect
+    world.until(lambda: response)
+    assert isinstance(response[0], Unavailable)
+    assert response[0].may_take_effect
     # The failed member applies nothing more, and another member takes over.
     other = world.lead(among=[run.member_id for run in world.others(leader)])
     assert world.put(other, "/k", "later").node.value == "later"

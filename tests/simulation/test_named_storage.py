@@ -143,8 +143,8 @@ def test_replay_is_deterministic():
         world.put(leader, f"/ttl/{number}", "t", ttl=0.5 if number % 2 else 500)
     world.run(2.0)
     world.settle()
-    told = list(world.cluster.chronicle.events)
-    keys = [event.node.key for event in told if event.action != "expire"]
+    notified = list(world.cluster.chronicle.events)
+    keys = [event.node.key for event in notified if event.action != "expire"]
     views = {key: world.value(world.lead(), key) for key in keys if key.startswith("/")}
     for _ in range(2):
         for machine in world.cluster.machines.values():
@@ -153,7 +153,7 @@ def test_replay_is_deterministic():
         world.settle()
         # Each member has republished all events, and they were compared with the
         # history.
-        assert world.cluster.chronicle.events[: len(told)] == told
+        assert world.cluster.chronicle.events[: len(notified)] == notified
         assert {key: world.value(leader, key) for key in views} == views
 
 

@@ -84,9 +84,9 @@ def test_instance_list_ages_during_outage_and_recovers_afterward(cluster):
 
 def test_config_watcher_converges_after_history_is_lost(cluster):
     client = cluster.client(limits=LIMITS)
-    told = []
+    notified = []
     config = ConfigWatcher(
-        client, "/config", changed=lambda settings, _: told.append(settings.index)
+        client, "/config", changed=lambda settings, _: notified.append(settings.index)
     )
     cluster.result_of(config.start())
     cluster.result_of(client.set("/config/a", "1"))
@@ -103,7 +103,7 @@ def test_config_watcher_converges_after_history_is_lost(cluster):
     cluster.heal()
     cluster.advance(10)
     assert dict(config) == {"b": "2"}
-    assert told == sorted(set(told))
+    assert notified == sorted(set(notified))
     config.close()
 
 
@@ -173,10 +173,10 @@ class Listener:
         if received != sorted(set(received)):
             yield f"heard {received}"
         for offset in self.publisher.at:
-            told = offset in received or any(
+            notified = offset in received or any(
                 item.after < offset < item.before for item in self.missed
             )
-            if self.after < offset <= reached and not told:
+            if self.after < offset <= reached and not notified:
                 yield f"{offset} was skipped"
 
 

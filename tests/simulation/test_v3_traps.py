@@ -24,19 +24,19 @@ class KeysWorld(World):
         request = rpc.method.request(**fields)
 
         def begin(_):
-            answer = rpc.invoke(Caller(), request)
-            return answer.addCallback(
+            response = rpc.invoke(Caller(), request)
+            return response.addCallback(
                 lambda encoded: rpc.method.response.FromString(join_chunks(encoded))
             )
 
         return self.submit(run, begin)
 
     def result(self, run, name, **fields):
-        answers = self.call(run, name, **fields)
-        self.until(lambda: answers)
-        if isinstance(answers[0], Exception):
-            raise answers[0]
-        return answers[0]
+        responses = self.call(run, name, **fields)
+        self.until(lambda: responses)
+        if isinstance(responses[0], Exception):
+            raise responses[0]
+        return responses[0]
 
 
 def test_single_member_responds_only_after_write_is_durable():  # T02
@@ -75,7 +75,7 @@ def test_data_and_applied_index_are_consistent_after_a_crash(which):  # T01
 def test_a_read_sees_what_was_acknowledged_before_it_began():  # T28
     # etcd #7331, #20418, #21375
     world = KeysWorld(3)
-    answered = 0
+    responded = 0
     for steps in range(30):
         old = world.lead()
         follower = world.others(old)[0]
@@ -91,13 +91,13 @@ def test_a_read_sees_what_was_acknowledged_before_it_began():  # T28
         reads = [world.call(run, "Range", key=b"k") for run in (old, follower, new)]
         old.process.resume()
         world.until(lambda reads=reads: all(reads))
-        for (answer,) in reads:
-            if isinstance(answer, RequestRejected):
-                assert answer.rejection.status is Status.UNAVAILABLE
+        for (response,) in reads:
+            if isinstance(response, RequestRejected):
+                assert response.rejection.status is Status.UNAVAILABLE
             else:
-                assert [record.value for record in answer.kvs] == [b"%d" % steps]
-                answered += 1
-    assert answered > 60
+                assert [record.value for record in response.kvs] == [b"%d" % steps]
+                responded += 1
+    assert responded > 60
 
 
 def test_write_is_applied_at_most_once():  # T39

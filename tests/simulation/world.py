@@ -176,13 +176,13 @@ class World:
 
     def watch(self, run, since, *, stream=True, path="/"):
         """Start a watch, and return a list that collects its events."""
-        told = []
+        notified = []
         watched = run.v2.watch(
-            path, recursive=True, stream=stream, since=since, callback=told.append
+            path, recursive=True, stream=stream, since=since, callback=notified.append
         )
         if watched.event is not None:
-            told.append(watched.event)
-        return told
+            notified.append(watched.event)
+        return notified
 
     def actions(self, key):
         return self.cluster.chronicle.actions(key)

@@ -146,8 +146,8 @@ def describe(report: Report) -> str:
     )
 
 
-def _print_progress(tally: Tally, total: int, began: float) -> None:
-    seconds = time.monotonic() - began
+def _print_progress(tally: Tally, total: int, started: float) -> None:
+    seconds = time.monotonic() - started
     sys.stderr.write(
         f"\r{tally.seeds}/{total} seeds, {len(tally.failures)} failed, "
         f"{tally.seeds / max(seconds, 0.001):.1f} seeds/s "
@@ -157,14 +157,14 @@ def _print_progress(tally: Tally, total: int, began: float) -> None:
 
 def _tally_reports(reports: Iterable[Report], total: int) -> Tally:
     tally = Tally()
-    began = time.monotonic()
+    started = time.monotonic()
     for report in reports:
         tally.add(report)
         if report.problem:
             sys.stderr.write("\r")
             print(describe(report), flush=True)
         if tally.seeds % CHUNK == 0 or tally.seeds == total:
-            _print_progress(tally, total, began)
+            _print_progress(tally, total, started)
     sys.stderr.write("\n")
     return tally
 

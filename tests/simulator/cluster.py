@@ -73,9 +73,9 @@ class CheckedCluster(SimulatedCluster):
         super().__init__(
             seed, members, tuning=tuning, factories=factories or Factories()
         )
-        founders = tuple(record_of(member_id) for member_id in self.machines)
+        initial_members = tuple(record_of(member_id) for member_id in self.machines)
         for machine in self.machines.values():
-            machine.initial_members = founders
+            machine.initial_members = initial_members
         self.ports: dict[int, PeerPort] = {}
         self.counts: Counter[str] = Counter()
         if beside is not None:
@@ -168,10 +168,10 @@ class CheckedCluster(SimulatedCluster):
         """
         Return the member list of the most up-to-date member, as an operator would.
         """
-        asked = max(
+        requested = max(
             self.serving(), key=lambda run: run.node.applied_index, default=None
         )
-        return asked.cluster.members() if asked is not None else ()
+        return requested.cluster.members() if requested is not None else ()
 
     def start_all(self, within_seconds: float = 0.0) -> None:
         """Start all members, either together or at random times within a period."""

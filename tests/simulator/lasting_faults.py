@@ -145,7 +145,11 @@ class AvailabilityChecker:
                 run.node.disk_space.has_space_for_snapshot(floor) for run in runs
             ),
         )
-        renewals = {run: ask for run, ask in self._start_lease_clocks() if run in runs}
+        renewals = {
+            run: send_request
+            for run, send_request in self._start_lease_clocks()
+            if run in runs
+        }
         self._check_slow_disks(leader, renewals)
         self._check_pause(self._random.choice(runs), renewals)
         cluster.counts["judged_delays"] += 1
@@ -286,7 +290,7 @@ class AvailabilityChecker:
         self._expect_success("a login", run, _propose("v3", member_request(login)))
         self._keep_alive(run, renewals)
 
-    def _check_new_member(self, asked: CheckedRun) -> None:
+    def _check_new_member(self, requested: CheckedRun) -> None:
         """
         Check that a new member with free space becomes a voter and then the leader.
         """
@@ -295,7 +299,7 @@ class AvailabilityChecker:
         record = encode_record(record_of(member_id, learner=True))
         change = ConfigChange(ChangeKind.ADD_LEARNER, member_id, record)
         self._expect_success(
-            "a new member", asked, lambda run: _reconfigure(run, change)
+            "a new member", requested, lambda run: _reconfigure(run, change)
         )
         self._cluster.start(machine)
         self._wait(
@@ -324,31 +328,37 @@ class AvailabilityChecker:
 
     # -- Requests ----------------------------------------------------------------------
 
-    def _expect_success(self, what: str, run: CheckedRun, ask: SendRequest) -> object:
+    def _expect_success(
+        self, what: str, run: CheckedRun, send_request: SendRequest
+    ) -> object:
         term = run.raft.term
-        answer = self._request_once(what, run, ask)
-        if isinstance(answer, Unavailable) and run.raft.term != term:
+        response = self._request_once(what, run, send_request)
+        if isinstance(response, Unavailable) and run.raft.term != term:
             # Leadership moved to a member that briefly had free space, and the request
             # that was forwarded to the old leader was lost.
-            answer = self._request_once(what, run, ask)
-        if isinstance(answer, BaseException):
-            raise Violated(f"{self._fault}: {what} by {run.member_id}: {answer}")
-        return answer
+            response = self._request_once(what, run, send_request)
+        if isinstance(response, BaseException):
+            raise Violated(f"{self._fault}: {what} by {run.member_id}: {response}")
+        return response
 
-    def _request_once(self, what: str, run: CheckedRun, ask: SendRequest) -> object:
+    def _request_once(
+        self, what: str, run: CheckedRun, send_request: SendRequest
+    ) -> object:
         """Send a request once, and return its result or its error."""
-        results = self._start_request(run, ask)
+        results = self._start_request(run, send_request)
         self._wait(f"{what} by {run.member_id}", lambda: bool(results))
         return results[0]
 
-    def _start_request(self, run: CheckedRun, ask: SendRequest) -> list[object]:
+    def _start_request(
+        self, run: CheckedRun, send_request: SendRequest
+    ) -> list[object]:
         """Start a request; returns a list that will hold its result or error."""
         results: list[object] = []
 
         def begin() -> None:
-            answer = maybeDeferred(ask, run)
-            answer.addErrback(lambda failure: failure.value)
-            answer.addCallback(results.append)
+            response = maybeDeferred(send_request, run)
+            response.addErrback(lambda failure: failure.value)
+            response.addCallback(results.append)
 
         run.process.after(0, begin)
         return results

@@ -134,8 +134,8 @@ def step_key(state: KeyState | str, operation: Operation) -> KeyState | str | No
     if outcome is None:
         return _step_unknown(state, present, operation)
     if outcome.code:
-        refused = _may_fail_with(present, operation, outcome.code)
-        return state if refused else None
+        rejected = _may_fail_with(present, operation, outcome.code)
+        return state if rejected else None
     if operation.name == "get":
         shown = KeyState(outcome.value or "", outcome.modified)
         return shown if present is not None and _same(present, shown) else None
@@ -324,7 +324,7 @@ def check_late_writes(
     :param seconds: how long a request may stay in flight.
     :returns: a description of each late write.
     """
-    asked = {
+    requested = {
         operation.outcome.modified: operation.invoked
         for operation in operations
         if operation.outcome is not None and _is_write(operation)
@@ -332,7 +332,7 @@ def check_late_writes(
     late = []
     newest = 0.0
     for index, value in effects:
-        newest = max(newest, asked.get(index, 0.0))
+        newest = max(newest, requested.get(index, 0.0))
         since = given_up.get(value, math.inf)
         if newest > since + seconds:
             late.append(

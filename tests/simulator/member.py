@@ -223,11 +223,11 @@ class CheckedRun(Run):
             member_id_of=member_id_at,
             feature_level_max=self.machine.feature_level_max,
         )
-        begun = await self._beginning.run(opened, read_seconds=0.0)
-        self.known_at_join = {record.member_id for record in begun[1].remotes}
+        started = await self._beginning.run(opened, read_seconds=0.0)
+        self.known_at_join = {record.member_id for record in started[1].remotes}
         self._folder = await self._read_folder()
         self.directory_id = self._folder.directory_id
-        return begun
+        return started
 
     def applier(self, machines: list[StateMachine]) -> ObservedApplier:
         self.owner.assembled(self)

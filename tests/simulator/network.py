@@ -235,17 +235,17 @@ class SimulatedTransport:
         """See :class:`SimulatedRpc`."""
         if not self.has_route(member_id):
             missing = PeerError("there is no connection to the member")
-            answer: Deferred[bytes] = Deferred()
-            self.process.callLater(0, answer.errback, missing)
-            return answer
-        question = SimulatedRpc(
+            response: Deferred[bytes] = Deferred()
+            self.process.callLater(0, response.errback, missing)
+            return response
+        rpc_request = SimulatedRpc(
             self._network,
             self,
             self._network.endpoints[member_id],
             pair=(self._member_id, member_id),
         )
-        question.start(kind, body)
-        return question.answer
+        rpc_request.start(kind, body)
+        return rpc_request.answer
 
     def _send(self, message: Message) -> None:
         network = self._network
@@ -271,10 +271,10 @@ class SimulatedTransport:
         if network.link(message.sender, message.to).cut:
             network.counts.cut += 1
             return
-        refusal = target.rejection_reason(message.sender)
-        if refusal:
+        rejection = target.rejection_reason(message.sender)
+        if rejection:
             if not network.link(message.to, message.sender).cut:
-                self.process.run(self._report_removed, message.to, refusal)
+                self.process.run(self._report_removed, message.to, rejection)
             return
         network.counts.delivered += 1
         if network.observer is not None:

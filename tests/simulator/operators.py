@@ -251,7 +251,7 @@ class Operator:
                 self._cluster.timeline.after(seconds, self._wipe, member_id)
 
         change = ConfigChange(ChangeKind.REMOVE, member_id)
-        self._request_change(run, change, "remove", applied=applied, refused=known)
+        self._request_change(run, change, "remove", applied=applied, rejected=known)
 
     def _wipe(self, member_id: int) -> None:
         """Stop and erase a member whose removal was acknowledged."""
@@ -285,13 +285,13 @@ class Operator:
             )
             self._retry_until_applied(f"put right {member_id}", right, lambda _: None)
 
-        def refused(_: object) -> None:
+        def rejected(_: object) -> None:
             self._cluster.destroy(machine)  # the member was not added
 
         name = "add_learner" if learner else "add_voter"
         # After an unknown outcome, the member may have been added.
         self._request_change(
-            run, change, name, applied=added, unknown=added, refused=refused
+            run, change, name, applied=added, unknown=added, rejected=rejected
         )
 
     def _promote(self, member_id: int) -> None:
@@ -325,7 +325,7 @@ class Operator:
 
         change = ConfigChange(ChangeKind.UPDATE, member_id, encode_record(record))
         self._request_change(
-            run, change, "update", applied=moved, refused=not_moved, unknown=unknown
+            run, change, "update", applied=moved, rejected=not_moved, unknown=unknown
         )
 
     # -- Requests ----------------------------------------------------------------------
@@ -337,9 +337,9 @@ class Operator:
         self.unfinished.add(what)
 
         def again(_: object = None) -> None:
-            self._cluster.timeline.after(RETRY_SECONDS, ask)
+            self._cluster.timeline.after(RETRY_SECONDS, send_request)
 
-        def ask() -> None:
+        def send_request() -> None:
             runs = self._cluster.serving()
             if not runs:
                 again()
@@ -350,7 +350,7 @@ class Operator:
                 change,
                 what.partition(" ")[0],
                 applied=applied,
-                refused=again,
+                rejected=again,
                 unknown=again,
                 ended=again,
             )
@@ -368,7 +368,7 @@ class Operator:
         name: str,
         *,
         applied: Callable[[AppliedResult], None] = lambda _: None,
-        refused: Callable[[object], None] = lambda _: None,
+        rejected: Callable[[object], None] = lambda _: None,
         unknown: Callable[[object], None] = lambda _: None,
         ended: Callable[[object], None] | None = None,
     ) -> None:
@@ -387,8 +387,8 @@ class Operator:
                 callback()
 
         def begin() -> None:
-            answer: Deferred[AppliedResult] = run.node.reconfigure(change)
-            answer.addCallbacks(succeeded, failed)
+            response: Deferred[AppliedResult] = run.node.reconfigure(change)
+            response.addCallbacks(succeeded, failed)
 
         def succeeded(outcome: AppliedResult) -> None:
             self._cluster.invariants.acknowledged(outcome.index, outcome.term)
@@ -400,9 +400,9 @@ class Operator:
             error = failure.value
             if isinstance(error, ReconfigurationRejected):
                 self._cluster.counts["change_refused"] += 1
-                once(lambda: refused(error))
+                once(lambda: rejected(error))
             elif isinstance(error, Unavailable):
-                callback = unknown if error.may_take_effect else refused
+                callback = unknown if error.may_take_effect else rejected
                 once(lambda: callback(error))
             else:
                 self._cluster.report_problem(error)

@@ -105,15 +105,15 @@ def test_local_read_propagates_unexpected_errors(chronicle):
 def test_watch_from_past_index_finishes_immediately_and_future_one_waits(chronicle):
     one = member(chronicle, "one")
     do(one, Op.SET, "/k", "a")
-    told = []
+    notified = []
     past = OpenWatch(
-        one, since=1, stream=True, callback=lambda _, event: told.append(event)
+        one, since=1, stream=True, callback=lambda _, event: notified.append(event)
     )
     future = OpenWatch(
-        one, since=2, stream=False, callback=lambda _, event: told.append(event)
+        one, since=2, stream=False, callback=lambda _, event: notified.append(event)
     )
     assert past.finished
     assert not future.finished
     do(one, Op.SET, "/k", "b")
     assert future.finished
-    assert [event.node.value for event in told] == ["a", "b"]
+    assert [event.node.value for event in notified] == ["a", "b"]

@@ -281,10 +281,10 @@ def test_many_unknown_writes_stay_within_the_state_limit(count):
     assert is_linearizable([*unknown, *reads])
 
 
-@pytest.mark.parametrize(("asked", "late"), [(5.0, 0), (5.9, 0), (6.1, 1)])
-def test_timed_out_write_that_overwrites_much_newer_write_is_reported(asked, late):
+@pytest.mark.parametrize(("requested", "late"), [(5.0, 0), (5.9, 0), (6.1, 1)])
+def test_timed_out_write_that_overwrites_much_newer_write_is_reported(requested, late):
     """The client timed out at 3 s, and the request may stay in flight for 3 s."""
-    history = [op("set", asked, asked + 1, wrote(7))]
+    history = [op("set", requested, requested + 1, wrote(7))]
     found = check_late_writes(
         history, [(7, "new"), (8, "old")], {"old": 3.0}, seconds=3.0
     )

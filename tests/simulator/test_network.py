@@ -179,17 +179,17 @@ def test_messages_to_unknown_members_are_dropped(world):
 def test_member_can_respond_over_an_inbound_connection(world):
     newcomer = FakeMember(world.network, 3)
     newcomer.transport.set_peers({})
-    answer = Heartbeat(1, 3, 1, 0, 1)
-    newcomer.transport.send([answer])
+    response = Heartbeat(1, 3, 1, 0, 1)
+    newcomer.transport.send([response])
     world.one.transport.set_peers({3: (url(3),)})
-    newcomer.transport.send([answer])
+    newcomer.transport.send([response])
     world.timeline.run(1)
     assert world.one.recorded == [], "unknown members are rejected"
     newcomer.strangers = True
-    newcomer.transport.send([answer])
+    newcomer.transport.send([response])
     world.one.transport.send([beat(2, to=3)])
     world.timeline.run(2)
-    assert world.one.recorded == [answer]
+    assert world.one.recorded == [response]
     assert newcomer.recorded == [beat(2, to=3)]
 
 

@@ -13,12 +13,12 @@ def world():
     world.lead()
     world.asked = []
 
-    def answer(body):
+    def response(body):
         world.asked.append(world.timeline.now)
         return succeed(body * 2)
 
     for member_id in (1, 2, 3):
-        world.member(member_id).node.register_leader_rpc("double", answer)
+        world.member(member_id).node.register_leader_rpc("double", response)
     return world
 
 
@@ -27,8 +27,8 @@ def ask(world, run):
 
 
 def test_follower_receives_the_leaders_response(world):
-    answers = ask(world, world.others(world.lead())[0])
-    assert world.until(lambda: answers) == [b"xx"]
+    responses = ask(world, world.others(world.lead())[0])
+    assert world.until(lambda: responses) == [b"xx"]
 
 
 def test_rpc_latency_includes_both_link_delays(world):
@@ -36,11 +36,11 @@ def test_rpc_latency_includes_both_link_delays(world):
     follower = world.others(leader)[0]
     world.network.link(follower.member_id, leader.member_id).seconds = 0.2
     world.network.link(leader.member_id, follower.member_id).seconds = 0.1
-    began = world.timeline.now
-    answers = ask(world, follower)
-    world.until(lambda: answers)
-    assert world.asked[0] - began >= 0.2
-    assert world.timeline.now - began >= 0.3
+    started = world.timeline.now
+    responses = ask(world, follower)
+    world.until(lambda: responses)
+    assert world.asked[0] - started >= 0.2
+    assert world.timeline.now - started >= 0.3
 
 
 @pytest.mark.parametrize("back", [False, True])
@@ -50,10 +50,10 @@ def test_lost_request_or_response_is_retried(world, back):
     pair = (follower.member_id, leader.member_id)
     link = world.network.link(*(reversed(pair) if back else pair))
     link.drop = 1.0
-    answers = ask(world, follower)
+    responses = ask(world, follower)
     world.run(0.2)
     link.drop = 0.0
-    assert world.until(lambda: answers) == [b"xx"]
+    assert world.until(lambda: responses) == [b"xx"]
     assert len(world.asked) == 1 + back
 
 
@@ -65,26 +65,26 @@ def test_rpc_reaches_new_leader_after_old_one_is_isolated_or_paused(world, pause
         leader.process.pause()
     else:
         world.isolate(leader.member_id)
-    answers = ask(world, follower)
-    assert world.until(lambda: answers) == [b"xx"]
+    responses = ask(world, follower)
+    assert world.until(lambda: responses) == [b"xx"]
     leader.process.resume()
 
 
 def test_rpc_fails_for_unknown_member_unknown_kind_or_dead_peer(world):
     follower = world.others(world.lead())[0]
-    answers = world.submit(
+    responses = world.submit(
         follower, lambda run: run.transport.call_member(9, b"double", b"")
     )
-    assert isinstance(world.until(lambda: answers)[0], PeerError)
+    assert isinstance(world.until(lambda: responses)[0], PeerError)
     leader = world.lead()
     transport = follower.transport
-    answers = world.submit(
+    responses = world.submit(
         follower, lambda _: transport.call_member(leader.member_id, b"?", b"")
     )
-    assert "does not support" in str(world.until(lambda: answers)[0])
-    answers = world.submit(
+    assert "does not support" in str(world.until(lambda: responses)[0])
+    responses = world.submit(
         follower, lambda _: transport.call_member(leader.member_id, b"double", b"")
     )
     world.run(0.0001)
     leader.end()
-    assert "lost" in str(world.until(lambda: answers)[0])
+    assert "lost" in str(world.until(lambda: responses)[0])

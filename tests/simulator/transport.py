@@ -61,10 +61,12 @@ class DialingTransport(SimulatedTransport):
                 and not target.addresses.isdisjoint(known.urls)
                 and self._works_both_ways(peer)
             ):
-                if refusal := target.rejection_reason(self._member_id):
-                    self.owner.events.removed(peer, refusal)
-                elif refusal := target.replaced_disk_reason(self.owner.hello_for(peer)):
-                    self.owner.events.on_already_bootstrapped(refusal)
+                if rejection := target.rejection_reason(self._member_id):
+                    self.owner.events.removed(peer, rejection)
+                elif rejection := target.replaced_disk_reason(
+                    self.owner.hello_for(peer)
+                ):
+                    self.owner.events.on_already_bootstrapped(rejection)
 
     def _urls(self, member_id: int) -> tuple[str, ...]:
         known = self.peers.get(member_id)

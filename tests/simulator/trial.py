@@ -318,13 +318,13 @@ class Trial:
         """
         histories = self.cluster.histories
         events = self.cluster.chronicle.events
-        told = Counter(
+        notified = Counter(
             event.node.value for event in events if event.node.value is not None
         )
-        twice = [value for value, count in told.items() if count > 1]
+        twice = [value for value, count in notified.items() if count > 1]
         if twice:
             raise Violated(f"took effect more than once: {twice}")
-        wrongly = histories.never & set(told)
+        wrongly = histories.never & set(notified)
         if wrongly:
             raise Violated(f"refused, and took effect all the same: {wrongly}")
         written = {
@@ -353,6 +353,6 @@ class Trial:
             event.node.key for event in events if event.action == "expire"
         )
         for key, count in expired.items():
-            asked = key in histories.ttl_keys or key in TREES
-            if not asked or (count > 1 and key not in TREES):
+            requested = key in histories.ttl_keys or key in TREES
+            if not requested or (count > 1 and key not in TREES):
                 raise Violated(f"{key} expired {count} times")

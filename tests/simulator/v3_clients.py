@@ -105,7 +105,7 @@ class V3Client(RandomClient):
     ) -> None:
         """Call a method of the KV service, and record the response in the history."""
         rpc: Rpc = run.rpcs[f"/etcdserverpb.KV/{name}"]
-        began = self._cluster.timeline.now
+        started = self._cluster.timeline.now
         if not run.process.alive:
             return
         self.waiting += 1
@@ -122,7 +122,7 @@ class V3Client(RandomClient):
             self._cluster.v3_history.answers.append(
                 RecordedResponse(
                     f"{name} {request} {response}",
-                    began,
+                    started,
                     self._cluster.timeline.now,
                     revision,
                     writes and _has_written(response),
@@ -340,8 +340,8 @@ class SimulatedOutlet:
     def send(self, response: Encoded) -> None:
         self._on_response(WatchResponse.FromString(join_chunks(response)))
 
-    def end(self, refusal: Rejection | None = None) -> None:
-        if refusal == rpc_errors.INTERNAL_ERROR:
+    def end(self, rejection: Rejection | None = None) -> None:
+        if rejection == rpc_errors.INTERNAL_ERROR:
             self._failed(sys.exception() or Violated("v3: a watch failed"))
 
 
@@ -408,9 +408,9 @@ class V3WatchingClient(WanderingClient):
         """
         Check that compaction never cancels an up-to-date watcher, except by snapshot.
         """
-        heard = session.events or session.promises
+        received = session.events or session.promises
         is_bumped = session.start < BUMPED_MIN <= run.v3.revision
-        if heard and run.restored_index == restored_index and not is_bumped:
+        if received and run.restored_index == restored_index and not is_bumped:
             raise Violated(f"v3: {session.name} was told that it is behind")
 
     def _on_response(

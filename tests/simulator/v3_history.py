@@ -175,9 +175,9 @@ class V3History:
         for revision, before, state in self.states():
             states[revision] = state
             while waiting and waiting[-1].revision == revision:
-                answer = waiting.pop()
-                if not answer.agrees(before, state):
-                    raise Violated(f"v3: an answer that never was true: {answer}")
+                response = waiting.pop()
+                if not response.agrees(before, state):
+                    raise Violated(f"v3: an answer that never was true: {response}")
         if waiting:
             raise Violated(
                 f"v3: an answer from a revision that never was: {waiting[-1]}"
@@ -189,13 +189,13 @@ class V3History:
         """Check that no response is older than one that returned before its request."""
         returned = sorted(self.answers, key=attrgetter("returned"))
         newest = at = 0
-        for answer in sorted(self.answers, key=attrgetter("began")):
-            while at < len(returned) and returned[at].returned < answer.began:
+        for response in sorted(self.answers, key=attrgetter("began")):
+            while at < len(returned) and returned[at].returned < response.began:
                 newest = max(newest, returned[at].revision)
                 at += 1
-            if answer.linearizable and answer.revision < newest + answer.wrote:
+            if response.linearizable and response.revision < newest + response.wrote:
                 raise Violated(
-                    f"v3: not linearizable: {answer}, but {newest} was known"
+                    f"v3: not linearizable: {response}, but {newest} was known"
                 )
 
     def _check_session(self, session: WatchSession, states: dict[int, State]) -> None:
@@ -217,12 +217,12 @@ class V3History:
             if mod_revision_of(due[len(delivered)]) == last:
                 raise Violated(f"v3: {session.name} was told a part of revision {last}")
         for revision, count in session.promises:
-            heard = sum(mod_revision_of(change) <= revision for change in due)
-            if count < heard:
+            received = sum(mod_revision_of(change) <= revision for change in due)
+            if count < received:
                 raise Violated(
                     f"v3: {session.name} has heard {count} changes, "
                     "and was promised all "
-                    f"{heard} up to revision {revision}"
+                    f"{received} up to revision {revision}"
                 )
         for change, before in events:
             state = states.get(mod_revision_of(change) - 1, {})

@@ -122,9 +122,9 @@ def test_reset_replaces_a_member_that_cannot_be_cleared(member):
     request.add_header("Authorization", "Basic cm9vdDpzZWNyZXQ=")
     with urlopen(request, timeout=LIMIT_SECONDS):
         pass
-    with pytest.raises(HTTPError, match="401") as refused:
+    with pytest.raises(HTTPError, match="401") as rejected:
         keys(member)
-    refused.value.close()
+    rejected.value.close()
     with pytest.raises(ServerFailed, match="cannot be listed: 401"):
         member.clear()
 

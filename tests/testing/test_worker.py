@@ -75,8 +75,8 @@ def test_stop_finishes_queued_jobs_and_rejects_new_ones(world):
     results = []
     world.worker.call(lambda: "job").addCallback(results.append)
     world.worker.stop().addCallback(lambda _: results.append("stopped"))
-    refused = world.worker.call(lambda: "late")
-    refused.addErrback(lambda failure: results.append(failure.type))
+    rejected = world.worker.call(lambda: "late")
+    rejected.addErrback(lambda failure: results.append(failure.type))
     world.timeline.run(1)
     assert results == [StorageError, "job", "stopped"]
     world.worker.stop().addCallback(lambda _: results.append("again"))

@@ -110,7 +110,7 @@ def reference_unescape(data: bytes) -> bytes | str:
         if not escape.startswith(b"%"):
             out += escape[:1]
             at += 1
-        elif len(escape) == 3 and all(chr(each) in HEX for each in escape[1:]):
+        elif len(escape) == 3 and all(chr(item) in HEX for item in escape[1:]):
             out.append(int(escape[1:], 16))
             at += 3
         else:

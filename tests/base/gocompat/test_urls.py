@@ -148,9 +148,9 @@ def test_empty_peer_url_list_is_rejected():
 
 def test_total_length_of_peer_urls_is_limited():
     """Every member list includes all peer URLs, and every member stores that list."""
-    room = 4096 - len("http://:1")
-    assert peer_urls([f"http://{'a' * room}:1"])
-    for urls in ([f"http://{'a' * (room + 1)}:1"], ["http://a:1"] * 410):
+    capacity = 4096 - len("http://:1")
+    assert peer_urls([f"http://{'a' * capacity}:1"])
+    for urls in ([f"http://{'a' * (capacity + 1)}:1"], ["http://a:1"] * 410):
         with pytest.raises(BadUrlError, match="longer than 4096 characters"):
             peer_urls(urls)
 

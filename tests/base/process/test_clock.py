@@ -84,8 +84,8 @@ def test_clock_keeps_counting_during_suspend(reactor, monkeypatch):
     monkeypatch.setattr("time.monotonic", lambda: now[time.CLOCK_MONOTONIC])
     anew = runpy.run_path(clock.__file__)  # the module binds the clock at import time
     anew["use_monotonic_clock"](reactor)
-    told = []
-    reactor.callLater(20, told.append, "lost")
+    notified = []
+    reactor.callLater(20, notified.append, "lost")
     now[time.CLOCK_BOOTTIME] += 3600
     reactor.runUntilCurrent()
-    assert told == ["lost"]
+    assert notified == ["lost"]

@@ -17,9 +17,9 @@ from kvd.base.process.descriptors import (
 class Descriptors:
     """A fake of the kernel's soft and hard file descriptor limits."""
 
-    def __init__(self, soft, hard, *, refusal=None):
+    def __init__(self, soft, hard, *, rejection=None):
         self.now = (soft, hard)
-        self.refusal = refusal
+        self.refusal = rejection
         self.limits = ResourceLimits(self.get, self.set)
 
     def get(self, number):
@@ -56,9 +56,9 @@ def test_soft_limit_is_raised_as_needed_up_to_the_hard_limit(before, after, allo
     assert descriptors.now == after
 
 
-@pytest.mark.parametrize("refusal", [PermissionError(1, "no"), ValueError("no")])
-def test_limit_is_unchanged_if_setrlimit_fails(refusal):
-    descriptors = Descriptors(1024, 4096, refusal=refusal)
+@pytest.mark.parametrize("rejection", [PermissionError(1, "no"), ValueError("no")])
+def test_limit_is_unchanged_if_setrlimit_fails(rejection):
+    descriptors = Descriptors(1024, 4096, rejection=rejection)
     assert raise_descriptor_limit(2000, descriptors.limits) == 1024
     assert descriptors.now == (1024, 4096)
 

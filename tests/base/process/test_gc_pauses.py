@@ -21,7 +21,7 @@ def test_each_collection_is_measured_by_generation():
     for generation in (2, 0):
         pauses._observe("start", {"generation": generation})
         pauses._observe("stop", {"generation": generation})
-    assert [each.total for each in pauses.seconds] == [0.5, 0.0, 0.25]
+    assert [second.total for second in pauses.seconds] == [0.5, 0.0, 0.25]
 
 
 def test_begin_registers_one_collector_callback():

@@ -45,16 +45,16 @@ def test_watchdog_measures_reactor_stalls():
 
 
 def test_supervisor_is_notified_of_waiting_and_readiness():
-    said = []
-    process = Standalone(FakeReactor(), notify=said.append)
+    output = []
+    process = Standalone(FakeReactor(), notify=output.append)
     process.waiting("kvd2")
     process.serving()
     expected = ["STATUS=waiting for kvd2", "READY=1\nSTATUS=serving client requests"]
-    assert said == expected
-    for silent in (Standalone(FakeReactor()), Embedded(said.append)):
+    assert output == expected
+    for silent in (Standalone(FakeReactor()), Embedded(output.append)):
         silent.waiting("kvd2")
         silent.serving()
-    assert said == expected
+    assert output == expected
 
 
 def test_failure_to_notify_supervisor_only_logs_a_warning():

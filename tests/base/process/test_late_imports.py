@@ -101,15 +101,15 @@ def test_waiters_resume_if_import_thread_cannot_start():
 
 
 def test_many_waiters_resume_over_several_reactor_iterations():
-    jobs, turns = [], []
-    imports = LateImports(turns.append, ["sys"], run=jobs.append)
+    jobs, iterations = [], []
+    imports = LateImports(iterations.append, ["sys"], run=jobs.append)
     waiting = [imports.wait() for _ in range(RELEASED_MAX + 1)]
     jobs.pop()()
-    turns.pop()()
+    iterations.pop()()
     assert [waiter.called for waiter in waiting] == [True] * RELEASED_MAX + [False]
-    turns.pop()()
+    iterations.pop()()
     assert waiting[-1].called
-    assert turns == []
+    assert iterations == []
 
 
 def test_no_import_thread_starts_without_modules():
@@ -132,13 +132,15 @@ def test_waiters_resume_on_reactor_thread_after_an_import_error():
 def test_waiter_can_be_canceled_while_others_are_resuming():
     imports = FakeImports()
     gone, first, second, last = (imports.late_imports.wait() for _ in range(4))
-    told = []
+    notified = []
     first.addCallback(lambda _: second.cancel())
     for waiter in (gone, second, last):
-        waiter.addCallbacks(told.append, lambda failure: told.append(failure.type))
+        waiter.addCallbacks(
+            notified.append, lambda failure: notified.append(failure.type)
+        )
     gone.cancel()
     imports.finish()
-    assert told == [CancelledError, CancelledError, None]
+    assert notified == [CancelledError, CancelledError, None]
 
 
 @pytest.mark.parametrize(

@@ -131,10 +131,10 @@ def test_iteration_time_is_measured_between_polls():
     polled = []
     reactor = SimpleNamespace(doIteration=polled.append)
     now = iter((5.0, 5.001, 5.2))
-    turns = measure_iterations(reactor, lambda: next(now))
+    iterations = measure_iterations(reactor, lambda: next(now))
     for delay in (0, 1.5, None):
         reactor.doIteration(delay)
     assert polled == [0, 1.5, None]
-    assert dict(zip(turns.bounds, turns.counts, strict=False))[0.1] == 0
-    assert turns.counts[0] == 1
-    assert dict(zip(turns.bounds, turns.counts, strict=False))[0.2] == 1
+    assert dict(zip(iterations.bounds, iterations.counts, strict=False))[0.1] == 0
+    assert iterations.counts[0] == 1
+    assert dict(zip(iterations.bounds, iterations.counts, strict=False))[0.2] == 1

@@ -20,7 +20,7 @@ def event(**fields):
 
 
 @pytest.mark.parametrize(
-    ("line", "asked"),
+    ("line", "requested"),
     [
         ("set /a 1", ("PUT", "/v2/keys/a", "value=1")),
         ("set a 1", ("PUT", "/v2/keys/a", "value=1")),
@@ -62,10 +62,10 @@ def event(**fields):
         ("watch /a", ("GET", "/v2/keys/a?recursive=false&wait=true&waitIndex=0", "")),
     ],
 )
-def test_each_key_command_sends_the_expected_request(line, asked):
+def test_each_key_command_sends_the_expected_request(line, requested):
     done = run(line, FILE)
     assert done.status == 0
-    assert done.sent == [asked]
+    assert done.sent == [requested]
 
 
 def test_missing_value_is_read_verbatim_from_stdin():

@@ -100,10 +100,10 @@ def test_no_op_permission_change_is_reported_as_unchanged(verb, done):
 
 
 @pytest.mark.parametrize(
-    "answers", [[GONE], [R, (409, {"message": "auth: Role r does not exist."})]]
+    "responses", [[GONE], [R, (409, {"message": "auth: Role r does not exist."})]]
 )
-def test_rejected_role_change_prints_error(answers):
-    result = run("role grant r --path /a --rw", *answers)
+def test_rejected_role_change_prints_error(responses):
+    result = run("role grant r --path /a --rw", *responses)
     assert (result.status, result.out) == (1, "")
     assert result.err == "auth: Role r does not exist.\n"
 

@@ -68,7 +68,7 @@ def test_missing_srv_records_error_names_both_lookups(records):
         "lookup _etcd-client-ssl._tcp.d.example: ",
         "lookup _etcd-client._tcp.d.example: ",
     )
-    assert [each in caught.value.text for each in both] == [True, True]
+    assert [item in caught.value.text for item in both] == [True, True]
 
 
 def test_srv_target_dot_means_no_service(records):

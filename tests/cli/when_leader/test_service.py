@@ -200,11 +200,11 @@ def test_watchdog_allows_slow_shutdown_while_still_leader(world):
 
 def test_leader_that_cannot_renew_stops_before_its_key_expires(world):
     first = Candidate(world, "a").start()
-    begun = world.inside.clock.seconds()
+    started = world.inside.clock.seconds()
     world.cut = True
     while first.running:
         world.run(0.1)
-    assert world.inside.clock.seconds() - begun <= 16.5
+    assert world.inside.clock.seconds() - started <= 16.5
     assert first.until is None
     assert world.log_lines_with("lost leadership: the TTL could not be renewed in time")
     world.cut = False

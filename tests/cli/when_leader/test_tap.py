@@ -52,7 +52,7 @@ def usage_error_line(capsys, *arguments):
 
 
 def test_twistd_finds_when_leader_plugin():
-    makers = {each.tapname: each for each in getPlugins(IServiceMaker)}
+    makers = {getplugin.tapname: getplugin for getplugin in getPlugins(IServiceMaker)}
     assert makers["kvd-when-leader"].options is Options
 
 

@@ -214,15 +214,15 @@ def test_addition_that_is_never_sent_raises_no_response(cluster, counter):
         result(adding)
 
 
-@pytest.mark.parametrize("answers", [True, False])
+@pytest.mark.parametrize("responses", [True, False])
 def test_outcome_is_unknown_when_writes_are_never_acknowledged(
-    cluster, counter, answers
+    cluster, counter, responses
 ):
     adding = counter.add()
     respond_to_read(cluster, "1 1 a")
     cluster.last.drop_connection()
     while cluster.clock.seconds() < 5 + 0.3 and is_pending(adding):
-        if cluster.last.method == "GET" and answers:
+        if cluster.last.method == "GET" and responses:
             respond_to_read(cluster, "1 1 a")
         elif cluster.last.method == "GET":
             cluster.last.refuse()

@@ -69,8 +69,8 @@ def accept_refresh(cluster, index=20):
     cluster.last.reply_with(200, event("compareAndSwap", index=index))
 
 
-def prev_index(asked):
-    return int(parse_qs(asked.body.decode())["prevIndex"][0])
+def prev_index(requested):
+    return int(parse_qs(requested.body.decode())["prevIndex"][0])
 
 
 def respond_to_owner_check(cluster, node):
@@ -216,12 +216,12 @@ def test_loss_is_detected_on_time_even_if_its_timer_was_set_late(
         return call_later(seconds, *call)
 
     monkeypatch.setattr(cluster.clock, "callLater", slow)
-    began = cluster.clock.seconds()
+    started = cluster.clock.seconds()
     held = acquired(cluster, lock)
     monkeypatch.undo()
-    cluster.clock.rightNow = began + 26.9
+    cluster.clock.rightNow = started + 26.9
     assert held.is_held
-    cluster.clock.rightNow = began + 27
+    cluster.clock.rightNow = started + 27
     assert not held.is_held
 
 
@@ -414,14 +414,14 @@ def test_canceled_when_lost_deferreds_are_not_retained(cluster, lock):
     first, second = held.when_lost(), held.when_lost()
     first.addCallback(lambda _: second.cancel())
     second.addErrback(lambda _: None)
-    asked = []
+    requested = []
     for _ in range(3):
-        heard = held.when_lost()
-        heard.addErrback(lambda _: None).cancel()
-        asked.append(weakref.ref(heard))
-    del heard
+        received = held.when_lost()
+        received.addErrback(lambda _: None).cancel()
+        requested.append(weakref.ref(received))
+    del received
     gc.collect()
-    assert [item() for item in asked] == [None] * 3
+    assert [item() for item in requested] == [None] * 3
     held.release()
     assert second.called
 

@@ -629,10 +629,10 @@ def test_directory_at_a_claim_key_does_not_cause_a_busy_loop(cluster, queue):
         respond_with_listing(cluster, items=[file("items/07", "0 0 p sweep", 7)])
         claims(cluster, "07", name)
         cluster.last.reply_with(412, error_body(105))
-    asked = len(cluster.requests)
+    requested = len(cluster.requests)
     assert cluster.last.method == "PUT"
     cluster.clock.advance(0.2)
-    assert len(cluster.requests) == asked + 1
+    assert len(cluster.requests) == requested + 1
     assert is_pending(queue)
 
 

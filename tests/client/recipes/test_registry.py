@@ -25,8 +25,8 @@ def registry(cluster):
 
 
 def value(session="s1", address="10.0.0.1:80", **metadata):
-    said = {"address": address, "metadata": metadata, "session": session}
-    return json.dumps(said, separators=(",", ":"))
+    output = {"address": address, "metadata": metadata, "session": session}
+    return json.dumps(output, separators=(",", ":"))
 
 
 def node(name, index, address=None, text=None, **more):
@@ -46,8 +46,8 @@ def respond_to_read(cluster, text=None, index=5):
 
 def respond_to_write(cluster, status=201, document=None, **fields):
     assert (cluster.last.method, cluster.last.target) == ("PUT", KEY)
-    said = {name: texts[0] for name, texts in parse_qs(form(cluster)).items()}
-    assert said == {"ttl": "30", **fields}
+    output = {name: texts[0] for name, texts in parse_qs(form(cluster)).items()}
+    assert output == {"ttl": "30", **fields}
     cluster.last.reply_with(status, document or event("create", KEY[8:]))
 
 
@@ -145,18 +145,18 @@ def test_stop_removes_the_key_even_if_its_deferred_is_canceled(cluster, registry
 
 def test_canceled_listener_deferreds_are_not_retained(cluster, registry):
     registration = registered(cluster, registry)
-    asked = []
+    requested = []
 
-    def listen(heard):
-        heard.addErrback(lambda _: None).cancel()
-        asked.append(weakref.ref(heard))
+    def listen(received):
+        received.addErrback(lambda _: None).cancel()
+        requested.append(weakref.ref(received))
 
     listen(registration.when_lost())
     cluster.clock.advance(10)
     cluster.last.reply_with(404, error_body(100))
     listen(registration.when_registered())
     gc.collect()
-    assert [item() for item in asked] == [None, None]
+    assert [item() for item in requested] == [None, None]
 
 
 def test_registration_retries_through_failures(cluster, registry):

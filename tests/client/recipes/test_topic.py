@@ -50,10 +50,10 @@ def messages(*offsets):
 
 
 def accept_creation(cluster, index, text):
-    asked = cluster.last
-    assert (asked.method, asked.target) == ("POST", PATH)
-    assert json.loads(parse_qs(asked.body.decode())["value"][0])["text"] == text
-    asked.reply_with(201, {"action": "create", "node": node(index, text)})
+    requested = cluster.last
+    assert (requested.method, requested.target) == ("POST", PATH)
+    assert json.loads(parse_qs(requested.body.decode())["value"][0])["text"] == text
+    requested.reply_with(201, {"action": "create", "node": node(index, text)})
 
 
 def respond_with_listing(cluster, *offsets, index=50, target=f"{PATH}?quorum=true"):
@@ -550,9 +550,9 @@ def test_done_saves_the_position_despite_failures(cluster, topic):
     position(cluster, "43")
     respond_to_save(cluster, value="50", prevValue="43")
     assert result(later) is None
-    asked = len(cluster.requests)
+    requested = len(cluster.requests)
     assert result(subscription.done(Message(47, ""))) is None
-    assert len(cluster.requests) == asked
+    assert len(cluster.requests) == requested
 
 
 @pytest.mark.parametrize("found", ["60", None, "x"])

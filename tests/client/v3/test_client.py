@@ -188,10 +188,10 @@ def test_canceling_a_put_cancels_its_http_request(gateway):
     assert not gateway.clock.getDelayedCalls()
 
 
-@pytest.mark.parametrize("trouble", ["drop_connection", "fails"])
-def test_only_idempotent_requests_are_resent(gateway, trouble):
+@pytest.mark.parametrize("problem", ["drop_connection", "fails"])
+def test_only_idempotent_requests_are_resent(gateway, problem):
     def lose():
-        if trouble == "fails":
+        if problem == "fails":
             gateway.refuse(503, 14, "etcdserver: request timed out")
         else:
             gateway.last.drop_connection()

@@ -26,18 +26,18 @@ def test_token_is_fetched_before_the_first_request(gateway):
 
 
 @pytest.mark.parametrize(
-    "refusal",
+    "rejection",
     [
         OLD_TOKEN,
         (400, 3, "etcdserver: user name is empty"),
         (400, 3, "etcdserver: revision of auth store is old"),
     ],
 )
-def test_rejected_token_is_renewed_once_for_all_waiting_requests(gateway, refusal):
+def test_rejected_token_is_renewed_once_for_all_waiting_requests(gateway, rejection):
     client = gateway.client(auth=USER)
     pending = [client.get("/a"), client.put("/b", "v")]
     gateway.respond(token="t.1")
-    status, code, text = refusal
+    status, code, text = rejection
     for request in gateway.requests[1:]:
         request.reply_with(status, {"error": text, "message": text, "code": code})
     assert gateway.methods[3:] == ["auth/authenticate"]
@@ -45,7 +45,7 @@ def test_rejected_token_is_renewed_once_for_all_waiting_requests(gateway, refusa
     assert gateway.methods[4:] == ["kv/range", "kv/txn"]
     assert tokens(gateway)[4:] == ["t.2", "t.2"]
     assert all(map(is_pending, pending))
-    gateway.refuse(*refusal)
+    gateway.refuse(*rejection)
     with pytest.raises(RequestRejected) as caught:
         result(pending[1])
     assert caught.value.message == text

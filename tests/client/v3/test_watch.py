@@ -83,9 +83,9 @@ def test_watch_without_a_revision_starts_at_the_current_one(gateway):
 def test_watch_options_select_filters_and_previous_values(gateway):
     client = gateway.client(namespace="/shop")
     change = client.watch("/k", after=4, previous=True, deletes=False).next()
-    asked = created(gateway)
-    assert (asked["key"], asked["filters"]) == (b64("/shop/k"), ["NODELETE"])
-    assert asked["prev_kv"]
+    requested = created(gateway)
+    assert (requested["key"], requested["filters"]) == (b64("/shop/k"), ["NODELETE"])
+    assert requested["prev_kv"]
     event = put("/shop/k", 5, prev_kv=kv("/shop/k", "old", 3))
     open_stream(gateway).send_chunk(line(5, event))
     (event,) = result(change).events
@@ -304,12 +304,12 @@ def test_closing_a_paused_watch_resumes_reading_to_disconnect(gateway):
 
 
 @pytest.mark.parametrize(
-    "piece", [b"<html>\n", b'{"result":{"events":[{}]}}\n', b"x" * 99]
+    "chunk", [b"<html>\n", b'{"result":{"events":[{}]}}\n', b"x" * 99]
 )
-def test_malformed_stream_raises_bad_response(gateway, piece):
+def test_malformed_stream_raises_bad_response(gateway, chunk):
     client = gateway.client(limits=Limits(body_bytes_max=90))
     change = client.watch(KEYS, after=4).next()
-    gateway.last.send_headers().send_chunk(piece)
+    gateway.last.send_headers().send_chunk(chunk)
     with pytest.raises(BadResponse):
         result(change)
 

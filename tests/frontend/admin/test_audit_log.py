@@ -42,7 +42,7 @@ def write(lines, what):
 
 
 def written(lines):
-    return [each["what"] for each in lines.take()]
+    return [item["what"] for item in lines.take()]
 
 
 def test_audit_line_stays_within_the_maximum_size(lines):
@@ -92,7 +92,7 @@ def test_hanging_disk_drops_audit_lines_without_blocking_requests(lines, log_lin
     for number in range(1, 20):
         write(lines, str(number))
     assert lines.log.lost == 13
-    assert [each.split()[0] for each in log_lines] == ["error"]
+    assert [log_line.split()[0] for log_line in log_lines] == ["error"]
     lines.worker.go_on()
     assert written(lines) == [str(number) for number in range(7)]
     assert log_lines[1].endswith("13 lines have been lost since startup")

@@ -32,8 +32,8 @@ class CheckHarness:
             self.order.append(name)
             return name
 
-        answer = self.checks.run(call, QueueKey(address, user))
-        return answer.addErrback(self._refused, name)
+        response = self.checks.run(call, QueueKey(address, user))
+        return response.addErrback(self._refused, name)
 
     def _refused(self, failure, name: str) -> None:
         failure.trap(Unavailable, CancelledError)
@@ -47,12 +47,12 @@ class CheckHarness:
 
 def test_checks_beyond_the_concurrency_limit_wait():
     harness = CheckHarness(running_max=2)
-    answers = [harness.submit(str(number), "a", "u") for number in range(5)]
+    responses = [harness.submit(str(number), "a", "u") for number in range(5)]
     assert len(harness.running) == 2
     assert len(harness.checks) == 3
     got = []
-    for answer in answers:
-        answer.addCallback(got.append)
+    for response in responses:
+        response.addCallback(got.append)
     harness.finish()
     assert got == harness.order == ["0", "1", "2", "3", "4"]
     assert len(harness.checks) == 0
@@ -202,8 +202,8 @@ def test_immediate_retry_of_an_evicted_check_cannot_exceed_the_limit():
 
     harness.submit("running", "z", "z")
     for number in range(3):
-        answer = harness.checks.run(str, QueueKey("a", f"u{number}"))
-        answer.addErrback(lambda _, name=f"flood{number}": again(name))
+        response = harness.checks.run(str, QueueKey("a", f"u{number}"))
+        response.addErrback(lambda _, name=f"flood{number}": again(name))
     harness.submit("good", "b", "bob")
     assert waiting == [3, 3]
     assert harness.refused == ["flood0 again"]

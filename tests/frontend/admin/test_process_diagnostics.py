@@ -23,17 +23,17 @@ def host(busyness=None, **others):
 def test_a_disk_is_stuck_when_one_job_takes_too_long():
     now = [0.0]
     busyness = WorkerLoad(lambda: now[0])
-    told = host(busyness)
-    said = []
+    notified = host(busyness)
+    output = []
 
     def job():
         for moment in (7.0, 7.1):
             now[0] = moment
-            said.append(told.disk_problem())
+            output.append(notified.disk_problem())
 
     busyness.run_timed(job)
-    assert said == ["", "a disk operation has been running for 7 s"]
-    assert told.disk_problem() == ""
+    assert output == ["", "a disk operation has been running for 7 s"]
+    assert notified.disk_problem() == ""
 
 
 def test_memory_stats_use_the_field_names_of_go_memstats():

@@ -36,7 +36,7 @@ def test_metrics_are_text_for_any_method(port, method):
 def counted(port):
     """Return the nonzero counts of received, failed and successful requests."""
     counts = port.site.counts
-    succeeded = {method: sum(each.counts) for method, each in counts.durations.items()}
+    succeeded = {method: sum(item.counts) for method, item in counts.durations.items()}
     return (
         {method: n for method, n in counts.received.items() if n},
         counts.failed,
@@ -246,7 +246,9 @@ def test_readiness_says_why_a_read_failed(port, read, logged_failures):
     client = port.connect().send("GET /readyz HTTP/1.1\r\nHost: k\r\n\r\n")
     failing.errback(ZeroDivisionError())
     assert read(client.output)[0].status == 500
-    assert [each.type for each in logged_failures] == [ZeroDivisionError]
+    assert [logged_failure.type for logged_failure in logged_failures] == [
+        ZeroDivisionError
+    ]
     logged_failures.clear()
 
 
@@ -328,9 +330,9 @@ def put(port, body: str):
 
 @pytest.mark.parametrize(("body", "level"), LEVELS)
 def test_put_changes_the_log_level(port, body, level):
-    said, end = put(port, body)
-    assert said.startswith(b"HTTP/1.1 204 No Content\r\n")
-    assert b"Content-" not in said
+    output, end = put(port, body)
+    assert output.startswith(b"HTTP/1.1 204 No Content\r\n")
+    assert b"Content-" not in output
     assert end == "open"
     assert port.diagnostics.levels == [level]
 

@@ -52,11 +52,11 @@ def test_offset_ranges_subtract_and_give_a_minimum_skew():
 
 
 def levels(**members):
-    return [each.level for each in check_clocks(members)]
+    return [check_clock.level for check_clock in check_clocks(members)]
 
 
 def messages(**members):
-    return " | ".join(each.message for each in check_clocks(members))
+    return " | ".join(check_clock.message for check_clock in check_clocks(members))
 
 
 def test_synchronized_clocks_are_reported_with_the_measurement_precision():

@@ -114,7 +114,7 @@ def test_file_system_type_is_found_from_the_mount_table(directory, kind):
     ],
 )
 def test_tmpfs_is_a_problem_and_nfs_or_low_space_is_a_warning(directory, free, levels):
-    assert [each.level for each in check_data_dir(directory, MOUNTS, free)] == levels
+    assert [item.level for item in check_data_dir(directory, MOUNTS, free)] == levels
 
 
 def fsyncs(*counts):

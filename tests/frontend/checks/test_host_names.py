@@ -30,7 +30,11 @@ def findings(*hosts):
 
 
 def bad(*hosts):
-    return [each.message for each in findings(*hosts) if each.level is Level.PROBLEM]
+    return [
+        finding.message
+        for finding in findings(*hosts)
+        if finding.level is Level.PROBLEM
+    ]
 
 
 def test_resolvable_host_names_pass_the_check():
@@ -51,17 +55,17 @@ def test_advertised_wildcard_address_is_a_problem():
 
 
 def test_loopback_address_is_fine_for_a_single_member():
-    assert [each.level for each in findings("localhost")] == [Level.OK]
+    assert [finding.level for finding in findings("localhost")] == [Level.OK]
 
 
 def test_loopback_addresses_on_all_members_are_a_warning():
-    levels = {each.level for each in findings("localhost", "127.0.0.1")}
+    levels = {finding.level for finding in findings("localhost", "127.0.0.1")}
     assert levels == {Level.OK, Level.WARNING}
 
 
 def test_loopback_address_on_only_some_members_is_a_problem():
-    (told,) = bad("localhost", "a.example")
-    assert told.startswith("m1: the advertised peer URL is a loopback address")
+    (notified,) = bad("localhost", "a.example")
+    assert notified.startswith("m1: the advertised peer URL is a loopback address")
 
 
 @pytest.mark.parametrize(

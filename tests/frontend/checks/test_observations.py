@@ -46,12 +46,15 @@ ANSWERS = {
 
 
 def observed(changes=None, without=()):
-    answers = {**ANSWERS, **{(URL, target): a for target, a in (changes or {}).items()}}
+    responses = {
+        **ANSWERS,
+        **{(URL, target): a for target, a in (changes or {}).items()},
+    }
     for target in without:
-        del answers[URL, target]
+        del responses[URL, target]
     who = make_member("m1")
     found = DiscoveredCluster([who], {who.member_id: URL}, {})
-    (seen,) = make_survey(answers).observe(found)
+    (seen,) = make_survey(responses).observe(found)
     return seen
 
 
@@ -94,7 +97,7 @@ def test_member_that_refuses_all_connections_is_unreachable():
 
 
 @pytest.mark.parametrize(
-    ("answer", "healthy"),
+    ("response", "healthy"),
     [
         (json_response({"health": "true"}), True),
         (json_response(b'{"health": "true"}'), True),
@@ -104,8 +107,8 @@ def test_member_that_refuses_all_connections_is_unreachable():
         (json_response([]), False),
     ],
 )
-def test_health_responses_of_all_etcd_versions_are_understood(answer, healthy):
-    assert observed({"/health": answer}).healthy is healthy
+def test_health_responses_of_all_etcd_versions_are_understood(response, healthy):
+    assert observed({"/health": response}).healthy is healthy
 
 
 @pytest.mark.parametrize("otherwise", [True, False])
@@ -149,9 +152,9 @@ def test_member_id_is_fetched_from_debug_vars():
         json_response({"raft.status": {"id": 5}}),
         json_response(b"", 500),
     ):
-        answers = {(URL, "/debug/vars"): other}
+        responses = {(URL, "/debug/vars"): other}
         with pytest.raises(InvalidResponse):
-            make_survey(answers)._fetch_member_id(URL)
+            make_survey(responses)._fetch_member_id(URL)
 
 
 @pytest.mark.parametrize(

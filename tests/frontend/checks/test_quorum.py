@@ -16,20 +16,20 @@ LEADER = healthy_observation("m1", state="leader")
 
 
 def levels(*observations):
-    return {(each.about, each.level) for each in check_quorum(observations)}
+    return {(item.about, item.level) for item in check_quorum(observations)}
 
 
 def messages_by_topic(*observations):
     return {
-        each.about: each.message
-        for each in check_quorum(observations)
-        if each.level is not Level.OK
+        item.about: item.message
+        for item in check_quorum(observations)
+        if item.level is not Level.OK
     }
 
 
 def problem_topics(*observations):
     return {
-        each.about for each in check_quorum(observations) if each.level is Level.PROBLEM
+        item.about for item in check_quorum(observations) if item.level is Level.PROBLEM
     }
 
 
@@ -37,8 +37,8 @@ def test_three_healthy_members_pass_all_checks():
     findings = list(
         check_quorum([LEADER, healthy_observation("m2"), healthy_observation("m3")])
     )
-    assert {each.level for each in findings} == {Level.OK}
-    assert {each.message for each in findings} == {
+    assert {finding.level for finding in findings} == {Level.OK}
+    assert {finding.message for finding in findings} == {
         "3 of 3 voting members are healthy",
         "m1 is the leader in term 3",
         "members report etcd version 3.4.23",
@@ -94,7 +94,7 @@ def test_quota_alarm_is_reported_once_and_does_not_affect_quorum():
 
 
 @pytest.mark.parametrize(
-    ("v2", "v3", "said"),
+    ("v2", "v3", "output"),
     [
         (0, 0, ""),
         (1, 1, ""),
@@ -117,7 +117,7 @@ def test_quota_alarm_is_reported_once_and_does_not_affect_quorum():
         ),
     ],
 )
-def test_authentication_on_only_one_api_is_reported_once(v2, v3, said):
+def test_authentication_on_only_one_api_is_reported_once(v2, v3, output):
     metrics = {
         f"kvd_authentication{{api={api}}}": on
         for api, on in (("v2", v2), ("v3", v3))
@@ -127,9 +127,9 @@ def test_authentication_on_only_one_api_is_reported_once(v2, v3, said):
         healthy_observation(name, metrics=metrics) for name in ("m1", "m2", "m3")
     ]
     found = [
-        each.message for each in check_quorum(observations) if each.about == "users"
+        item.message for item in check_quorum(observations) if item.about == "users"
     ]
-    assert found == ([said] if said else [])
+    assert found == ([output] if output else [])
 
 
 def test_unstarted_voter_counts_toward_the_quorum_size():
@@ -218,7 +218,7 @@ def test_unlisted_leader_is_shown_by_its_id():
             ]
         )
     )
-    assert "ff is the leader in term 3" in {each.message for each in found}
+    assert "ff is the leader in term 3" in {item.message for item in found}
 
 
 def test_endpoints_of_two_clusters_are_a_problem():

@@ -70,12 +70,12 @@ class GrpcPort(Port):
             **options,
         )
 
-    def _answer(self, caller: Caller, request: Any, answer: Any) -> Any:
+    def _answer(self, caller: Caller, request: Any, response: Any) -> Any:
         self.callers.append(caller)
         self.requests.append(request)
-        if isinstance(answer, Exception):
-            raise answer
-        return answer
+        if isinstance(response, Exception):
+            raise response
+        return response
 
     def _put(self, caller: Caller, request: pb.PutRequest) -> Any:
         return self._answer(caller, request, self.put_result)
@@ -119,16 +119,16 @@ class GrpcClient(Http2Client):
         return self.answers[stream_id]
 
 
-def grpc_status(answer: StreamResponse) -> tuple[int, str]:
+def grpc_status(response: StreamResponse) -> tuple[int, str]:
     """Return the gRPC status and message of a finished call."""
-    assert answer.ended
-    output = answer.trailers or answer.head
+    assert response.ended
+    output = response.trailers or response.head
     return int(output["grpc-status"]), output.get("grpc-message", "")
 
 
-def messages(answer: StreamResponse) -> list[bytes]:
+def messages(response: StreamResponse) -> list[bytes]:
     """Split a response body into its gRPC messages."""
-    body, found = answer.body, []
+    body, found = response.body, []
     while body:
         size = int.from_bytes(body[1:5])
         assert body[0] == 0

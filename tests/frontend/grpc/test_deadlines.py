@@ -54,8 +54,8 @@ def test_completed_calls_do_not_keep_waking_the_process():
     clock = Clock()
     deadlines = Deadlines(clock)
     for seconds in range(1, 10):
-        deadlines.add(answered := Call(clock), seconds)
-        deadlines.remove(answered)
+        deadlines.add(responded := Call(clock), seconds)
+        deadlines.remove(responded)
     deadlines.add(Call(clock), 20)
     advance_clock(clock, 1.5)
     assert [call.getTime() >= 20 for call in clock.calls] == [True]

@@ -89,12 +89,12 @@ def test_a_blocked_transport_gets_nothing_more():
 
 
 def test_error_in_a_chunked_response_resets_its_stream(logged_failures):
-    def pieces():
+    def chunks():
         yield b"x" * 1000
         raise RuntimeError("a bug")
 
     port = GrpcPort()
-    port.range_result = ChunkedMessage(LONG, pieces())
+    port.range_result = ChunkedMessage(LONG, chunks())
     client = client_with_large_windows(port)
     output = client.send(call(1, RANGE))
     assert output[-1].kind == frames.RST_STREAM

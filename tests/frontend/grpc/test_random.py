@@ -74,9 +74,9 @@ class RandomScenario:
         if is_busy:
             self.port.cost_seconds = ticking_clock(4)
 
-    def answer(self, _caller: object, _request: object, answer: object) -> object:
+    def answer(self, _caller: object, _request: object, response: object) -> object:
         if not self.waits:
-            return answer
+            return response
         self.waiting.append(Deferred(lambda _: None))
         return self.waiting[-1]
 
@@ -107,10 +107,10 @@ class RandomScenario:
         self.send(frame(frames.SETTINGS, 0, 0, content))
 
     def do_answer(self, succeeds: bool) -> None:
-        waiting = [each for each in self.waiting if not each.called]
+        waiting = [item for item in self.waiting if not item.called]
         if waiting and succeeds:
-            pieces = ChunkedMessage(100_000, iter([b"x" * 10_000] * 10))
-            waiting[0].callback(pieces if len(waiting) % 2 else b"x" * 70_000)
+            chunks = ChunkedMessage(100_000, iter([b"x" * 10_000] * 10))
+            waiting[0].callback(chunks if len(waiting) % 2 else b"x" * 70_000)
         elif waiting:
             waiting[0].errback(RequestRejected(COMPACTED))
 
@@ -160,7 +160,7 @@ def test_random_frame_sequences_leak_no_state(
     assert not site.connections
     assert not site.calls
     assert not site.deadlines
-    assert all(each.called for each in scenario.waiting)
+    assert all(item.called for item in scenario.waiting)
     for watch in scenario.port.watches:
         watch.outlet.send(b"unheard")
     layer = connection._layer

@@ -44,9 +44,9 @@ def test_request_with_too_many_fields_is_rejected_before_parsing(method, body):
 
 
 def test_huge_transaction_fails_with_too_many_ops():
-    with pytest.raises(RequestRejected) as refused:
+    with pytest.raises(RequestRejected) as rejected:
         RequestParser(TXN).parse(b"\x12\0" * (FIELDS_MAX + 1))
-    assert refused.value.rejection is TOO_MANY_OPS
+    assert rejected.value.rejection is TOO_MANY_OPS
 
 
 def test_large_requests_are_parsed():

@@ -172,9 +172,9 @@ def test_draining_port_ends_streams_and_sends_goaway(client, port):
     assert client.client.end == "open"
     body = frames.frame(frames.DATA, frames.END_STREAM, 3, bytes(5))
     client.client.send(headers(5) + body)
-    refused, *response = read_frames(client.client.output)
-    assert refused.stream_id == 5
-    assert int.from_bytes(refused.content) == frames.REFUSED_STREAM
+    rejected, *response = read_frames(client.client.output)
+    assert rejected.stream_id == 5
+    assert int.from_bytes(rejected.content) == frames.REFUSED_STREAM
     assert {item.stream_id for item in response} == {3}
     assert client.client.end == "closed"
 

@@ -127,9 +127,9 @@ def test_asynchronous_error_is_sent_as_grpc_status(client, port):
 def test_pending_response_behaves_like_a_deferred(client, port, end):
     pending = port.put_result = PendingResponse()
     response = client.call(PUT, pb.PutRequest(), ("grpc-timeout", "1S"))
-    answered, failed = pending.listener
+    responded, failed = pending.listener
     if end == "response":
-        answered(b"")
+        responded(b"")
     elif end == "error":
         failed(Failure(RequestRejected(COMPACTED)))
     elif end == "reset":
@@ -230,12 +230,12 @@ def test_waiting_lock_call_does_not_delay_shutdown():
 def test_chunked_response_is_generated_as_the_client_reads(port):
     made = []
 
-    def pieces():
+    def chunks():
         for number in range(100):
             made.append(number)
             yield b"x" * 10_000
 
-    port.range_result = ChunkedMessage(1_000_000, pieces())
+    port.range_result = ChunkedMessage(1_000_000, chunks())
     client = port.client(consumes=False)
     response = client.call(RANGE, pb.RangeRequest())
     client.settle()

@@ -104,13 +104,13 @@ def metrics_of(house):
 def call(house, method, **fields):
     body = json.dumps(
         {
-            name: base64.b64encode(each).decode() if isinstance(each, bytes) else each
-            for name, each in fields.items()
+            name: base64.b64encode(item).decode() if isinstance(item, bytes) else item
+            for name, item in fields.items()
         }
     ).encode()
     head = b"POST /v3/kv/%s HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n"
-    answer = house.fetch(head % (method, len(body)) + body)
-    assert answer.startswith(b"HTTP/1.1 200 "), answer
+    response = house.fetch(head % (method, len(body)) + body)
+    assert response.startswith(b"HTTP/1.1 200 "), response
 
 
 def test_every_shared_limit_is_exported_with_its_usage():
@@ -171,8 +171,8 @@ def test_grpc_calls_are_counted_by_method_and_status():
     client.h2.reset_stream(5, 8)
     client.iterate()
     page = {
-        (each.name, *each.labels): each.value
-        for each in call_samples(port.site.services.counts)
+        (item.name, *item.labels): item.value
+        for item in call_samples(port.site.services.counts)
     }
     put = ("unary", "etcdserverpb.KV", "Put")
     watch = ("bidi_stream", "etcdserverpb.Watch", "Watch")
@@ -184,4 +184,4 @@ def test_grpc_calls_are_counted_by_method_and_status():
     assert page["grpc_server_handled_total", *watch, "Canceled"] == 1
     assert page[("etcd_network_client_grpc_received_bytes_total",)] == 5
     names = {name for name, *_ in page}
-    assert names <= {each.name for each in ETCD}
+    assert names <= {item.name for item in ETCD}

@@ -108,22 +108,22 @@ def test_process_metrics_are_also_exported_under_etcd_names():
         family.name: family.samples[0].value
         for family in text_string_to_metric_families(exposition.page().decode())
     }
-    assert set(found) == {each.name.removesuffix("_total") for each in PROCESS}
+    assert set(found) == {item.name.removesuffix("_total") for item in PROCESS}
     assert found["os_fd_used"] == found["process_open_fds"] > 0
     assert found["os_fd_limit"] == found["process_max_fds"] > 0
 
 
 def test_metric_table_has_unique_and_well_formed_names():
     every = (*ETCD, *OWN, *PROCESS)
-    names = [each.name for each in every]
+    names = [item.name for item in every]
     assert len(set(names)) == len(names)
-    for each in every:
-        assert re.fullmatch("[a-z_]+", each.name)
+    for item in every:
+        assert re.fullmatch("[a-z_]+", item.name)
         # Otherwise prometheus_client would append the suffix itself.
-        assert each.kind != "counter" or each.name.endswith("_total")
-        assert not each.meaning.endswith(".")
-    assert all(each.name.startswith(("etcd_", "grpc_server_")) for each in ETCD)
-    assert all(each.name.startswith("kvd_") for each in OWN)
+        assert item.kind != "counter" or item.name.endswith("_total")
+        assert not item.meaning.endswith(".")
+    assert all(item.name.startswith(("etcd_", "grpc_server_")) for item in ETCD)
+    assert all(item.name.startswith("kvd_") for item in OWN)
 
 
 def test_values_returns_selected_metrics_by_name_and_labels():

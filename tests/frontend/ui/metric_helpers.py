@@ -88,8 +88,8 @@ class UiCluster:
         """Call a member's ``cluster`` endpoint and return the result."""
         texts = {name.rstrip("_"): str(value) for name, value in params.items()}
         page = self.pages[member_id]
-        asked = page.cluster(Query("v2", texts, None, None))
-        return self.world.result(Deferred.fromCoroutine(asked))
+        requested = page.cluster(Query("v2", texts, None, None))
+        return self.world.result(Deferred.fromCoroutine(requested))
 
 
 def metrics(node):
@@ -100,10 +100,10 @@ def metrics(node):
         ("kvd_disk_free_bytes", ()): float(node.disk_space.free_bytes or 0),
         ("kvd_watches", ()): 4.0,
     }
-    for each in status.raft.progress:
-        to = (("To", f"{each.member_id:x}"),)
+    for item in status.raft.progress:
+        to = (("To", f"{item.member_id:x}"),)
         trips = "etcd_network_peer_round_trip_time_seconds"
         found[f"{trips}_sum", to], found[f"{trips}_count", to] = 0.5, 1000.0
-        lag = status.raft.last_index - each.match
+        lag = status.raft.last_index - item.match
         found["kvd_follower_lag_entries", to] = float(lag)
     return found

@@ -20,12 +20,12 @@ def stores():
     return Stores()
 
 
-def recorded_changes(memory, root="v2", **asked):
+def recorded_changes(memory, root="v2", **requested):
     """Return the (index, path) of each recorded change, newest first."""
-    asked.setdefault("below", "/" if root == "v2" else "")
+    requested.setdefault("below", "/" if root == "v2" else "")
     return [
         (change[0], change[3])
-        for step in memory.iter_newest_first(root, **asked)
+        for step in memory.iter_newest_first(root, **requested)
         for change in step
     ]
 
@@ -106,7 +106,10 @@ def test_binary_and_large_values_are_reported_by_size_only(stores):
 def test_ttl_refresh_is_not_recorded_as_a_change(stores):
     stores.set("/a", "1")
     stores.apply_v2(Op.UPDATE, "/a", refresh=True)
-    assert [each["index"] for each in stores.memory.recent_changes("v2", "/a")] == [1]
+    assert [
+        recent_change["index"]
+        for recent_change in stores.memory.recent_changes("v2", "/a")
+    ] == [1]
     past = stores.memory.store_history("v2")
     assert past.index == 2
     assert past.rates.by_second(NOW_MS // 1000) == [(NOW_MS // 1000, 1)]
@@ -193,12 +196,12 @@ def test_random_history_queries_match_a_reference_model(seed):
     for _ in range(100):
         below = paths_of(random)
         after, before = sorted(random.choices(range(len(v2) + 9), k=2))
-        asked = {"before": before, "after": after}
+        requested = {"before": before, "after": after}
         for root, changes, path in (
             ("v2", v2, random.choice(["/", f"/{below}"])),
             ("v3", v3, random.choice(["", below, f"{below}/"])),
         ):
-            found = recorded_changes(stores.memory, root, below=path, **asked)
+            found = recorded_changes(stores.memory, root, below=path, **requested)
             assert found == reference_query(changes, root, path, before, after), path
 
 
@@ -278,9 +281,9 @@ def test_key_history_reports_when_the_key_last_changed(stores):
 
 def test_restoring_a_leader_snapshot_leaves_a_gap_in_the_history():
     stores, leader = Stores(), Stores()
-    for each in (stores, leader):
-        each.set("/a/1")
-        each.put(b"a")
+    for item in (stores, leader):
+        item.set("/a/1")
+        item.put(b"a")
     for number in range(1100):
         leader.set(f"/b/{number}")
         leader.put(b"b/%d" % number)

@@ -21,8 +21,8 @@ def texts(*reports, notes=()):
         timelines=build_timelines(dict.fromkeys(NAMES, False), known, led),
         notes=notes,
     )
-    assert found == sorted(found, key=lambda each: each.time)
-    return [each.text for each in found]
+    assert found == sorted(found, key=lambda item: item.time)
+    return [item.text for item in found]
 
 
 def test_election_events_name_the_leader_term_and_leaderless_gap():
@@ -67,8 +67,8 @@ def test_outage_and_recovery_of_a_member_produce_events():
 def test_concurrent_snapshots_are_merged_into_one_event():
     def wrote(*members, at):
         return [
-            IncidentRecord(ago(at - each), Incident.SNAPSHOT, each, 14_000_000)
-            for each in members
+            IncidentRecord(ago(at - member), Incident.SNAPSHOT, member, 14_000_000)
+            for member in members
         ]
 
     notes = [*wrote(1, 2, 3, at=900), *wrote(2, at=300), *wrote(1, 3, at=90)]
@@ -98,8 +98,8 @@ def test_lost_leadership_is_attributed_to_slow_fsync_or_loop_stall():
     def texts_with(*, sync_ms=3.0, loop_ms=1.0, at=60, names=NAMES):
         sample = [nan] * len(SampledMetric)
         sample[SampledMetric.SYNC_MS], sample[SampledMetric.LOOP_MS] = sync_ms, loop_ms
-        one = Samples(1, ago(at) // 1000, tuple((each,) for each in sample))
-        return [each.text for each in explain_lost_leadership(names, led, {1: one})]
+        one = Samples(1, ago(at) // 1000, tuple((item,) for item in sample))
+        return [item.text for item in explain_lost_leadership(names, led, {1: one})]
 
     assert texts_with() == []
     slow = ["etcd-1 lost leadership: an fsync took 1.9 s."]

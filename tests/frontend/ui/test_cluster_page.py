@@ -21,8 +21,8 @@ def states(result):
 
 
 def timeline_states(result, name):
-    (lane,) = (each for each in result["lanes"] if each["name"] == name)
-    return [each["what"] for each in lane["spans"]]
+    (lane,) = (item for item in result["lanes"] if item["name"] == name)
+    return [item["what"] for item in lane["spans"]]
 
 
 def verdict(result):
@@ -30,11 +30,11 @@ def verdict(result):
 
 
 def titles(result):
-    return [each["title"] for each in result["findings"]]
+    return [item["title"] for item in result["findings"]]
 
 
 def texts(result):
-    return [each["text"] for each in result["happened"]]
+    return [item["text"] for item in result["happened"]]
 
 
 def test_healthy_cluster_is_reported_by_every_member():
@@ -56,14 +56,14 @@ def test_healthy_cluster_is_reported_by_every_member():
         (follower,) = {1, 2, 3} - {leader, 2} or {3}
         assert (rows[follower]["round_trip_ms"], rows[follower]["behind"]) == (0.5, 0)
         series = result["series"]
-        assert sum(each or 0 for each in series["writes"]) * 10 >= 30
+        assert sum(sery or 0 for sery in series["writes"]) * 10 >= 30
         assert series["peaks"]["sync_ms"]["member"] == "m2"
         assert timeline_states(result, f"m{leader}")[-1] == "leads"
 
 
 def test_member_outage_and_recovery_appear_in_timeline_and_events():
     pages = UiCluster()
-    gone, one = (each.member_id for each in pages.world.followers)
+    gone, one = (item.member_id for item in pages.world.followers)
     pages.stop(gone)
     pages.write(50)
     pages.world.run(10)
@@ -80,13 +80,13 @@ def test_member_outage_and_recovery_appear_in_timeline_and_events():
     assert result["verdict"]["state"] == "well"
     assert timeline_states(result, f"m{gone}")[-3:] == ["follows", "silent", "follows"]
     assert f"m{gone} became unreachable." in texts(result)
-    assert any(each.startswith(f"m{gone} is reachable again") for each in texts(result))
+    assert any(item.startswith(f"m{gone} is reachable again") for item in texts(result))
 
 
 def test_lost_quorum_is_reported_with_recovery_advice():
     pages = UiCluster()
     leader = pages.world.leader.member_id
-    other, one = (each.member_id for each in pages.world.followers)
+    other, one = (follower.member_id for follower in pages.world.followers)
     before = pages.get_cluster_page(one)
     pages.stop(other)
     pages.stop(leader)
@@ -132,15 +132,15 @@ def test_member_of_an_older_release_has_an_unknown_timeline():
 
 def test_hanging_member_delays_the_cluster_page_by_two_seconds_at_most():
     pages = UiCluster()
-    hanging, one = (each.member_id for each in pages.world.followers)
+    hanging, one = (follower.member_id for follower in pages.world.followers)
     pages.world[hanging].node.register_peer_rpc("page-report", lambda _: Deferred())
-    began = pages.world.clock.seconds()
+    started = pages.world.clock.seconds()
     assert states(pages.get_cluster_page(one))[f"m{hanging}"] == "silent"
-    assert pages.world.clock.seconds() - began < 2.1
+    assert pages.world.clock.seconds() - started < 2.1
     pages.world.run(2)
-    began = pages.world.clock.seconds()
+    started = pages.world.clock.seconds()
     assert states(pages.get_cluster_page(one))[f"m{hanging}"] == "silent"
-    assert pages.world.clock.seconds() - began < 0.1
+    assert pages.world.clock.seconds() - started < 0.1
 
 
 def test_full_disk_appears_in_health_summary_and_events():
@@ -162,7 +162,7 @@ def test_peer_timestamps_are_corrected_for_clock_skew():
     peak = result["series"]["peaks"]["sync_ms"]
     assert (peak["member"], peak["value"]) == ("m2", 500)
     assert abs(result["now"] - peak["time"]) < 20_000
-    assert all(each["time"] <= result["now"] for each in result["happened"])
+    assert all(item["time"] <= result["now"] for item in result["happened"])
 
 
 @pytest.mark.parametrize(
@@ -182,14 +182,16 @@ def test_status_summary_polls_peers_only_every_five_seconds():
     pages = UiCluster()
     leader = pages.world.leader
     one = pages.world.followers[0].member_id
-    asked = []
-    ask = pages.world[one].link.call_member
-    pages.world[one].link.call_member = lambda *each: asked.append(each) or ask(*each)
+    requested = []
+    send_request = pages.world[one].link.call_member
+    pages.world[one].link.call_member = lambda *item: (
+        requested.append(item) or send_request(*item)
+    )
     page = pages.pages[one]
     for _ in range(12):
         brief = page.status_summary()
         pages.world.run(1)
-    assert len(asked) == 2 * 2  # two peers, polled twice
+    assert len(requested) == 2 * 2  # two peers, polled twice
     assert brief["leader"] == f"m{leader.member_id}"
     assert (brief["members"], brief["well"]) == (3, 3)
     assert brief["verdict"] == {
@@ -210,9 +212,9 @@ def test_events_after_returns_only_newer_cluster_events():
     assert page.events_after(last) == []
     pages.stop(leader.member_id)
     pages.world.run(4)
-    new = [each["text"] for each in page.events_after(last)]
+    new = [item["text"] for item in page.events_after(last)]
     assert f"m{leader.member_id} became unreachable." in new
-    assert any(" became leader in term " in each for each in new)
+    assert any(" became leader in term " in item for item in new)
 
 
 def test_unstarted_learner_does_not_count_toward_fault_tolerance():
@@ -245,10 +247,10 @@ def overview(*rows, leader=1, **known):
     return ClusterOverview(
         status=status,
         records=[
-            MemberRecord(each, f"m{each}", (), (f"http://10.0.0.{each}:1",), each == 3)
-            for each in reports
+            MemberRecord(item, f"m{item}", (), (f"http://10.0.0.{item}:1",), item == 3)
+            for item in reports
         ],
-        responses={each: SurveyResponse(row) for each, row in reports.items()},
+        responses={item: SurveyResponse(row) for item, row in reports.items()},
         before={},
         known={},
         now=NOW,
@@ -264,7 +266,7 @@ def test_member_table_shows_restoring_learner_and_lagging_states():
         report(applied=412_000),
     )
     first, second, third = seen.rows()
-    assert [each["state"] for each in (first, second, third)] == [
+    assert [item["state"] for item in (first, second, third)] == [
         "leads",
         "starts",
         "learns",

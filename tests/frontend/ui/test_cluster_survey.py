@@ -54,7 +54,7 @@ def test_peer_report_waits_for_the_deferred_metrics_imports():
     surveys.world.run(1)
     assert not looking.called
     imports.finish()
-    assert all(each.report for each in surveys.world.result(looking).values())
+    assert all(item.report for item in surveys.world.result(looking).values())
 
 
 def test_concurrent_polls_share_one_survey():
@@ -98,8 +98,8 @@ def test_invalid_sample_request_fails_with_peer_error(request_body):
         if isinstance(request_body, bytes)
         else json.dumps(request_body).encode()
     )
-    answer = surveys.world[1].node.call_peer(2, SAMPLES, body)
-    assert isinstance(surveys.world.result(answer), PeerError)
+    response = surveys.world[1].node.call_peer(2, SAMPLES, body)
+    assert isinstance(surveys.world.result(response), PeerError)
 
 
 def test_malformed_peer_report_is_treated_as_declined():

@@ -17,15 +17,15 @@ def outer():
 
 
 def get(outer, target, head=""):
-    said = outer.fetch(f"GET {target} HTTP/1.1\r\nHost: k\r\n{head}\r\n".encode())
-    (answer,) = parse_responses(said)
-    return answer
+    output = outer.fetch(f"GET {target} HTTP/1.1\r\nHost: k\r\n{head}\r\n".encode())
+    (response,) = parse_responses(output)
+    return response
 
 
 @pytest.mark.parametrize("target", ["", "/", "/ui"])
 def test_browser_redirect_keeps_the_path_prefix(outer, target):
-    answer = get(outer, f"/some/prefix{target}", "Accept: text/html\r\n")
-    assert (answer.status, answer["Location"]) == (302, "/some/prefix/ui/")
+    response = get(outer, f"/some/prefix{target}", "Accept: text/html\r\n")
+    assert (response.status, response["Location"]) == (302, "/some/prefix/ui/")
 
 
 def test_ui_files_and_api_work_under_a_path_prefix(outer):

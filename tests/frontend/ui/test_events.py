@@ -110,7 +110,7 @@ def test_at_most_eight_busiest_directories_are_listed(page):
 def test_events_include_large_values_that_fit_the_response_limit(page):
     for number in range(10):
         page.put_now(f"/a/{number}", "x" * (LONG_BYTES - 100))
-    sizes = {len(each["new"]) for each in page.api("events")["changes"]}
+    sizes = {len(item["new"]) for item in page.api("events")["changes"]}
     assert sizes == {LONG_BYTES - 100}
 
 
@@ -125,7 +125,7 @@ def test_v3_events_are_filtered_by_prefix(page):
     ]
     result = page.api("events", root="v3", below="")
     assert len(result["changes"]) == 4
-    assert {each["path"] for each in result["back"]} == {"", "a/", "/r/"}
+    assert {item["path"] for item in result["back"]} == {"", "a/", "/r/"}
 
 
 def test_events_include_only_keys_that_the_user_may_read(page):
@@ -139,8 +139,8 @@ def test_events_include_only_keys_that_the_user_may_read(page):
     result = page.api("events", **ann)
     assert event_paths(result) == ["/web/b", "/one", "/web/a"]
     assert result["rate"] == [[NOW_MS, 3]]
-    assert [each["path"] for each in result["busiest"]] == ["/web"]
-    assert [each["path"] for each in result["back"]] == ["/", "/web"]
+    assert [item["path"] for item in result["busiest"]] == ["/web"]
+    assert [item["path"] for item in result["back"]] == ["/", "/web"]
     assert page.request_api("events", below="/no", **ann).status == 403
     assert page.request_api("events", root="v3", **ann).status == 403
     root = {"headers": f"{basic_auth_header('root')}\r\n"}

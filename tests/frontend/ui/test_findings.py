@@ -10,7 +10,7 @@ from tests.frontend.ui.reports import report
 def test_expiring_certificate_in_a_member_report_produces_a_finding():
     expiring = {("kvd_certificate_days_left", (("file", "peer.pem"),)): 12.0}
     cluster = SimpleNamespace(
-        records=[MemberRecord(each, f"m{each}", (), ()) for each in (1, 2, 3)],
+        records=[MemberRecord(item, f"m{item}", (), ()) for item in (1, 2, 3)],
         reports={1: report(), 2: report(), 3: report(metrics=expiring)},
         declined=frozenset(),
         has_lost_majority=False,

@@ -11,8 +11,8 @@ DEEP = "a/" * 500_000
 
 
 def rows_of(page, name, **params):
-    said = page.request_api(name, **params)
-    assert len(said.body) < ANSWER_MAX
+    output = page.request_api(name, **params)
+    assert len(output.body) < ANSWER_MAX
     return page.api(name, **params)
 
 
@@ -20,8 +20,8 @@ def walk(page, **params):
     """Fetch every page of a listing. Return the names and the page count."""
     names, pages, after, more = [], 0, "", True
     while more:
-        told = rows_of(page, "children", after=after, **params)
-        more, rows = told["more"], told["children"]
+        notified = rows_of(page, "children", after=after, **params)
+        more, rows = notified["more"], notified["children"]
         names += [row["name"] for row in rows]
         after = names[-1] + ("/" if params["root"] == "v3" and rows[-1]["dir"] else "")
         pages += 1
@@ -43,9 +43,9 @@ def test_long_names_shorten_event_pages(page):
         page.put_now(f"/{number:03}{LONG}", "v")
     seen, before, more = [], 0, True
     while more:
-        told = rows_of(page, "events", before=before)
-        more = told["more"]
-        seen += [change["index"] for change in told["changes"]]
+        notified = rows_of(page, "events", before=before)
+        more = notified["more"]
+        seen += [change["index"] for change in notified["changes"]]
         before = seen[-1]
     assert seen == list(range(50, 0, -1))
 
@@ -58,18 +58,19 @@ def test_long_name_shortens_the_history_of_its_key(page):
 
 def test_download_file_name_is_truncated_and_keeps_its_extension(page):
     page.put_v3(f"{LONG}.pem", "v")
-    said = page.request_api("value", root="v3", path=f"{LONG}.pem")
+    output = page.request_api("value", root="v3", path=f"{LONG}.pem")
     assert (
-        said["Content-Disposition"] == f"attachment; filename*=UTF-8''{'%01' * 96}.pem"
+        output["Content-Disposition"]
+        == f"attachment; filename*=UTF-8''{'%01' * 96}.pem"
     )
 
 
 def test_long_names_reduce_the_number_of_search_results(page):
     for number in range(50):
         page.put_v3(f"{number:03}{LONG}", "v")
-    said = page.request_api("search", root="v3", for_="0")
-    assert len(said.body) < 2 * ANSWER_MAX
-    event, end = parse_events(said.body)[-1]
+    output = page.request_api("search", root="v3", for_="0")
+    assert len(output.body) < 2 * ANSWER_MAX
+    event, end = parse_events(output.body)[-1]
     assert (event, end["more"]) == ("end", True)
 
 

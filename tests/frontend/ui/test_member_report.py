@@ -53,8 +53,8 @@ def test_report_with_an_oversized_or_invalid_number_is_rejected(number):
 def test_non_finite_metric_values_in_a_report_are_dropped():
     document = encode_report(known()).replace(b"1.5", b"NaN")
     document = document.replace(b'"sync_ms":null', b'"sync_ms":-Infinity')
-    told = decode_report(document)
-    assert (told.metrics, told.sync_ms) == ({}, None)
+    notified = decode_report(document)
+    assert (notified.metrics, notified.sync_ms) == ({}, None)
 
 
 def test_report_times_are_shifted_by_the_clock_offset():

@@ -24,7 +24,7 @@ def sample(**known):
 
 def values(rings, figure, *, step=1, first, count):
     found = rings.read(SampleWindow(step, first, count)).column(figure)
-    return [None if isnan(each) else round(each, 3) for each in found]
+    return [None if isnan(item) else round(item, 3) for item in found]
 
 
 def test_seconds_without_a_sample_read_as_unknown():
@@ -98,13 +98,13 @@ def test_decoded_sample_chunks_concatenate_in_order():
     rings = MetricRings()
     for second in range(6):
         rings.add(NOON + second, sample(writes=second, loop_ms=0.5))
-    pieces = [
+    chunks = [
         decode_samples(
             rings.read(SampleWindow(1, first, 3)).encode(), SampleWindow(1, first, 3)
         )
         for first in (NOON, NOON + 3)
     ]
-    whole = concatenate_samples(pieces, first=NOON)
+    whole = concatenate_samples(chunks, first=NOON)
     assert whole.column(SampledMetric.WRITES) == [0, 1, 2, 3, 4, 5]
     assert whole.column(SampledMetric.LOOP_MS) == [0.5] * 6
 

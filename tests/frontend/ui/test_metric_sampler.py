@@ -50,8 +50,8 @@ class FakeSampledMember:
 
     def status(self):
         progress = [
-            SimpleNamespace(member_id=each, match=1000 - lag, state="replicate")
-            for each, lag in self.lags.items()
+            SimpleNamespace(member_id=item, match=1000 - lag, state="replicate")
+            for item, lag in self.lags.items()
         ]
         return SimpleNamespace(
             leader=self.leader,
@@ -79,8 +79,8 @@ class FakeSampledMember:
 
     def notes(self):
         return [
-            (each.incident.value, each.member_id, each.number)
-            for each in self.sampler.history.notes
+            (note.incident.value, note.member_id, note.number)
+            for note in self.sampler.history.notes
         ]
 
 
@@ -97,7 +97,7 @@ def test_sample_contains_writes_fsync_loop_lag_and_follower_lag(sampled):
     sampled.sync.observe(0.25)
     sampled.lag.observe(0.5)
     sampled.run()
-    assert [sampled.sample(each) for each in SampledMetric] == [34, 250, 500, 5, 3, 1]
+    assert [sampled.sample(item) for item in SampledMetric] == [34, 250, 500, 5, 3, 1]
 
 
 def test_write_rate_is_unknown_after_a_snapshot_lowers_the_index(sampled):
@@ -169,9 +169,9 @@ def test_leader_change_is_recorded_immediately(sampled):
     sampled.role, sampled.leader = Role.FOLLOWER, 2
     sampled.callbacks[0](2)
     (span,) = (
-        each
-        for each in sampled.sampler.history.spans
-        if each.member_id == 2 and each.term
+        item
+        for item in sampled.sampler.history.spans
+        if item.member_id == 2 and item.term
     )
     assert span.begin == NOON * 1000 + 1400
 

@@ -104,7 +104,7 @@ def test_ancestor_directory_does_not_reveal_its_history_as_a_key(guarded):
 def test_busiest_directories_include_only_fully_readable_ones(guarded):
     def busiest(user):
         reported = guarded.api("events", **as_user(user))["busiest"]
-        return {each["path"] for each in reported}
+        return {item["path"] for item in reported}
 
     assert busiest("root") == {"/", "/web", "/web/b", "/deep/er", "/sl"}
     assert busiest("ann") == {"/web", "/web/b"}
@@ -144,8 +144,8 @@ def test_wrong_password_in_the_web_ui_is_audited(tmp_path):
     enable_auth(page)
     assert page.request_api("me", **as_user("ann")).status == 200
     assert page.request_api("me", **as_user("ann:wrong")).status == 401
-    (refused,) = lines.take()
-    reported = [refused[name] for name in ("what", "name", "user", "result")]
+    (rejected,) = lines.take()
+    reported = [rejected[name] for name in ("what", "name", "user", "result")]
     assert reported == ["GET /ui/api/me", "ann", "", "refused"]
 
 
@@ -243,7 +243,7 @@ def test_v3_user_sees_only_keys_that_its_roles_may_read(users):
             assert response.status == 403
             assert b"bob does not have permission to read" in response.body
             assert b"of gone" not in response.body
-    paths = [each["path"] for each in users.api("events", **bob)["changes"]]
+    paths = [item["path"] for item in users.api("events", **bob)["changes"]]
     assert paths == ["b/x/1", "b/2", "a"]
     found = parse_events(users.request_api("search", for_="1", **bob).body)
     assert found == [
@@ -319,11 +319,11 @@ def test_one_login_authenticates_against_both_v2_and_v3_users(users):
     reported = {
         name: users.api("me", **as_user(name)) for name in ("ann", "bob", "root")
     }
-    assert [each["roots"] for each in reported.values()] == [
+    assert [item["roots"] for item in reported.values()] == [
         ["v2"],
         *[["v2", "v3"]] * 2,
     ]
-    assert [each["read"] for each in reported.values()] == [["/v2"], ["/one"], ["/*"]]
+    assert [item["read"] for item in reported.values()] == [["/v2"], ["/one"], ["/*"]]
     assert users.api("key", root="v3", path="a", **as_user("bob"))["value"] == "of a"
     assert users.request_api("key", path="/v2", **as_user("bob")).status == 403
 
@@ -374,9 +374,9 @@ paths = st.text("/a*", max_size=6)
 @given(st.lists(paths, max_size=4), paths)
 def test_ui_read_check_matches_v2_get_permissions(patterns, path):
     permissions = Permissions(tuple(patterns), None)
-    asked = {path, f"{path}/"} if path != "/" else {"", "/", "//"}
+    requested = {path, f"{path}/"} if path != "/" else {"", "/", "//"}
     allowed = any(
-        permissions.allow(each, write=False, recursive=False) for each in asked
+        permissions.allow(item, write=False, recursive=False) for item in requested
     )
     assert ReadableTree(permissions).can_read(path) == allowed
 
@@ -397,10 +397,10 @@ def test_client_certificate_authenticates_the_viewer(guarded):
 def test_password_change_revokes_an_authenticated_viewer(guarded):
     seen = []
 
-    def answer(query):
+    def response(query):
         seen.append(query.viewer)
 
-    with_endpoint(guarded, answer)
+    with_endpoint(guarded, response)
     guarded.api("events", **as_user("ann"))
     (viewer,) = seen
     assert viewer.readable_tree.can_read("/one")

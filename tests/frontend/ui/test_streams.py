@@ -47,17 +47,17 @@ class Tab:
 
     def read(self):
         """Return the (type, value, ID) of each event received since the last call."""
-        said = self.client.output
-        self.bytes += len(said)
-        if not self.began and said:
+        output = self.client.output
+        self.bytes += len(output)
+        if not self.began and output:
             self.began = True
-            head, _, said = said.partition(b"\r\n\r\n")
+            head, _, output = output.partition(b"\r\n\r\n")
             assert head.startswith(b"HTTP/1.1 200"), head
         body = b""
-        while said:
-            size, _, said = said.partition(b"\r\n")
-            body += said[: int(size, 16)]
-            said = said[int(size, 16) + 2 :]
+        while output:
+            size, _, output = output.partition(b"\r\n")
+            body += output[: int(size, 16)]
+            output = output[int(size, 16) + 2 :]
         found = []
         for message in body.decode().split("\n\n")[:-1]:
             fields = dict(line.split(": ", 1) for line in message.split("\n"))
@@ -111,7 +111,7 @@ def test_stream_sends_each_cluster_event_once(live):
     live.overview.notices.append({"time": NOW_MS + 5, "text": "b leads"})
     live.clock.advance(1)
     live.clock.advance(1)
-    assert [each for each in tab.read() if each[0] == "notice"] == [
+    assert [item for item in tab.read() if item[0] == "notice"] == [
         ("notice", {"time": NOW_MS + 5, "text": "b leads"}, None)
     ]
 
@@ -119,8 +119,8 @@ def test_stream_sends_each_cluster_event_once(live):
 def test_stream_delivers_changes_below_its_path_within_100_ms(live):
     tab, other, v3 = Tab(live, "below=/a"), Tab(live, "below=/b"), None
     v3 = Tab(live, "below=a/&root=v3")
-    for each in (tab, other, v3):
-        each.read()
+    for item in (tab, other, v3):
+        item.read()
     live.put_now("/a/1", "x")
     live.put_now("/a/1", "y")
     live.put_v3("a/1", "z")
@@ -128,12 +128,12 @@ def test_stream_delivers_changes_below_its_path_within_100_ms(live):
     ((kind, value, place),) = tab.read()
     assert (kind, place) == ("changes", "2")
     assert (value["index"], value["count"], value["missed"]) == (2, 2, 0)
-    assert [(each["index"], each["new"]) for each in value["changes"]] == [
+    assert [(item["index"], item["new"]) for item in value["changes"]] == [
         (2, "y"),
         (1, "x"),
     ]
     assert other.read() == []
-    assert [each["new"] for each in v3.changes()[0]["changes"]] == ["z"]
+    assert [item["new"] for item in v3.changes()[0]["changes"]] == ["z"]
 
 
 def test_high_change_rate_is_folded_into_few_messages(live):
@@ -235,8 +235,8 @@ def test_streams_with_the_same_scope_share_one_message(live):
     assert len(pages) == 5
     live.put_now("/a/1", "x")
     live.clock.advance(0.1)
-    said = {tab.client.output[-200:] for tab in tabs}
-    assert len(said) == 1
+    output = {tab.client.output[-200:] for tab in tabs}
+    assert len(output) == 1
 
 
 def test_slow_reader_receives_the_number_of_missed_changes(live):
@@ -305,7 +305,7 @@ def test_reconnecting_stream_resumes_after_its_last_index(live):
         live.clock.advance(0.5)
     tab = Tab(live, "below=/a&after=20")
     (value,) = tab.changes()
-    assert [each["index"] for each in value["changes"]] == list(range(30, 20, -1))
+    assert [item["index"] for item in value["changes"]] == list(range(30, 20, -1))
     assert (value["count"], value["missed"]) == (10, 0)
     live.put_now("/a/b", "x")
     live.clock.advance(0.1)

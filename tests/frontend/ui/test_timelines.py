@@ -15,8 +15,8 @@ def shown(members, reports):
     found = build_timelines(members, reports, merge_leaderships(reports.values()))
     return {
         member_id: [
-            (each.state.value, (NOW - each.begin) / 1000, (NOW - each.end) / 1000)
-            for each in lane
+            (item.state.value, (NOW - item.begin) / 1000, (NOW - item.end) / 1000)
+            for item in lane
         ]
         for member_id, lane in found.items()
     }

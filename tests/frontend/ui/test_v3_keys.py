@@ -99,8 +99,8 @@ def test_key_endpoint_describes_a_v3_key(tree):
 
 def key_history(result):
     return [
-        (each["index"], each.get("version"), each.get("old"), each.get("new"))
-        for each in result["changes"]
+        (item["index"], item.get("version"), item.get("old"), item.get("new"))
+        for item in result["changes"]
     ]
 
 
@@ -186,7 +186,7 @@ def test_nearest_directory_is_the_longest_existing_prefix(keys, path):
         page.put_v3(key, "v")
     response = page.request_api("key", root="v3", path=path)
     above = [path[:end] for end in range(len(path)) if path[:end].endswith("/")]
-    there = [each for each in above if any(key.startswith(each) for key in keys)]
+    there = [item for item in above if any(key.startswith(item) for key in keys)]
     if response.status == 404:
         assert json.loads(response.body)["nearest"] == max(there, key=len, default="")
 

@@ -169,9 +169,9 @@ def test_wrong_method_returns_405_with_allow_header(port):
 
 def test_auth_api_returns_500_until_the_cluster_has_a_version(port):
     port.cluster.version = ""
-    refusal = (500, "Not capable of accessing auth feature during rolling upgrades.")
+    rejection = (500, "Not capable of accessing auth feature during rolling upgrades.")
     for target in (USERS, f"{ROLES}/a", SWITCH):
-        assert message(request_as(port, "GET", target)) == refusal
+        assert message(request_as(port, "GET", target)) == rejection
 
 
 @pytest.mark.parametrize("rest", ["", "x", "usersx", "enable/", "enable/x"])

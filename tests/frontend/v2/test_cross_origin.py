@@ -61,13 +61,13 @@ def test_cors_header_is_sent_only_if_configured(headers):
         ("OPTIONS", "/v3/kv/range"),
         ("GET", "/metrics"),
     ]
-    for cors, told in ((Config().cors, None), (("*",), "*")):
+    for cors, notified in ((Config().cors, None), (("*",), "*")):
         port = GrpcPort(cors=cors)
         for method, target in reads:
             response = port.request(method, target, headers=headers)
             assert (response.status, response["Access-Control-Allow-Origin"]) == (
                 200,
-                told,
+                notified,
             )
 
 

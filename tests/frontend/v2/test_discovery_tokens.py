@@ -107,8 +107,8 @@ def test_paths_similar_to_new_are_not_found(port):
 
 def test_creating_a_token_requires_write_permission_for_its_keys(port):
     enable_auth(port)
-    refused = request_as(port, "GET", "/new", "ann")
-    assert (refused.status, json.loads(refused.body)["errorCode"]) == (401, 110)
+    rejected = request_as(port, "GET", "/new", "ann")
+    assert (rejected.status, json.loads(rejected.body)["errorCode"]) == (401, 110)
     assert request_as(port, "GET", "/new").status == 401  # the guest may read /open
     made = request_as(port, "GET", "/new", "root")
     assert made.status == 200

@@ -260,8 +260,8 @@ def test_form_with_over_1000_fields_is_rejected(port, where):
         validation_error(port, "PUT", **{"query": "", where: f"{fields}value=v"})
         is None
     )
-    refused = (210, "more than 1000 fields")
+    rejected = (210, "more than 1000 fields")
     assert (
         validation_error(port, "PUT", **{"query": "", where: f"{fields}&value=v"})
-        == refused
+        == rejected
     )

@@ -343,9 +343,9 @@ def test_concurrent_large_bodies_are_parsed_one_per_iteration(port):
             f"PUT /v2/auth/roles/r{number} HTTP/1.1\r\nHost: k\r\n"
             f"Content-Length: {len(body)}\r\n\r\n{body}"
         )
-    asked = [len(port.member.proposals)]
+    requested = [len(port.member.proposals)]
     while port.is_due:
         port.run_next_call()
-        asked.append(len(port.member.proposals))
-    assert max(after - before for before, after in pairwise(asked)) == 1
-    assert asked[-1] == len(clients)
+        requested.append(len(port.member.proposals))
+    assert max(after - before for before, after in pairwise(requested)) == 1
+    assert requested[-1] == len(clients)

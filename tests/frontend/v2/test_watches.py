@@ -19,21 +19,21 @@ def watch(query: str = "", path: str = "/a", version: str = "1.1") -> str:
 
 def chunks(data: bytes) -> tuple[list[bytes], bool]:
     """Return the chunks of a chunked body, and whether the body has ended."""
-    pieces = []
+    chunks = []
     while data:
         size, _, data = data.partition(b"\r\n")
         length = int(size, 16)
         if not length:
             assert data == b"\r\n"
-            return pieces, True
-        pieces.append(data[:length])
+            return chunks, True
+        chunks.append(data[:length])
         assert data[length : length + 2] == b"\r\n"
         data = data[length + 2 :]
-    return pieces, False
+    return chunks, False
 
 
 def values(data: bytes) -> list[str]:
-    return [json.loads(piece)["node"].get("value") for piece in chunks(data)[0]]
+    return [json.loads(chunk)["node"].get("value") for chunk in chunks(data)[0]]
 
 
 def test_watch_sends_headers_immediately_with_its_start_index(port, read):
@@ -53,8 +53,8 @@ def test_long_poll_ends_after_one_event_and_keeps_the_connection(port, read):
     assert client.output
     port.request("PUT", "/v2/keys/a", "value=1")
     before, _, after = client.output.partition(b"0\r\n\r\n")
-    pieces, _ = chunks(before)
-    assert pieces == [
+    parts, _ = chunks(before)
+    assert parts == [
         (
             b'{"action":"set","node":{"key":"/a","value":"1","modifiedIndex":1,'
             b'"createdIndex":1}}\n'
@@ -73,8 +73,8 @@ def test_a_stream_stays_open_with_a_chunk_for_each_event(port):
         port.request("PUT", f"/v2/keys/x/{value}", f"value={value}")
         assert values(client.output) == [value]
     port.request("DELETE", "/v2/keys/x/1")
-    pieces, ended = chunks(client.output)
-    assert b'"action":"delete"' in pieces[0]
+    parts, ended = chunks(client.output)
+    assert b'"action":"delete"' in parts[0]
     assert not ended
 
 
@@ -180,9 +180,9 @@ def test_slow_watcher_is_closed_without_blocking_others(make_port):
     assert values(quick.output) == [str(number) for number in range(20)]
     # The first event filled the transport, five waited, the seventh was too many.
     assert slow.end == "open"
-    pieces, ended = chunks(slow.output)
+    parts, ended = chunks(slow.output)
     assert ended
-    assert len(pieces) == 1
+    assert len(parts) == 1
     assert port.v2.stats.watchers == 1
     slow.wire.client_reads()
     assert slow.output == b""
@@ -303,8 +303,8 @@ def test_10k_watchers_hold_no_buffers_and_are_released(make_port):
     assert port.site._keys._watches.watcher_count == 0
     assert len(port.site.connections) == 5_000 + 50
     assert not port.site.deadlines
-    told = [client for client in clients if b'"value":"1"' in client.output]
-    assert len(told) == 5_000
+    notified = [client for client in clients if b'"value":"1"' in client.output]
+    assert len(notified) == 5_000
 
 
 # -- Events that are too large for one reactor iteration -------------------------------
@@ -325,8 +325,8 @@ def count_chunked_events() -> int:
 
 def event_values(data: bytes) -> tuple[list[str], bool]:
     """Return the values of the events in a chunked body, and whether it has ended."""
-    pieces, ended = chunks(data)
-    lines = b"".join(pieces).splitlines(keepends=True)
+    parts, ended = chunks(data)
+    lines = b"".join(parts).splitlines(keepends=True)
     assert all(line.endswith(b"}}\n") for line in lines)
     return [json.loads(line)["node"]["value"] for line in lines], ended
 
@@ -500,8 +500,8 @@ class UnblockedOutlet:
         self.pieces: list[bytes] = []
         self.ended = False
 
-    def send(self, piece: bytes) -> None:
-        self.pieces.append(piece)
+    def send(self, chunk: bytes) -> None:
+        self.pieces.append(chunk)
 
     def end(self, last: bytes = b"") -> None:
         self.pieces.append(last)

@@ -30,17 +30,17 @@ class FakeStore:
             "Lease/LeaseGrant": self._grant,
         }
         self.rpcs = {
-            service + name: Rpc(service + name, unary=self._make_handler(answer))
-            for name, answer in unary.items()
+            service + name: Rpc(service + name, unary=self._make_handler(response))
+            for name, response in unary.items()
         }
         watch = f"{service}Watch/Watch"
         self.rpcs[watch] = Rpc(watch, open_=self._open)
 
     def iterate(self):
         waiting, self.waiting = self.waiting, []
-        for answer, result in waiting:
-            if not answer.called:
-                answer.callback(result)
+        for response, result in waiting:
+            if not response.called:
+                response.callback(result)
 
     def delete(self, *keys):
         events = []
@@ -70,7 +70,7 @@ class FakeStore:
             watch.publish(events)
 
     def _make_handler(self, function):
-        def answer(caller, request):
+        def result(caller, request):
             self.callers.append(caller)
             response = function(request)
             response.header.revision = self.revision
@@ -80,7 +80,7 @@ class FakeStore:
             self.waiting.append((Deferred(), encoded))
             return self.waiting[-1][0]
 
-        return answer
+        return result
 
     def _range(self, request):
         if not request.key:

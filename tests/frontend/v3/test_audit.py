@@ -215,8 +215,8 @@ def test_immediately_rejected_put_by_v2_root_is_audited(audited):
         UnavailableReason.TOO_MANY_REQUESTS, may_take_effect=False
     )
     audited.fetch("kv/put", put("b"))
-    (refused,) = audited.lines.take()
-    assert (refused["key"], refused["user"], refused["result"]) == (
+    (rejected,) = audited.lines.take()
+    assert (rejected["key"], rejected["user"], rejected["result"]) == (
         "b",
         "root",
         "failed",
@@ -228,9 +228,9 @@ def test_membership_changes_are_audited_with_member_and_user(audited):
     audited.fetch("cluster/member/remove", {"ID": 0x1F})
     audited.headers = f"{basic_auth_header('root')}\r\n"
     audited.fetch("cluster/member/add", {"peerURLs": ["http://10.0.0.9:2380"]})
-    refused, added = audited.lines.take()
+    rejected, added = audited.lines.take()
     removal = {"id": "1f", "status": "PERMISSION_DENIED"}
-    assert refused == audit_line("Cluster/MemberRemove", "refused", **removal)
+    assert rejected == audit_line("Cluster/MemberRemove", "refused", **removal)
     urls = ["http://10.0.0.9:2380"]
     assert added == audit_line("Cluster/MemberAdd", user="root", peer_urls=urls)
 

@@ -109,9 +109,9 @@ def test_only_hasleader_calls_are_rejected_without_a_leader(availability):
         lambda caller: availability.rpcs[UNARY].unary(caller, b"a"),
         lambda caller: availability.rpcs[STREAM].open(caller, Outlet()),
     ):
-        with pytest.raises(RequestRejected) as refused:
+        with pytest.raises(RequestRejected) as rejected:
             call(REQUIRES_LEADER)
-        assert refused.value.rejection is NO_LEADER
+        assert rejected.value.rejection is NO_LEADER
         call(INDIFFERENT)
         call(Caller())
 
@@ -196,9 +196,9 @@ def test_learner_serves_only_status_and_snapshot(availability, path):
     if path in LEARNER_METHODS:
         assert call(restricted) == path.encode()
         return
-    with pytest.raises(RequestRejected) as refused:
+    with pytest.raises(RequestRejected) as rejected:
         call(restricted)
-    assert refused.value.rejection == NOT_SUPPORTED_FOR_LEARNER
+    assert rejected.value.rejection == NOT_SUPPORTED_FOR_LEARNER
 
 
 def test_learner_serves_serializable_ranges(availability):

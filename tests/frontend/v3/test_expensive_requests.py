@@ -221,10 +221,10 @@ def test_audit_examines_a_bounded_part_of_a_rejected_transaction(tmp_path, opera
     field = b"\x12%c%b" % (len(operation), operation)
     txn = TxnRequest.FromString(field * ((1 << 20) // len(field)))
 
-    def ask():
+    def send_request():
         with pytest.raises(RequestRejected):
             rpc.unary(Caller(), txn)
 
-    assert count_executed_lines(ask) < ITERATION_MAX_LINES / 10
-    (refused,) = lines.take()
-    assert (refused["result"], refused["more"]) == ("failed", True)
+    assert count_executed_lines(send_request) < ITERATION_MAX_LINES / 10
+    (rejected,) = lines.take()
+    assert (rejected["result"], rejected["more"]) == ("failed", True)

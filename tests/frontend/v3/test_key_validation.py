@@ -24,8 +24,8 @@ def validation_error(check, request, **more):
     """Return the error that a validator raises for a request, or None."""
     try:
         check(request, **more)
-    except RequestRejected as refused:
-        return refused.rejection
+    except RequestRejected as rejected:
+        return rejected.rejection
     return None
 
 

@@ -408,13 +408,13 @@ def send_expensive_txn(harness, monkeypatch):
     compare = pb.Compare(**EVERYTHING, target="VERSION", version=99)
     deletion = operation(delete_range=pb.DeleteRangeRequest(key=b"none"))
 
-    def ask(address, *others):
+    def send_request(address, *others):
         txn = pb.TxnRequest(compare=[compare, *others], success=[deletion])
         rpc = harness.rpcs["/etcdserverpb.KV/Txn"]
         with harness.client(address):
             return rpc.unary(Caller(), txn)
 
-    return ask
+    return send_request
 
 
 def test_other_writes_run_between_expensive_transactions(harness, send_expensive_txn):

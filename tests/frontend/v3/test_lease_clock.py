@@ -394,8 +394,8 @@ def test_lease_keeps_full_ttl_without_a_valid_transferred_deadline(how):
 
 def test_a_renewal_is_not_undone_by_a_late_deadline_from_the_former_leader():
     _, new = change_leader()
-    ask = new.call_peer
-    new.call_peer = lambda *request: deferLater(new.clock, 0.5, ask, *request)
+    send_request = new.call_peer
+    new.call_peer = lambda *request: deferLater(new.clock, 0.5, send_request, *request)
     new.run(0.2)
     assert renew(new, 7) == [60]
     new.run(1)
@@ -645,18 +645,18 @@ MANY = 300_000
 
 @pytest.mark.slow
 def test_many_leases_do_not_block_a_new_leaders_reactor():
-    def run(turn):
+    def run(iteration):
         member = start_member(leads=False)
         for lease_id in range(MANY):
             member.machine.lease_grant(_Grant(lease_id + 1))
-        turn(member.lead)
+        iteration(member.lead)
         for _ in range(1001):
-            turn(lambda: member.clock.advance(0.1))
+            iteration(lambda: member.clock.advance(0.1))
         assert member.times._unscheduled is None
         assert len(member.times._deadlines) == MANY
-        turn(lambda: member.lead(is_leader=False))
+        iteration(lambda: member.lead(is_leader=False))
         for _ in range(510):
-            turn(lambda: member.clock.advance(0.1))
+            iteration(lambda: member.clock.advance(0.1))
         assert member.times._freed == []
 
     assert longest_iteration_ms(run) < ITERATION_MAX_MS

@@ -85,9 +85,9 @@ class LeaseHarness:
 
     def call(self, method, request):
         """Call a method, and return its decoded response or its error."""
-        rpc, answer = self.begin(method, request)
+        rpc, result = self.begin(method, request)
         got = []
-        answer.addErrback(lambda failure: failure.value).addCallback(got.append)
+        result.addErrback(lambda failure: failure.value).addCallback(got.append)
         for _ in range(1000):
             if got:
                 break
@@ -194,17 +194,17 @@ def test_keep_alive_responses_are_in_order_with_the_full_ttl(service):
 
 
 def test_keep_alives_in_one_iteration_are_batched(service):
-    asked = []
-    ask = service.member.call_leader
+    requested = []
+    send_request = service.member.call_leader
     service.member.call_leader = lambda kind, body: (
-        asked.append(len(body) // 8) or ask(kind, body)
+        requested.append(len(body) // 8) or send_request(kind, body)
     )
     streams = [service.open()[0] for _ in range(5)]
     for number in range(1500):
         streams[number % 5].received(keep_alive_request(number + 1))
     service.member.clock.advance(0)
     service.member.clock.advance(0)
-    assert asked == [IDS_MAX, 500]
+    assert requested == [IDS_MAX, 500]
 
 
 def test_the_revision_in_the_header_is_from_before_the_renewal(service):
@@ -383,8 +383,8 @@ def test_leases_are_listed_in_deadline_order(service):
 def test_listing_a_leases_keys_requires_read_permission(service):
     service.grant(60, 7)
     service.rejection = rpc_errors.PERMISSION_DENIED
-    asked = LeaseTimeToLiveRequest(ID=7, keys=True)
-    assert service.call("LeaseTimeToLive", asked) is rpc_errors.PERMISSION_DENIED
+    requested = LeaseTimeToLiveRequest(ID=7, keys=True)
+    assert service.call("LeaseTimeToLive", requested) is rpc_errors.PERMISSION_DENIED
 
 
 def test_listing_leases_requires_read_permission_for_all_their_keys(service):
@@ -418,7 +418,7 @@ def test_renewal_queue_rejects_requests_when_full(service, monkeypatch):
     numbers.request(7).addErrback(lambda failure: errors.append(failure.value.reason))
     assert errors == [UnavailableReason.TOO_MANY_REQUESTS]
     service.member.clock.advance(0)
-    assert [answer.result for answer in responses] == [0, 0]
+    assert [response.result for response in responses] == [0, 0]
 
 
 def test_keep_alive_is_served_in_the_same_reactor_iteration(service):

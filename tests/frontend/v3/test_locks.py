@@ -227,8 +227,8 @@ def test_only_the_election_leader_can_proclaim(calls):
         calls.fetch("Proclaim", leader=leader, value=b"2").result.header.revision == 3
     )
     calls.store.delete(b"e/7")
-    refused = calls.fetch("Proclaim", leader=leader, value=b"3")
-    assert refused.rejection == ELECTION_NOT_LEADER
+    rejected = calls.fetch("Proclaim", leader=leader, value=b"3")
+    assert rejected.rejection == ELECTION_NOT_LEADER
     assert calls.fetch("Resign", leader=leader).result
     assert calls.fetch("Leader", name=b"e").rejection == ELECTION_NO_LEADER
 

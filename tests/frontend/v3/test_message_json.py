@@ -93,17 +93,17 @@ def test_chunked_rendering_matches_whole_rendering(sizes, cuts, count):
 def test_json_chunks_are_bounded_in_size():
     inner = pb.RangeResponse(kvs=[kv(b"a", b"x" * 200_000), kv(b"b", b"")])
     response = pb.TxnResponse(responses=[pb.ResponseOp(response_range=inner)] * 2)
-    pieces = list(response_json_chunks(pb.TxnResponse, response.SerializeToString()))
-    assert max(map(len, pieces)) < 70_000
-    assert json.loads(b"".join(pieces))["responses"][1]["response_range"]["kvs"][1] == {
+    chunks = list(response_json_chunks(pb.TxnResponse, response.SerializeToString()))
+    assert max(map(len, chunks)) < 70_000
+    assert json.loads(b"".join(chunks))["responses"][1]["response_range"]["kvs"][1] == {
         "key": "Yg==",
         "create_revision": "2",
         "mod_revision": "3",
         "version": "1",
     }
     text = pb.AuthenticateResponse(token="\x00" * 100_000)
-    pieces = list(
+    chunks = list(
         response_json_chunks(pb.AuthenticateResponse, text.SerializeToString())
     )
-    assert max(map(len, pieces)) < 70_000
-    assert json.loads(b"".join(pieces))["token"] == "\x00" * 100_000
+    assert max(map(len, chunks)) < 70_000
+    assert json.loads(b"".join(chunks))["token"] == "\x00" * 100_000

@@ -110,9 +110,9 @@ def test_all_chunks_show_one_revision_despite_concurrent_writes(harness):
     ],
 )
 def test_sorted_or_filtered_range_stream_is_rejected(harness, request_, rejection):
-    with pytest.raises(RequestRejected) as refused:
+    with pytest.raises(RequestRejected) as rejected:
         stream(harness, Outlet(), **request_)
-    assert refused.value.rejection == rejection
+    assert rejected.value.rejection == rejection
 
 
 @pytest.mark.parametrize("target", ["VERSION", "CREATE", "MOD", "VALUE"])

@@ -211,9 +211,9 @@ def test_concurrent_snapshots_are_limited(harness):
     for _ in range(9):  # a call without a request does not count
         harness.rpcs[SNAPSHOT].open(Caller(), Outlet())
     calls = [start_snapshot(harness)[1] for _ in range(maintenance.SNAPSHOTS_MAX)]
-    with pytest.raises(RequestRejected) as refused:
+    with pytest.raises(RequestRejected) as rejected:
         start_snapshot(harness)
-    assert refused.value.rejection == rpc_errors.TOO_MANY_REQUESTS
+    assert rejected.value.rejection == rpc_errors.TOO_MANY_REQUESTS
     calls[0].stop()
     calls[0].stop()
     finish_snapshot(harness, start_snapshot(harness)[0])

@@ -31,8 +31,8 @@ def test_watchers_without_an_id_are_assigned_consecutive_ids(harness):
     for _ in range(3):
         create = pb.WatchCreateRequest(key=b"a")
         call.received(pb.WatchRequest(create_request=create))
-    assert [told.watch_id for told in outlet.notified] == [0, 1, 2]
-    assert not any(told.canceled for told in outlet.notified)
+    assert [notified.watch_id for notified in outlet.notified] == [0, 1, 2]
+    assert not any(notified.canceled for notified in outlet.notified)
 
 
 def test_a_new_store_can_be_watched_from_its_first_revision(harness):

@@ -104,8 +104,8 @@ class WatchHarness:
         """Return ``(watch ID, summary)`` for each response since the last call."""
         self.iterate()
         outlet = outlet or self.outlet
-        told, outlet.notified = outlet.notified, []
-        return [(item.watch_id, summarize(item)) for item in told]
+        notified, outlet.notified = outlet.notified, []
+        return [(item.watch_id, summarize(item)) for item in notified]
 
 
 def summarize(response):
@@ -154,12 +154,12 @@ def test_consecutive_transactions_are_delivered_exactly_once(harness):
     harness.watch(b"a", b"\0")
     harness.watch(b"b")
     harness.take_responses()
-    heard = []
+    received = []
     for _ in range(3):
         harness.put(b"a", b"b")
-        heard += harness.take_responses()
+        received += harness.take_responses()
     events = {
-        watcher: " ".join(e for w, e in heard if w == watcher) for watcher in (0, 1)
+        watcher: " ".join(e for w, e in received if w == watcher) for watcher in (0, 1)
     }
     assert events == {0: "+a2 +b2 +a3 +b3 +a4 +b4", 1: "+b2 +b3 +b4"}
 
@@ -214,9 +214,9 @@ def test_progress_response_waits_for_a_blocked_client(harness):
     assert harness.take_responses() == []
     harness.outlet.blocked = False
     harness.call.resume()
-    heard = harness.take_responses()
+    received = harness.take_responses()
     harness.clock.advance(1)
-    assert heard + harness.take_responses() == [(0, "+a2"), (-1, "progress 2")]
+    assert received + harness.take_responses() == [(0, "+a2"), (-1, "progress 2")]
 
 
 def test_idle_watcher_gets_progress_notifications(harness):
@@ -287,8 +287,8 @@ def test_deletion_at_the_compacted_revision_is_delivered(harness):
     assert harness.take_responses() == [(0, "created"), (0, "-a3")]
 
 
-@pytest.mark.parametrize("told", [0, 2, 5])
-def test_snapshot_restore_neither_repeats_nor_skips_events(harness, told):
+@pytest.mark.parametrize("notified", [0, 2, 5])
+def test_snapshot_restore_neither_repeats_nor_skips_events(harness, notified):
     """This member has delivered some changes, and receives the rest in a snapshot."""
     other = WatchHarness()
     harness.watch(b"a", b"\0")
@@ -297,7 +297,7 @@ def test_snapshot_restore_neither_repeats_nor_skips_events(harness, told):
     events = []
     for number in range(5):
         other.put(b"a", b"b")
-        if number < told:
+        if number < notified:
             harness.put(b"a", b"b")
             events += harness.take_responses()
     section = other.v3.snapshot()
@@ -307,11 +307,11 @@ def test_snapshot_restore_neither_repeats_nor_skips_events(harness, told):
     events += harness.take_responses()
     harness.put(b"a")
     events += harness.take_responses()
-    heard = {
+    received = {
         watcher: " ".join(e for w, e in events if w == watcher) for watcher in (0, 1)
     }
-    assert heard[0] == "+a2 +b2 +a3 +b3 +a4 +b4 +a5 +b5 +a6 +b6 +a7"
-    assert heard[1] == "+a6 +a7"
+    assert received[0] == "+a2 +b2 +a3 +b3 +a4 +b4 +a5 +b5 +a6 +b6 +a7"
+    assert received[1] == "+a6 +a7"
 
 
 def test_compacted_snapshot_cancels_watchers_that_missed_events(
@@ -482,13 +482,13 @@ def test_large_prev_kv_values_are_sent_in_valid_chunks(harness):
     responses = messages[-2:]
     assert all(isinstance(item, ChunkedMessage) for item in responses)
     for response in responses:
-        pieces = list(response.chunks)
-        assert sum(map(len, pieces)) == response.size
-        assert max(map(len, pieces)) < 301_000
-        whole = pb.WatchResponse.FromString(b"".join(pieces))
+        chunks = list(response.chunks)
+        assert sum(map(len, chunks)) == response.size
+        assert max(map(len, chunks)) < 301_000
+        whole = pb.WatchResponse.FromString(b"".join(chunks))
         assert [event.prev_kv.value for event in whole.events] == [value, value]
-        for piece in pieces:
-            pb.WatchResponse.FromString(piece)
+        for chunk in chunks:
+            pb.WatchResponse.FromString(chunk)
 
 
 def test_large_records_are_shared_between_watchers(harness):
@@ -506,12 +506,12 @@ def test_large_records_are_shared_between_watchers(harness):
         harness.iterate()
         waiting, _ = tracemalloc.get_traced_memory()
         being_sent = [[next(item.chunks), next(item.chunks)] for item in sent]
-        begun, _ = tracemalloc.get_traced_memory()
+        started, _ = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
     assert len(being_sent) == 20
     assert waiting < 300_000
-    assert begun < 2 * 300_000
+    assert started < 2 * 300_000
 
 
 def test_single_large_event_is_never_fragmented(harness):
@@ -532,9 +532,9 @@ def test_later_responses_wait_for_a_large_revision_to_be_encoded(harness):
         pass
     harness.request_progress()
     assert harness.outlet.notified == []
-    heard = harness.take_responses()
+    received = harness.take_responses()
     harness.clock.advance(PROGRESS_SECONDS)
-    assert heard + harness.take_responses() == [
+    assert received + harness.take_responses() == [
         (0, "+a2 +b2 +c2"),
         (0, "+a3"),
         (-1, "progress 3"),
@@ -816,13 +816,13 @@ def test_progress_notifications_are_sent_in_batches(harness, checks, monkeypatch
         harness.watch(progress_notify=True)
     harness.take_responses()
     harness.clock.advance(590)
-    told = []
+    notified = []
     call_later = harness.clock.callLater
 
     def count(*call):
-        told.append(len(harness.outlet.notified))
+        notified.append(len(harness.outlet.notified))
         return call_later(*call)
 
     monkeypatch.setattr(harness.clock, "callLater", count)
     harness.clock.advance(60)
-    assert told == [2, 4, 5]
+    assert notified == [2, 4, 5]

@@ -142,7 +142,7 @@ def check_counter(record: RunLog, of: str, final: int) -> list[str]:
     problems = []
     if not added <= final <= added + unsure:
         problems.append(f"{of}: {final} after {added} additions and {unsure} doubts")
-    told: dict[int, str] = {}
+    notified: dict[int, str] = {}
     greatest = 0
     least: dict[str, int] = {}
     for note in record.of("adding", "added", of=of):
@@ -150,14 +150,14 @@ def check_counter(record: RunLog, of: str, final: int) -> list[str]:
             least[note.who] = greatest
         elif "number" in note.facts:
             number = note["number"]
-            if number in told:
-                problems.append(f"{of}: {number} for {note.who} and {told[number]}")
+            if number in notified:
+                problems.append(f"{of}: {number} for {note.who} and {notified[number]}")
             if not least[note.who] < number <= final:
                 problems.append(
                     f"{of}: {number} for {note.who} after {least[note.who]},"
                     f" {final} at the end"
                 )
-            told[number] = note.who
+            notified[number] = note.who
             greatest = max(greatest, number)
     return problems
 

@@ -131,8 +131,8 @@ class FaultInjectionRun:
             time.sleep(0.2)
 
     def _all_started(self, record: RunLog) -> bool:
-        began = {note.who for note in record.of("begun")}
-        return all(worker.who in began for worker in self._workers)
+        started = {note.who for note in record.of("begun")}
+        return all(worker.who in started for worker in self._workers)
 
     @staticmethod
     def _log_tail(record: RunLog) -> str:

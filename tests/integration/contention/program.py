@@ -43,16 +43,16 @@ class LossyHttpClient:
     :param share: the fraction of write responses to drop.
     """
 
-    def __init__(self, http, chance: random.Random, share: float) -> None:
+    def __init__(self, http, rng: random.Random, share: float) -> None:
         self._http = http
-        self._random = chance
+        self._random = rng
         self._share = share
 
     def request(self, method: str, url: str, **options: object) -> Deferred:
-        asked = self._http.request(method, url, **options)
+        requested = self._http.request(method, url, **options)
         if method != "GET" and self._random.random() < self._share:
-            asked.addCallback(self._lose)
-        return asked
+            requested.addCallback(self._lose)
+        return requested
 
     @staticmethod
     def _lose(response: IResponse) -> None:
@@ -76,11 +76,11 @@ class RoleContext:
     """
 
     def __init__(
-        self, client: Client, book: WorkerLog, settings: dict, role: str
+        self, client: Client, history: WorkerLog, settings: dict, role: str
     ) -> None:
         self.client = client
         self.reactor = reactor
-        self.note = book.note
+        self.note = history.note
         self.who = settings["who"]
         self.name = self.who.partition(".")[0]
         self.peers = settings["peers"]
@@ -141,8 +141,8 @@ async def run_role(name: str, work: RoleContext) -> None:
 class StallDetector:
     """Logs when the process was suspended, and exits if the parent process dies."""
 
-    def __init__(self, book: WorkerLog) -> None:
-        self._book = book
+    def __init__(self, history: WorkerLog) -> None:
+        self._book = history
         self._parent = os.getppid()
         self._last = time.monotonic()
         self._stalled = False
@@ -160,13 +160,13 @@ class StallDetector:
 
 
 def main(settings: dict) -> None:
-    book = WorkerLog(Path(settings["folder"]), settings["who"])
+    history = WorkerLog(Path(settings["folder"]), settings["who"])
     client = Client(reactor, settings["urls"], limits=LIMITS)
-    chance = random.Random(f"{settings['seed']} {settings['who']} answers")
+    rng = random.Random(f"{settings['seed']} {settings['who']} answers")
     client._wire._http = LossyHttpClient(
-        client._wire._http, chance, settings["lost_share"]
+        client._wire._http, rng, settings["lost_share"]
     )
-    works = [RoleContext(client, book, settings, role) for role in settings["roles"]]
+    works = [RoleContext(client, history, settings, role) for role in settings["roles"]]
     ended = []
 
     def end(*_: object) -> None:
@@ -176,18 +176,18 @@ def main(settings: dict) -> None:
                 reactor.callFromThread(work.end)
 
     async def live() -> None:
-        book.note("begun")
+        history.note("begun")
         await gatherResults(
             Deferred.fromCoroutine(run_role(role, work))
             for role, work in zip(settings["roles"], works, strict=True)
         )
         await client.close()
-        book.note("ended")
+        history.note("ended")
         reactor.stop()
 
     signal.signal(signal.SIGTERM, end)
     reactor.callWhenRunning(lambda: Deferred.fromCoroutine(live()))
-    LoopingCall(StallDetector(book).beat).start(PULSE_SECONDS)
+    LoopingCall(StallDetector(history).beat).start(PULSE_SECONDS)
     reactor.run(installSignalHandlers=False)
 
 

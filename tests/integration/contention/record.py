@@ -108,27 +108,27 @@ class RunLog:
         until it has processed them all.
         """
         stalls: list[Stall] = []
-        begun: float | None = None
+        started: float | None = None
         for note in self.of("stalled", "awake"):
             if note.who == who and note.what == "stalled":
-                begun = note["since"] if begun is None else begun
-            elif note.who == who and begun is not None:
-                stalls.append(Stall(begun, note.at))
-                begun = None
-        if begun is not None:
-            stalls.append(Stall(begun, self.end_of(who)))
+                started = note["since"] if started is None else started
+            elif note.who == who and started is not None:
+                stalls.append(Stall(started, note.at))
+                started = None
+        if started is not None:
+            stalls.append(Stall(started, self.end_of(who)))
         return stalls
 
-    def awake(self, who: str, begun: float, over: float) -> float:
+    def awake(self, who: str, started: float, over: float) -> float:
         """Return how many seconds of an interval a process was not suspended."""
         asleep = 0.0
-        reached = begun
-        for stall in sorted(self.stalls_of(who), key=lambda each: each.begun):
+        reached = started
+        for stall in sorted(self.stalls_of(who), key=lambda item: item.begun):
             first, last = max(stall.begun, reached), min(stall.over, over)
             if last > first:
                 asleep += last - first
                 reached = last
-        return max(0.0, over - begun - asleep)
+        return max(0.0, over - started - asleep)
 
     def broken(self) -> list[str]:
         """Return a message for each role that failed with an unexpected exception."""

@@ -238,15 +238,15 @@ def check_durable_subscription(record: RunLog, of: str, name: str) -> list[str]:
             problems.append(f"{of}: {name} skips from {finishing} to {note['after']}")
         elif finished is not None and note["after"] < finished:
             problems.append(f"{of}: {name} goes back from {finished} in {note}")
-    heard = list(subscriptions(record, of, name))
-    offsets = {offset for item in heard for offset in item.offsets}
-    if heard:
-        reached = max(item.reached for item in heard)
-        begun = min(item.after for item in heard)
+    received = list(subscriptions(record, of, name))
+    offsets = {offset for item in received for offset in item.offsets}
+    if received:
+        reached = max(item.reached for item in received)
+        started = min(item.after for item in received)
         problems += [
             f"{of}: {name} never heard {offset}"
             for offset in published_messages(record, of)
-            if begun < offset <= reached and offset not in offsets
+            if started < offset <= reached and offset not in offsets
         ]
     return problems
 

@@ -157,8 +157,8 @@ async def log_subscription(
         missed.
     """
     try:
-        begun = await work.wait_or_stop(subscription.start())
-        work.note("listens", of=of, after=begun, by="")
+        started = await work.wait_or_stop(subscription.start())
+        work.note("listens", of=of, after=started, by="")
         while True:
             log_item(work, of, await work.wait_or_stop(subscription.next()), by="")
             if work.random.random() < dozes and not work.calm:
@@ -194,8 +194,8 @@ async def consume(work: RoleContext) -> None:
     while True:
         subscription = topic.durable(work.name)
         try:
-            begun = await work.wait_or_stop(subscription.start())
-            work.note("listens", of=KEPT, after=begun, by=work.name)
+            started = await work.wait_or_stop(subscription.start())
+            work.note("listens", of=KEPT, after=started, by=work.name)
             for _ in range(BEFORE_RESUMING):
                 item = await work.wait_or_stop(subscription.next())
                 log_item(work, KEPT, item, by=work.name)
@@ -250,11 +250,11 @@ async def configure(work: RoleContext) -> None:
         async def send(path: str = path, value: str | None = value) -> Response:
             if value is None:
                 return await work.wait_or_stop(work.client.delete(path))
-            said = f"{work.who} {value}"
-            return await work.wait_or_stop(work.client.set(path, said))
+            output = f"{work.who} {value}"
+            return await work.wait_or_stop(work.client.set(path, output))
 
-        said = None if value is None else f"{work.who} {value}"
-        if await write(work, key, said, send) and calm:
+        output = None if value is None else f"{work.who} {value}"
+        if await write(work, key, output, send) and calm:
             left.discard(name)
         await work.pause(0.05, 0.15)
     work.note("configured")

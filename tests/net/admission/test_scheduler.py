@@ -140,17 +140,17 @@ def test_failing_task_is_logged_and_the_others_still_run(member, logged_failures
 
 
 def test_has_time_is_false_after_the_quantum_except_for_short_texts(member):
-    answers = []
+    responses = []
 
     def work():
-        answers.append(member.scheduler.has_time(STEP_BYTES + 1))
-        answers.append(member.scheduler.has_time())
+        responses.append(member.scheduler.has_time(STEP_BYTES + 1))
+        responses.append(member.scheduler.has_time())
         member.cost += QUANTUM_SECONDS
-        answers.append(member.scheduler.has_time())
-        answers.append(member.scheduler.has_time(SHORT_BYTES))
+        responses.append(member.scheduler.has_time())
+        responses.append(member.scheduler.has_time(SHORT_BYTES))
 
     member.scheduler.start(member.flow("10.0.0.1"), work)
-    assert answers == [False, True, False, True]
+    assert responses == [False, True, False, True]
 
 
 def test_work_outside_any_flow_gets_one_quantum_per_iteration(member):

@@ -119,8 +119,8 @@ def test_mounted_route_gets_the_sites_own_request(example, host):
 
     outer = MountedMember()
     outer.web.requestFactory = SiteRequest
-    said = outer.request_site("GET", "/echo/a", f"Host: {host}\r\n")
-    assert said.startswith(b"HTTP/1.1 200 ")
+    output = outer.request_site("GET", "/echo/a", f"Host: {host}\r\n")
+    assert output.startswith(b"HTTP/1.1 200 ")
     (request,) = example.requests
     assert isinstance(request, SiteRequest)
     assert request.getHeader("Host") == host

@@ -26,8 +26,8 @@ class Client:
     def write_headers(self, status, headers, cors):
         self._note("head", status)
 
-    def write_chunk(self, piece):
-        self._note("piece", piece.count(b"action"))
+    def write_chunk(self, chunk):
+        self._note("piece", chunk.count(b"action"))
 
     def finish(self):
         self._note("end")

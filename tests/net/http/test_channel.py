@@ -109,11 +109,11 @@ def test_long_request_line_is_accepted_up_to_the_limit(make_port, read):
     """etcd, in contrast, drops a connection whose first line is this long."""
     port = make_port(request_line_bytes_max=10_000)
     fits = "x" * (10_000 - len("GET /version? HTTP/1.1"))
-    said, end = port.fetch(get(f"/version?{fits}"))
-    assert read(said)[0].status == 200
+    output, end = port.fetch(get(f"/version?{fits}"))
+    assert read(output)[0].status == 200
     assert end == "open"
-    said, end = port.fetch(get(f"/version?{fits}x"))
-    assert said.startswith(b"HTTP/1.1 431 ")
+    output, end = port.fetch(get(f"/version?{fits}x"))
+    assert output.startswith(b"HTTP/1.1 431 ")
     assert end == "half"
 
 
@@ -121,18 +121,18 @@ def test_long_request_line_is_accepted_up_to_the_limit(make_port, read):
 def test_headers_over_the_size_limit_get_431(make_port, read, complete):
     port = make_port(header_bytes_max=5_000)
     fits = 5_000 - len(get("/version", "A: \r\n")) + 2 + 2
-    said, _ = port.fetch(get("/version", f"A: {'x' * fits}\r\n"))
-    assert read(said)[0].status == 200
+    output, _ = port.fetch(get("/version", f"A: {'x' * fits}\r\n"))
+    assert read(output)[0].status == 200
     data = get("/version", f"A: {'x' * (fits + 1)}\r\n")
-    said, end = port.fetch(data if complete else data[:-2])
-    assert said.startswith(b"HTTP/1.1 431 Request Header Fields Too Large\r\n")
+    output, end = port.fetch(data if complete else data[:-2])
+    assert output.startswith(b"HTTP/1.1 431 Request Header Fields Too Large\r\n")
     assert end == "half"
 
 
 def test_unterminated_request_line_gets_431(make_port):
     port = make_port(request_line_bytes_max=5_000)
-    said, _ = port.fetch("x" * 5_001)
-    assert said.startswith(b"HTTP/1.1 431 ")
+    output, _ = port.fetch("x" * 5_001)
+    assert output.startswith(b"HTTP/1.1 431 ")
 
 
 def test_too_many_header_fields_get_431(make_port, read):

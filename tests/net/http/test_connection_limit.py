@@ -74,16 +74,16 @@ def test_evicted_connection_still_gets_its_pending_response(make_port):
     assert ends(clients) == ["closed", "open"]
 
 
-@pytest.mark.parametrize("begun", [PUT, GET[:20]])
-def test_incomplete_requests_cannot_hold_all_connection_slots(make_port, begun):
+@pytest.mark.parametrize("started", [PUT, GET[:20]])
+def test_incomplete_requests_cannot_hold_all_connection_slots(make_port, started):
     port = make_port(connections_max=3)
-    clients = [port.connect("a").send(begun) for _ in range(2)]
+    clients = [port.connect("a").send(started) for _ in range(2)]
     idle = port.connect("a")
     assert port.connect("b").end == "open"
     assert ends([*clients, idle]) == ["open", "open", "closed"]
     idle.lose()
     port = make_port(connections_max=3)
-    clients = [port.connect("a").send(begun) for _ in range(3)]
+    clients = [port.connect("a").send(started) for _ in range(3)]
     assert port.connect("b").end == "open"
     assert ends(clients) == ["closed", "open", "open"]
 

@@ -21,15 +21,15 @@ def longest_request_iteration_ms(
 ) -> float:
     """Return the longest reactor iteration, in ms, while a port serves this request."""
 
-    def run(turn: IterationRunner) -> None:
+    def run(iteration: IterationRunner) -> None:
         port = make_port(**options)
         prepare(port)
         port.cost_seconds = step_clock()
         client = port.connect()
-        turn(lambda: client.send(data))
-        turn(port.member.iterate)
+        iteration(lambda: client.send(data))
+        iteration(port.member.iterate)
         while port.is_due:
-            turn(port.run_next_call)
+            iteration(port.run_next_call)
         assert client.output.startswith(b"HTTP/1.1 ")
 
     return longest_iteration_ms(run)
@@ -93,7 +93,7 @@ def test_listing_huge_users_and_roles_does_not_block_the_reactor(make_port):
             apply_auth_change(
                 port, PutRole(f"r{number}", Permissions(patterns, patterns))
             )
-            roles = tuple(f"r{each}" for each in range(number + 1))
+            roles = tuple(f"r{item}" for item in range(number + 1))
             apply_auth_change(port, PutUser(f"u{number}", HASH, roles=roles))
 
     for target in (b"/v2/auth/roles", b"/v2/auth/users", b"/v2/auth/users/u4"):

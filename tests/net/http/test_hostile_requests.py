@@ -47,7 +47,7 @@ def longest_request_iteration_ms(
     :param status: the expected response status, or 0 to accept any.
     """
 
-    def run(turn: IterationRunner) -> None:
+    def run(iteration: IterationRunner) -> None:
         port = make_port()
         port.cost_seconds = step_clock()
         if guarded:
@@ -56,9 +56,9 @@ def longest_request_iteration_ms(
         client.wire.written = written = OutputPrefix()
         for at in range(0, len(data), READ):
             if client.end == "open":
-                turn(lambda: client.send(data[at : at + READ]))
+                iteration(lambda: client.send(data[at : at + READ]))
             while port.is_due and not client.wire.reading:
-                turn(port.run_next_call)
+                iteration(port.run_next_call)
         member, threads = port.member, port.threads
         while (
             member.proposals
@@ -70,10 +70,10 @@ def longest_request_iteration_ms(
             calls, threads.calls = threads.calls, []
             for call, done in calls:
                 result = call()
-                turn(lambda: done.callback(result))
-            turn(member.iterate)
+                iteration(lambda: done.callback(result))
+            iteration(member.iterate)
             if port.is_due:
-                turn(port.run_next_call)
+                iteration(port.run_next_call)
         assert written.data.startswith(
             b"HTTP/1.1 %b" % (b"%d" % status if status else b"")
         )

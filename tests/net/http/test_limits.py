@@ -128,12 +128,12 @@ def test_every_documented_limit_response_has_a_test_case():
 @pytest.mark.parametrize("option", DESCRIBED, ids=lambda option: option.name)
 def test_limit_response_matches_the_documentation(make_port, option):
     value, reach, words = REACHED[option.name]
-    said, end = reach(make_port(**{option.field: value}))
+    output, end = reach(make_port(**{option.field: value}))
     status, code = STATUS.match(option.reached).groups()
-    assert said.startswith(f"HTTP/1.1 {status} ".encode())
+    assert output.startswith(f"HTTP/1.1 {status} ".encode())
     if code:
-        assert f'"errorCode":{code},'.encode() in said
-    assert words.encode() in said
+        assert f'"errorCode":{code},'.encode() in output
+    assert words.encode() in output
     assert (end != "open") == ("the connection is closed" in option.reached)
 
 
@@ -191,8 +191,8 @@ def test_existing_key_beyond_depth_limit_can_be_read_and_deleted(make_port):
     port = make_port()
     assert port.request("PUT", f"/v2/keys{'/a' * 10}", "value=1").status == 201
     port.site._keys._paths = make_port(path_depth_max=3).site._keys._paths
-    answer = port.request("GET", "/v2/keys/a?recursive=true")
-    assert answer.body.count(b'"dir":true') == 9
+    response = port.request("GET", "/v2/keys/a?recursive=true")
+    assert response.body.count(b'"dir":true') == 9
     assert port.request("DELETE", "/v2/keys/a?recursive=true").status == 200
 
 
@@ -312,9 +312,9 @@ def test_oversized_json_body_gets_413(port, method, target, most):
         f"{method} {target} HTTP/1.1\r\n{HOST}Content-Type: application/json\r\n"
         "Content-Length: {}\r\n\r\n"
     )
-    said, end = port.fetch(head.format(most + 1))
-    assert said.startswith(b"HTTP/1.1 413 ")
-    assert said.endswith(b'{"message":"request body too large"}')
+    output, end = port.fetch(head.format(most + 1))
+    assert output.startswith(b"HTTP/1.1 413 ")
+    assert output.endswith(b'{"message":"request body too large"}')
     assert end == "half"
     client = port.connect().send(head.format(most))
     assert client.output == b""
@@ -339,10 +339,10 @@ def test_connections_beyond_the_503_limit_are_closed_immediately(
     # Otherwise anyone who can connect could use up the process's file descriptors.
     port = make_port(connections_max=1)
     held = port.connect()
-    told = [port.connect() for _ in range(REJECTIONS_MAX)]
-    assert all(b"too many connections" in rejected.output for rejected in told)
+    notified = [port.connect() for _ in range(REJECTIONS_MAX)]
+    assert all(b"too many connections" in rejected.output for rejected in notified)
     assert port.site.buildProtocol(None) is None
-    told[0].lose()
+    notified[0].lose()
     assert b"too many connections" in port.connect().output
     assert port.site.buildProtocol(None) is None
     assert held.end == "open"
@@ -351,6 +351,6 @@ def test_connections_beyond_the_503_limit_are_closed_immediately(
 def test_scarce_descriptors_reduce_the_number_of_concurrent_503s(make_port):
     port = make_port()
     port.site.limit_connections(16)
-    told = [port.connect() for _ in range(16 + 4)][16:]
-    assert all(b"too many connections" in rejected.output for rejected in told)
+    notified = [port.connect() for _ in range(16 + 4)][16:]
+    assert all(b"too many connections" in rejected.output for rejected in notified)
     assert port.site.buildProtocol(None) is None

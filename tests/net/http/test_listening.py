@@ -57,13 +57,13 @@ def test_accepting_resumes_after_running_out_of_descriptors(port):
     listening.transport = Accepted
     listening.numberAccepts = 10
     tcp._reservedFD.reserve()
-    first, refused, later = FakeSocket(), FakeSocket(), FakeSocket()
+    first, rejected, later = FakeSocket(), FakeSocket(), FakeSocket()
     emfile = OSError(errno.EMFILE, "too many open files")
 
-    listening.socket.next = [first, emfile, refused]
+    listening.socket.next = [first, emfile, rejected]
     listening.doRead()
     assert Accepted.made == [first]
-    assert refused.closed
+    assert rejected.closed
     assert tcp._reservedFD.available()
     assert len(port.site.connections) == 1
 

@@ -60,8 +60,8 @@ def test_large_form_value_is_stored_unchanged(port, read):
     response, after = read(port.fetch(put() + GET)[0])
     assert response.status == 201
     # The pipelined GET waits for the PUT, and so reads the new value.
-    for each in (response, after):
-        assert json.loads(each.body)["node"]["value"] == LONG
+    for item in (response, after):
+        assert json.loads(item.body)["node"]["value"] == LONG
 
 
 def test_query_parameters_are_merged_with_a_large_form(port, read):

@@ -184,18 +184,18 @@ def test_rendering_pauses_while_the_client_is_not_reading(large_port):
 def test_rendering_stops_when_the_client_disconnects(large_port):
     waiting = large_port.connect().send(get())
     waiting.lose()
-    begun = large_port.connect().send(get())
-    while not begun.output:
+    started = large_port.connect().send(get())
+    while not started.output:
         large_port.run_next_call()
-    begun.lose()
+    started.lose()
     large_port.settle()
-    assert waiting.output == begun.output == b""
+    assert waiting.output == started.output == b""
 
 
-@pytest.mark.parametrize("turns", [0, 1, 3])
-def test_large_response_completes_after_client_half_closes(large_port, turns):
+@pytest.mark.parametrize("iterations", [0, 1, 3])
+def test_large_response_completes_after_client_half_closes(large_port, iterations):
     client = large_port.connect().send(get())
-    for _ in range(turns):
+    for _ in range(iterations):
         large_port.run_next_call()
     client.protocol.readConnectionLost()
     large_port.settle()
@@ -218,10 +218,10 @@ def test_large_response_completes_during_drain(large_port):
 def test_error_during_large_response_does_not_look_like_its_end(
     large_port, monkeypatch, logged_failures, good
 ):
-    pieces = iter([b"x" * 3000] * good)
+    chunks = iter([b"x" * 3000] * good)
 
     def broken(*_: object, **__: object):
-        yield from pieces
+        yield from chunks
         raise RuntimeError("a bug")
 
     monkeypatch.setattr("kvd.frontend.v2.key_responses.event_json_chunks", broken)

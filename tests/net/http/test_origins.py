@@ -37,12 +37,12 @@ def test_origin_must_match_the_host_or_be_listed_in_cors(origin, host, foreign):
 
 
 @pytest.mark.parametrize(
-    ("said", "foreign"),
+    ("output", "foreign"),
     [("same-origin", False), ("same-site", True), ("cross-site", True), ("none", True)],
 )
-def test_sec_fetch_site_overrides_host_comparison(said, foreign):
+def test_sec_fetch_site_overrides_host_comparison(output, foreign):
     """The header can be trusted because scripts cannot set ``Sec-`` headers."""
-    fields = ((b"host", b"10.0.0.1:2379"), (b"sec-fetch-site", said.encode()))
+    fields = ((b"host", b"10.0.0.1:2379"), (b"sec-fetch-site", output.encode()))
     origin = b"https://console.example"
     assert OriginPolicy(()).is_cross_origin(origin, b"10.0.0.1:2379", fields) is foreign
 

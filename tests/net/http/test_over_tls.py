@@ -27,12 +27,10 @@ def certificates():
 def connect(port, certificates):
     """Connect to the port over TLS, and return the client and the in-memory wire."""
     secured = certificates.port(certificates.settings("server"), port.clock)
-    dialling = certificates.port(TlsSettings(trusted_ca_file="ca.pem"), port.clock)
+    dialing = certificates.port(TlsSettings(trusted_ca_file="ca.pem"), port.clock)
     plain = FakeEndpoint()
     made = []
-    attempt = dialling.endpoint(plain, "localhost").connect(
-        Factory.forProtocol(Browser)
-    )
+    attempt = dialing.endpoint(plain, "localhost").connect(Factory.forProtocol(Browser))
     attempt.addCallback(made.append)
     wire = Wire(
         secured.accept(port.site).buildProtocol(ADDRESS),

@@ -15,22 +15,22 @@ def pending():
 
 def test_listener_receives_the_response_once(pending):
     pending, canceled = pending
-    heard = []
-    pending.listen(heard.append)
+    received = []
+    pending.listen(received.append)
     pending.deliver(ANSWER)
     pending.deliver(ANSWER)
     pending.cancel()
-    assert heard == [ANSWER]
+    assert received == [ANSWER]
     assert canceled == [], "the response was already delivered"
 
 
 def test_listener_receives_nothing_after_cancel(pending):
     pending, canceled = pending
-    heard = []
-    pending.listen(heard.append)
+    received = []
+    pending.listen(received.append)
     pending.cancel()
     pending.deliver(ANSWER)
-    assert (heard, canceled) == ([], [True])
+    assert (received, canceled) == ([], [True])
 
 
 def test_as_chainable_converts_a_pending_response_to_a_deferred(pending):
@@ -58,10 +58,10 @@ def test_error_rendering_a_write_response_affects_only_its_client(
     other.send("PUT /v2/keys/b?value=2 HTTP/1.1\r\nHost: a\r\n\r\n")
     keys = port.site._keys
     render = keys._raft_headers
-    answers = iter([ZeroDivisionError])
+    responses = iter([ZeroDivisionError])
 
     def headers(index):
-        for error in answers:
+        for error in responses:
             raise error
         return render(index)
 
@@ -69,5 +69,7 @@ def test_error_rendering_a_write_response_affects_only_its_client(
     port.settle()
     assert b"500 Internal Server Error" in unlucky.output
     assert b"201 Created" in other.output
-    assert [each.type for each in logged_failures] == [ZeroDivisionError]
+    assert [logged_failure.type for logged_failure in logged_failures] == [
+        ZeroDivisionError
+    ]
     logged_failures.clear()

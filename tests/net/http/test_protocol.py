@@ -289,12 +289,12 @@ ROWS: dict[str, tuple[str, str, str]] = {
 @pytest.mark.parametrize("split", [False, True], ids=["whole", "byte by byte"])
 @pytest.mark.parametrize("name", ROWS)
 def test_response_matches_etcd_byte_for_byte(port, name, split):
-    sent, said, end = ROWS[name]
+    sent, output, end = ROWS[name]
     data = sent.encode("latin-1")
     client = port.connect()
-    for piece in [data[i : i + 1] for i in range(len(data))] if split else [data]:
-        client.send(piece)
-    assert client.output.decode("latin-1") == said
+    for chunk in [data[i : i + 1] for i in range(len(data))] if split else [data]:
+        client.send(chunk)
+    assert client.output.decode("latin-1") == output
     assert client.end == end
 
 
@@ -304,13 +304,13 @@ class TestOrigins:
     ORIGINS = ("http://a", "http://b")
 
     @pytest.mark.parametrize(
-        ("origin", "told"), [("http://b", True), ("http://c", False)]
+        ("origin", "notified"), [("http://b", True), ("http://c", False)]
     )
-    def test_only_listed_origins_get_cors_headers(self, make_port, origin, told):
+    def test_only_listed_origins_get_cors_headers(self, make_port, origin, notified):
         port = make_port(cors=self.ORIGINS)
         response = port.request("GET", "/v2/keys", headers=f"Origin: {origin}\r\n")
-        assert response["Access-Control-Allow-Origin"] == (origin if told else None)
-        assert (response["Access-Control-Allow-Methods"] is not None) == told
+        assert response["Access-Control-Allow-Origin"] == (origin if notified else None)
+        assert (response["Access-Control-Allow-Methods"] is not None) == notified
 
     def test_request_without_origin_gets_no_cors_headers(self, make_port):
         response = make_port(cors=self.ORIGINS).request("GET", "/v2/keys")
@@ -341,20 +341,20 @@ class TestHosts:
     )
     def test_only_whitelisted_hosts_are_served(self, make_port, read, host, status):
         port = make_port(host_whitelist=("good", "::1"))
-        said, end = port.fetch(f"GET /version HTTP/1.1\r\nHost: {host}\r\n\r\n")
-        (response,) = read(said)
+        output, end = port.fetch(f"GET /version HTTP/1.1\r\nHost: {host}\r\n\r\n")
+        (response,) = read(output)
         assert response.status == status
         assert (response["Access-Control-Allow-Origin"] == "*") == (status == 200)
         assert end == "open"
 
     def test_host_in_absolute_target_overrides_host_header(self, make_port, read):
         port = make_port(host_whitelist=("good",))
-        said, _ = port.fetch("GET http://bad/version HTTP/1.1\r\nHost: good\r\n\r\n")
-        assert read(said)[0].status == 421
+        output, _ = port.fetch("GET http://bad/version HTTP/1.1\r\nHost: good\r\n\r\n")
+        assert read(output)[0].status == 421
 
     def test_request_without_host_fails_the_whitelist(self, make_port, read):
-        said, _ = make_port(host_whitelist=("good",)).fetch("GET / HTTP/1.0\r\n\r\n")
-        assert read(said)[0].status == 421
+        output, _ = make_port(host_whitelist=("good",)).fetch("GET / HTTP/1.0\r\n\r\n")
+        assert read(output)[0].status == 421
 
 
 def test_response_has_current_date_and_no_server_header(port):
@@ -382,8 +382,10 @@ def test_a_body_over_2048_bytes_is_chunked(port, read, size):
     head = port.request("HEAD", "/v2/keys/a")
     assert head["Content-Length"] == (None if chunked else "2048")
     assert head["Transfer-Encoding"] is None
-    said, end = port.fetch("GET /v2/keys/a HTTP/1.0\r\nConnection: keep-alive\r\n\r\n")
-    (old,) = read(said)
+    output, end = port.fetch(
+        "GET /v2/keys/a HTTP/1.0\r\nConnection: keep-alive\r\n\r\n"
+    )
+    (old,) = read(output)
     assert len(old.body) == size
     assert old["Transfer-Encoding"] is None
     assert end == ("closed" if chunked else "open")
@@ -398,8 +400,8 @@ def test_client_input_cannot_inject_response_headers(port, read):
         "/v2/members/%0d%0a",
         "/v2/keys/a%0d%0aX:y?prevIndex=%0d%0a",
     ):
-        said, _ = port.fetch(f"GET {target} HTTP/1.1\r\nHost: kvd\r\n\r\n")
-        (response,) = read(said)
+        output, _ = port.fetch(f"GET {target} HTTP/1.1\r\nHost: kvd\r\n\r\n")
+        (response,) = read(output)
         names = {name for name, _ in response.headers}
         assert names <= {
             "Access-Control-Allow-Headers",
@@ -415,7 +417,7 @@ def test_client_input_cannot_inject_response_headers(port, read):
         }
     origin = "http://a\tb"
     port.site.framing._origins = frozenset([origin.encode()])
-    said, _ = port.fetch(
+    output, _ = port.fetch(
         f"GET /x HTTP/1.1\r\nHost: k\r\nOrigin: {origin}\rX: y\r\n\r\n"
     )
-    assert b"X: y" not in said
+    assert b"X: y" not in output

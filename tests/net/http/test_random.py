@@ -20,8 +20,8 @@ def chunked(body: bytes, sizes: list[int]) -> bytes:
     out = b""
     for size in sizes:
         if body:
-            piece, body = body[:size], body[size:]
-            out += b"%x\r\n%b\r\n" % (len(piece), piece)
+            chunk, body = body[:size], body[size:]
+            out += b"%x\r\n%b\r\n" % (len(chunk), chunk)
     if body:
         out += b"%X;ext\r\n%b\r\n" % (len(body), body)
     return out + b"0\r\n\r\n"
@@ -74,8 +74,8 @@ def split_at(data: bytes, cuts: list[int]) -> list[bytes]:
 def server_output(make_port, data: bytes, cuts: list[int]) -> tuple[bytes, str]:
     port = make_port()
     client = port.connect()
-    for piece in split_at(data, cuts):
-        client.send(piece)
+    for chunk in split_at(data, cuts):
+        client.send(chunk)
     for _ in range(20):
         port.settle()
         port.clock.advance(0)
@@ -169,8 +169,8 @@ def test_responses_to_garbage_do_not_depend_on_read_boundaries(
     def final_output(cut_at: list[int]) -> tuple[bytes, bool]:
         port = make_port()
         client = port.connect()
-        for piece in split_at(data, cut_at):
-            client.send(piece)
+        for chunk in split_at(data, cut_at):
+            client.send(chunk)
         for _ in range(10):
             port.settle()
             port.clock.advance(0)

@@ -114,10 +114,10 @@ def test_ambiguous_framing_cannot_smuggle_a_request(
     port = make_port()
     client = port.connect()
     data = HEAD + framed + NEXT
-    for piece in [data[i : i + 1] for i in range(len(data))] if split else [data]:
-        client.send(piece)
+    for chunk in [data[i : i + 1] for i in range(len(data))] if split else [data]:
+        client.send(chunk)
         port.settle()
-    statuses = [answer.status for answer in read(client.output)]
+    statuses = [response.status for response in read(client.output)]
     expected = {
         REFUSED: [400],
         CODED: [501],
@@ -136,12 +136,12 @@ def test_ambiguous_framing_cannot_smuggle_a_request(
 
 
 def test_http_1_0_with_transfer_encoding_and_length_closes_connection(port, read):
-    said, end = port.fetch(
+    output, end = port.fetch(
         OLD
         + CHUNKED
         + b"Connection: keep-alive\r\nContent-Length: 7\r\n\r\nvalue=q"
         + NEXT
     )
-    assert [answer.status for answer in read(said)] == [201]
+    assert [response.status for response in read(output)] == [201]
     assert end == "closed"
-    assert b'"value":"q"' in said
+    assert b'"value":"q"' in output

@@ -92,8 +92,8 @@ def test_stalled_bodies_do_not_delay_the_body_of_another_client(make_port, read)
 
 def test_incomplete_large_headers_wait_for_memory(make_port):
     port = make_port(client_memory_bytes=63 * Config().header_bytes_max)
-    begun = "GET /version HTTP/1.1\r\nX: " + "y" * 20_000
-    clients = [port.connect().send(begun) for _ in range(32)]
+    started = "GET /version HTTP/1.1\r\nX: " + "y" * 20_000
+    clients = [port.connect().send(started) for _ in range(32)]
     assert [client.wire.reading for client in clients] == [True] * 31 + [False]
     clients[0].send("\r\nHost: k\r\n\r\n")
     port.settle()

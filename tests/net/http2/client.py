@@ -59,10 +59,10 @@ class Http2Client:
             if data and self.client.end == "open":
                 self.client.send(data)
             self.port.clock.advance(0)
-            said = self.client.output
-            if not (data or said):
+            output = self.client.output
+            if not (data or output):
                 return
-            for event in self.h2.receive_data(said):
+            for event in self.h2.receive_data(output):
                 self._handle_event(event)
 
     def settle(self) -> None:
@@ -116,8 +116,8 @@ class Http2Client:
                 self.h2.max_outbound_frame_size,
                 len(data),
             )
-            piece, data = data[:size], data[size:]
-            self.h2.send_data(stream_id, piece, end_stream=last and not data)
+            chunk, data = data[:size], data[size:]
+            self.h2.send_data(stream_id, chunk, end_stream=last and not data)
             self.iterate()
             if not data:
                 return

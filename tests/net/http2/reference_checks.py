@@ -101,9 +101,9 @@ class H2Checker:
         self.h2.data_to_send()
 
 
-def _verdict(said: bytes) -> str:
+def _verdict(output: bytes) -> str:
     """Classify output as ``fault`` (GOAWAY), ``reset`` (RST_STREAM) or ``fine``."""
-    kinds = {each.kind for each in read_frames(said)}
+    kinds = {read_frame.kind for read_frame in read_frames(output)}
     if frames.GOAWAY in kinds:
         return "fault"
     return "reset" if frames.RST_STREAM in kinds else "fine"

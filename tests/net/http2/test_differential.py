@@ -99,16 +99,16 @@ def test_frame_layer_accepts_the_same_frames_as_h2(sent, answers):
     begin = PREFACE + frames.settings({})
     assert ours.check(begin) == theirs.check(begin) == "fine"
     given_up: set[int] = set()
-    for number, each in enumerate(sent):
-        said, expected = ours.check(each), theirs.check(each)
-        stream_id = int.from_bytes(each[5:9])
+    for number, item in enumerate(sent):
+        output, expected = ours.check(item), theirs.check(item)
+        stream_id = int.from_bytes(item[5:9])
         if stream_id in given_up:
             return  # after a reset, kvd ignores frames while h2 resets again
-        assert (said == "fine") == (expected == "fine"), (said, expected)
-        if "fault" in {said, expected}:
+        assert (output == "fine") == (expected == "fine"), (output, expected)
+        if "fault" in {output, expected}:
             # The RFC allows treating a stream error as a connection error.
             return
-        if said == "reset":
+        if output == "reset":
             given_up.add(stream_id)
         if answers[number : number + 1] == [True]:
             for stream in list(ours.listener.ended):

@@ -30,9 +30,9 @@ EMPTY = frame(frames.DATA, 0, 1)
 MIB = 1 << 20
 
 
-def is_enhance_your_calm(said: list) -> bool:
+def is_enhance_your_calm(output: list) -> bool:
     """Return whether the last frame is a GOAWAY with ENHANCE_YOUR_CALM."""
-    last = said[-1]
+    last = output[-1]
     return last.kind == frames.GOAWAY and last.content[7] == frames.ENHANCE_YOUR_CALM
 
 
@@ -73,11 +73,11 @@ def test_rapid_stream_resets_are_rate_limited(port):
     client = RawClient(port)
     for start in range(0, OVERHEAD_FRAMES_PER_SECOND, 1000):
         sent = b"".join([open_and_reset(item) for item in range(start, start + 1000)])
-        said = client.send(sent)
+        output = client.send(sent)
         assert not port.site.calls  # each request was canceled immediately
         if client.end != "open":
             break
-    assert is_enhance_your_calm(said)
+    assert is_enhance_your_calm(output)
     assert start >= OVERHEAD_FRAMES_PER_SECOND // 4
 
 
@@ -104,8 +104,8 @@ def test_decoded_header_list_size_is_limited(port):
 def test_concurrent_streams_are_limited(make_port):
     client = RawClient(make_port(max_concurrent_streams=100))
     client.send(b"".join([headers(2 * item + 1, WAIT) for item in range(100)]))
-    (refused,) = client.send(headers(201))
-    assert refused.content[3] == frames.REFUSED_STREAM
+    (rejected,) = client.send(headers(201))
+    assert rejected.content[3] == frames.REFUSED_STREAM
     client.send(frames.reset(1, frames.CANCEL))
     assert client.send(headers(203))[0].kind == frames.HEADERS
 
@@ -127,8 +127,8 @@ def test_header_field_count_is_limited(port):
     client = RawClient(port)
     for stream_id, count, kind in ((1, 100, "HEADERS"), (3, 130, "RST_STREAM")):
         content = block(REQUEST) + b"\x90" * count  # accept-encoding
-        (said,) = client.send(frame(frames.HEADERS, 5, stream_id, content))[:1]
-        assert said.kind == getattr(frames, kind)
+        (output,) = client.send(frame(frames.HEADERS, 5, stream_id, content))[:1]
+        assert output.kind == getattr(frames, kind)
 
 
 def test_many_small_data_frames_are_spread_over_iterations():
@@ -172,20 +172,20 @@ def test_no_request_starts_while_client_leaves_responses_unread():
     port.put_result = b"x" * (1 << 20)
     client = RawClient(port)
     client.send(settings({frames.INITIAL_WINDOW_SIZE: 0}))
-    begun = BACKLOG_BYTES_MAX // MIB
-    count = 2 * begun
+    started = BACKLOG_BYTES_MAX // MIB
+    count = 2 * started
     for stream_id in range(1, 2 * count, 2):
         body = frame(frames.DATA, frames.END_STREAM, stream_id, bytes(5))
         client.send(headers(stream_id, CALL, flags=END_HEADERS) + body)
-    assert len(port.requests) == begun
+    assert len(port.requests) == started
     client.send(frames.reset(2 * count - 1, frames.CANCEL))
     # Each response that the client reads lets another request start.
     client.send(window_update(0, 1 << 30))
     client.send(window_update(1, 1 << 24))
-    assert len(port.requests) == begun + 1
-    said = client.send(settings({frames.INITIAL_WINDOW_SIZE: 1 << 24}))
+    assert len(port.requests) == started + 1
+    output = client.send(settings({frames.INITIAL_WINDOW_SIZE: 1 << 24}))
     assert len(port.requests) == count - 1
-    assert frames.RST_STREAM not in {item.kind for item in said}
+    assert frames.RST_STREAM not in {item.kind for item in output}
 
 
 def test_unread_responses_of_all_clients_share_a_memory_budget():
@@ -199,12 +199,12 @@ def test_unread_responses_of_all_clients_share_a_memory_budget():
     # Once half of the budget is used, each further client gets one response at a time.
     full = port.admission.ledger.budget_bytes // 2 // BACKLOG_BYTES_MAX
     assert len(port.requests) == full * 8 + 100 - full
-    begun = len(port.requests)
+    started = len(port.requests)
     for client in clients[:-1]:
         client.client.lose()
     port.settle()
     clients[-1].send(frames.reset(1, frames.CANCEL))
-    assert len(port.requests) == begun + 8
+    assert len(port.requests) == started + 8
 
 
 def reset_stream_ids(client: RawClient) -> list[int]:
@@ -278,9 +278,9 @@ def test_tiny_window_updates_do_not_produce_tiny_frames():
     client.send(settings({frames.INITIAL_WINDOW_SIZE: 0}))
     body = frame(frames.DATA, frames.END_STREAM, 1, bytes(5))
     client.send(headers(1, CALL, flags=END_HEADERS) + body)
-    said = client.send(window_update(1, 1) * 5000)
-    assert sum(len(item.content) for item in said) == 5000
-    assert len(said) == 1
+    output = client.send(window_update(1, 1) * 5000)
+    assert sum(len(item.content) for item in output) == 5000
+    assert len(output) == 1
 
 
 def test_settings_that_resize_many_windows_count_toward_rate_limit():

@@ -49,16 +49,16 @@ RESIZED_OFTEN = re.compile(rb"(?:[ ->]|\?[\x80-\xff]*[\0-\x7f]){3}")
 @given(st.lists(st.lists(PIECES, max_size=6).map(b"".join), max_size=4))
 def test_decoder_agrees_with_hpack_on_random_blocks(blocks):
     ours, library = decoder(), Decoder(max_header_list_size=1 << 20)
-    for each in blocks:
-        if RESIZED_OFTEN.match(each):
+    for block in blocks:
+        if RESIZED_OFTEN.match(block):
             return
         try:
-            expected = [tuple(field) for field in library.decode(each, raw=True)]
+            expected = [tuple(field) for field in library.decode(block, raw=True)]
         except (HPACKError, IndexError):
             with pytest.raises(HeaderBlockError):
-                ours.decode(each)
+                ours.decode(block)
             return
-        assert ours.decode(each) == [(bytes(a), bytes(b)) for a, b in expected]
+        assert ours.decode(block) == [(bytes(a), bytes(b)) for a, b in expected]
 
 
 def test_change_count_grows_on_table_inserts_but_not_lookups():

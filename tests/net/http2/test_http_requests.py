@@ -127,8 +127,8 @@ def test_http1_still_requires_host_after_http2_request_without_one(port):
         [(":method", "GET"), (":scheme", "http"), (":path", "/version"), ("a", "b")],
         last=True,
     )
-    refused = port.connect().send("GET /version HTTP/1.1\r\na: b\r\n\r\n")
-    assert refused.output.startswith(b"HTTP/1.1 400 ")
+    rejected = port.connect().send("GET /version HTTP/1.1\r\na: b\r\n\r\n")
+    assert rejected.output.startswith(b"HTTP/1.1 400 ")
 
 
 def test_allowed_origin_gets_cors_headers_over_http2(make_port):

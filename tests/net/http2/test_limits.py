@@ -32,11 +32,11 @@ def start_rpc(client: RawClient, stream_id: int, size: int, sent: int) -> list:
     )
 
 
-def window_growth(said: list, stream_id: int) -> int:
+def window_growth(output: list, stream_id: int) -> int:
     """Return the total of the WINDOW_UPDATE increments for one stream."""
     return sum(
         int.from_bytes(item.content)
-        for item in said
+        for item in output
         if item.kind == frames.WINDOW_UPDATE and item.stream_id == stream_id
     )
 
@@ -91,11 +91,11 @@ def test_body_timeout_ends_only_the_overdue_rpc():
     start_rpc(client, 3, 100, 10)
     for _ in range(30):
         port.clock.advance(1)
-    said = client.output
-    assert {item.stream_id for item in said} == {1}
+    output = client.output
+    assert {item.stream_id for item in output} == {1}
     assert client.end == "open"
-    said = client.send(frame(frames.DATA, frames.END_STREAM, 3, bytes(95)))
-    assert {item.stream_id for item in said} == {3}
+    output = client.send(frame(frames.DATA, frames.END_STREAM, 3, bytes(95)))
+    assert {item.stream_id for item in output} == {3}
 
 
 def test_header_timeout_closes_the_connection(make_port):
@@ -119,12 +119,12 @@ def test_continuously_sending_client_does_not_hit_header_timeout():
     start_rpc(client, 1, 100, 10)
     ping = frame(frames.PING, frames.ACK, 0, b"kvd ping")
     client.send(ping[:4])
-    said = []
+    output = []
     for _ in range(45):
-        said += client.send(ping[4:] + ping[:4])
+        output += client.send(ping[4:] + ping[:4])
         port.clock.advance(1)
     assert client.end == "open"
-    assert {item.stream_id for item in said} == {1}, "a body that takes too long"
+    assert {item.stream_id for item in output} == {1}, "a body that takes too long"
     for _ in range(40):
         port.clock.advance(1)
     assert client.end != "open", "a frame that takes too long"
@@ -305,9 +305,9 @@ def test_drain_rejects_incomplete_requests_with_refused_stream(make_port):
     put = [(":method", "PUT"), REQUEST[1], (":path", "/v2/keys/a"), REQUEST[3]]
     client.send(headers(1, put, flags=END_HEADERS), headers(3, put, flags=END_HEADERS))
     port.site.drain(5)
-    said = client.output + client.send(frame(frames.PING, frames.ACK, 0, b"kvd ping"))
-    refused = [item for item in said if item.kind == frames.RST_STREAM]
-    assert [item.content[3] for item in refused] == [frames.REFUSED_STREAM] * 2
+    output = client.output + client.send(frame(frames.PING, frames.ACK, 0, b"kvd ping"))
+    rejected = [item for item in output if item.kind == frames.RST_STREAM]
+    assert [item.content[3] for item in rejected] == [frames.REFUSED_STREAM] * 2
     assert client.end == "closed"
 
 

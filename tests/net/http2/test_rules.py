@@ -27,7 +27,7 @@ RESET = frames.reset(1, frames.CANCEL)
 
 
 def fields(*others: tuple[str, str], without: str = "") -> list[tuple[str, str]]:
-    return [each for each in REQUEST if each[0] != without] + list(others)
+    return [item for item in REQUEST if item[0] != without] + list(others)
 
 
 def request(*others: tuple[str, str], without: str = "") -> bytes:
@@ -157,13 +157,13 @@ RESETS = [
 )
 def test_stream_error_resets_only_that_stream(port, rule, sent, code):
     client = RawClient(port)
-    resets = [each for each in client.send(*sent) if each.kind == frames.RST_STREAM]
-    assert [(each.stream_id, int.from_bytes(each.content)) for each in resets] == [
+    resets = [item for item in client.send(*sent) if item.kind == frames.RST_STREAM]
+    assert [(item.stream_id, int.from_bytes(item.content)) for item in resets] == [
         (1, code)
     ]
     assert client.end == "open"
-    answer, body = client.send(headers(9))
-    assert (answer.kind, body.kind) == (frames.HEADERS, frames.DATA)
+    response, body = client.send(headers(9))
+    assert (response.kind, body.kind) == (frames.HEADERS, frames.DATA)
 
 
 ACCEPTED = [
@@ -187,8 +187,8 @@ def test_unusual_but_valid_frames_are_accepted(port, rule, sent):
         sent = [frame(frames.HEADERS, END_STREAM, 1), *sent[1:]]
     client.send(*sent)
     assert client.end == "open"
-    answer, _ = client.send(headers(9))
-    assert answer.kind == frames.HEADERS
+    response, _ = client.send(headers(9))
+    assert response.kind == frames.HEADERS
 
 
 def test_preface_may_arrive_byte_by_byte(port):
@@ -225,7 +225,7 @@ def test_response_respects_the_flow_control_window(port):
     (second,) = client.send(window_update(1, 5))
     assert len(second.content) == 5
     # Lowering the initial window size can make a stream's window negative.
-    assert [each.kind for each in client.send(setting(4, 0))] == [frames.SETTINGS]
+    assert [item.kind for item in client.send(setting(4, 0))] == [frames.SETTINGS]
     assert client.send(window_update(1, 10)) == []
     (last,) = client.send(window_update(1, 1000))
     assert last.flags == END_STREAM
@@ -243,5 +243,5 @@ def test_data_beyond_the_receive_window_is_rejected(port):
     client = RawClient(port)
     put = [(":method", "PUT"), *REQUEST[1:2], (":path", "/v2/keys/a"), REQUEST[3]]
     part = frame(frames.DATA, 0, 1, b"x" * 16_384)
-    said = client.send(headers(1, put, flags=END_HEADERS), part * 4)
-    assert said[-1].kind in {frames.RST_STREAM, frames.HEADERS}
+    output = client.send(headers(1, put, flags=END_HEADERS), part * 4)
+    assert output[-1].kind in {frames.RST_STREAM, frames.HEADERS}

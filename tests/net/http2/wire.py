@@ -62,7 +62,7 @@ class RawClient:
         self.client = Client(port, address)
         if begin:
             self.client.send(PREFACE + frames.settings({}))
-            kinds = [each.kind for each in self.output]
+            kinds = [item.kind for item in self.output]
             assert kinds == [frames.SETTINGS, frames.WINDOW_UPDATE, frames.SETTINGS]
 
     @property

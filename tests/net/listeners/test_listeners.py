@@ -163,7 +163,7 @@ def test_regular_file_at_the_socket_path_is_not_removed(tmp_path):
     assert "the path exists and is not a socket" in there
     assert "No such file or directory" in nowhere
     ports.close()
-    assert [each.name for each in tmp_path.iterdir()] == ["notes"]
+    assert [item.name for item in tmp_path.iterdir()] == ["notes"]
     assert (tmp_path / "notes").read_text() == "mine"
 
 
@@ -204,9 +204,9 @@ def test_http_and_https_urls_with_one_address_share_a_port(order):
     ports = ListenerGroup(reactor, "option", urls[::order], Tls())
     assert len(ports.open()) == 1
     opened = {
-        port: getattr(each.factory, "name", "http")
-        for (_, port), each in zip(
-            [each for each in reactor.asked if each[1] != "0o600"],
+        port: getattr(item.factory, "name", "http")
+        for (_, port), item in zip(
+            [item for item in reactor.asked if item[1] != "0o600"],
             reactor.opened,
             strict=True,
         )

@@ -49,7 +49,7 @@ class Client(Recorder):
     def write(self, size: int) -> None:
         if self.ended and not self.aborted:
             return  # Twisted would still send data written after a close.
-        data = bytes((len(self.written) + each) % 251 for each in range(size))
+        data = bytes((len(self.written) + number) % 251 for number in range(size))
         if not self.ended:
             self.written += data
         self.transport.write(data)
@@ -73,9 +73,9 @@ class World:
     def __init__(self) -> None:
         self.talk = PollSetHarness()
         self.clients = [Client(self) for _ in range(_CONNECTIONS)]
-        self.sockets = [self.talk.accept(each)[0] for each in self.clients]
-        for each in self.clients:
-            each.transport.registerProducer(each, True)
+        self.sockets = [self.talk.accept(client)[0] for client in self.clients]
+        for client in self.clients:
+            client.transport.registerProducer(client, True)
 
     def take(self, what: str, number: int, detail) -> None:
         client, socket = self.clients[number], self.sockets[number]

@@ -91,7 +91,7 @@ class FakePoller:
     def poll(self, timeout: float, maxevents: int) -> list[tuple[int, int]]:
         assert timeout == 0
         sockets = {fd: self.sockets[fd] for fd in self.registered}
-        ready = [fd for fd, each in sockets.items() if each.unread or each.error]
+        ready = [fd for fd, item in sockets.items() if item.unread or item.error]
         ready = ready[:maxevents]
         self.registered.sort(key=ready.__contains__)  # like the kernel
         return [(fd, 1) for fd in ready]
@@ -283,8 +283,8 @@ def test_a_client_that_closed_its_sending_side_can_still_be_written_to(harness) 
 def test_connection_closed_by_another_handler_is_not_read(harness) -> None:
     class Closer(Recorder):
         def dataReceived(self, data: bytes) -> None:
-            for each in victims:
-                each.abortConnection()
+            for item in victims:
+                item.abortConnection()
 
     victims = [harness.connection]
     first, _, _ = harness.accept(Closer())
@@ -323,8 +323,8 @@ def test_epoll_registration_failure_aborts_only_that_connection(
 
     socket, broken, _ = harness.accept(Echo(pause_and_resume))
     other, _, _ = harness.accept(Echo())
-    for each in (socket, other):
-        each.unread.append(b"x")
+    for item in (socket, other):
+        item.unread.append(b"x")
     harness.reactor.readable()
     assert (broken.lost, harness.protocol.lost, other.taken) == (True, False, b"x")
     assert [failure.type for failure in logged_failures] == [OSError]
@@ -369,8 +369,8 @@ def test_tcp_nodelay_is_enabled(
 
 
 def test_later_writes_are_coalesced_until_the_iteration_ends(harness) -> None:
-    for piece in (b"one ", b"two ", b"three"):
-        harness.connection.write(piece)
+    for chunk in (b"one ", b"two ", b"three"):
+        harness.connection.write(chunk)
     assert harness.socket.taken == b"one "
     harness.finish_iteration()
     assert (harness.socket.taken, harness.socket.calls) == (b"one two three", 2)
@@ -402,11 +402,11 @@ class Echo(Recorder):
 
 def test_each_response_is_sent_in_the_iteration_of_its_request(harness) -> None:
     socket, _, _ = harness.accept(Echo())
-    for number, piece in enumerate((b"a", b"b", b"c")):
-        socket.unread.append(piece)
+    for number, chunk in enumerate((b"a", b"b", b"c")):
+        socket.unread.append(chunk)
         for reader in harness.reactor.readers:
             reader.doRead()
-        assert (socket.taken[-1:], socket.calls) == (piece, number + 1)
+        assert (socket.taken[-1:], socket.calls) == (chunk, number + 1)
         assert harness.reactor.getDelayedCalls() == []
 
 
@@ -439,13 +439,13 @@ def test_broadcast_to_many_connections_is_flushed_in_batches(harness) -> None:
     def tell(_: object) -> None:
         for _, _, connection in others:
             connection.write(b"event")
-        told.append(sum(bool(socket.taken) for socket, _, _ in others))
+        notified.append(sum(bool(socket.taken) for socket, _, _ in others))
 
-    told: list[int] = []
+    notified: list[int] = []
     socket, _, _ = harness.accept(Echo(tell))
     socket.unread.append(b"x")
     harness.reactor.readable()
-    assert told == [31]  # the first batch was the response and 15 events
+    assert notified == [31]  # the first batch was the response and 15 events
     assert [socket.taken for socket, _, _ in others] == [b"event"] * 40
 
 
@@ -460,19 +460,21 @@ def test_broadcast_to_many_connections_is_flushed_in_batches(harness) -> None:
     ],
     ids=["write", "writeSequence", "close", "half-close", "abort"],
 )
-@pytest.mark.parametrize("room", [100, 3], ids=["free", "full"])
+@pytest.mark.parametrize("capacity", [100, 3], ids=["free", "full"])
 def test_batched_response_precedes_later_writes_and_closes(
-    harness, then, taken, room
+    harness, then, taken, capacity
 ) -> None:
     socket, _, connection = harness.accept(Echo(then))
-    socket.capacity = room
+    socket.capacity = capacity
     socket.unread.append(b"answer")
     harness.reactor.readable()
-    assert socket.taken == taken[:room]
+    assert socket.taken == taken[:capacity]
     socket.capacity = 100
     harness.reactor.writable()
     harness.reactor.writable()
-    assert socket.taken == (taken[:3] if connection._aborting and room == 3 else taken)
+    assert socket.taken == (
+        taken[:3] if connection._aborting and capacity == 3 else taken
+    )
 
 
 def test_write_after_a_batched_response_is_sent_with_it(harness) -> None:

@@ -79,9 +79,9 @@ def test_auto_tls_certificate_is_generated_once(config, tmp_path):
     first.start()
     first.stop()
     directory = tmp_path / "data" / "fixtures" / "client"
-    assert sorted(each.name for each in directory.iterdir()) == ["cert.pem", "key.pem"]
-    for each in directory.iterdir():
-        assert stat.S_IMODE(each.stat().st_mode) == 0o600
+    assert sorted(item.name for item in directory.iterdir()) == ["cert.pem", "key.pem"]
+    for item in directory.iterdir():
+        assert stat.S_IMODE(item.stat().st_mode) == 0o600
     assert certificate_hosts(first.client.material.chain[0]) == [
         "fe80::5",
         "kvd.example",
@@ -142,8 +142,8 @@ def test_failed_auto_tls_renewal_is_logged_and_keeps_old_certificate(
     secured._reactor.advance(86_400)
     globalLogPublisher.removeObserver(lines.append)
     secured.stop()
-    said = [each["line"] for each in lines if "line" in each]
-    assert any(line.startswith("auto-tls: ") and "No space" in line for line in said)
+    output = [item["line"] for item in lines if "line" in item]
+    assert any(line.startswith("auto-tls: ") and "No space" in line for line in output)
     assert secured.client.material.chain == first
 
 

@@ -41,7 +41,7 @@ class Certificates:
         self.files[name] = data
 
     def add(self, name, issued, *more):
-        chain = b"".join(each.certificate_pem for each in (issued, *more))
+        chain = b"".join(item.certificate_pem for item in (issued, *more))
         self.put(f"{name}.pem", chain)
         self.put(f"{name}.key", issued.key_pem)
         return issued
@@ -73,15 +73,15 @@ class Certificates:
 class Echo(Protocol):
     """Records the data that it receives, and echoes it with a prefix."""
 
-    def __init__(self, heard):
-        self.heard = heard
+    def __init__(self, received):
+        self.received = received
 
     def dataReceived(self, data):
-        self.heard.append(data)
+        self.received.append(data)
         self.transport.write(b"echo " + data)
 
     def connectionLost(self, reason):
-        self.heard.append("gone")
+        self.received.append("gone")
 
 
 class Wire:
@@ -137,10 +137,10 @@ class TlsSession:
     """A TLS connection between two ports, over which the client sends a greeting."""
 
     def __init__(
-        self, accepting, dialling, *, host="localhost", served=True, either=False
+        self, accepting, dialing, *, host="localhost", served=True, either=False
     ):
-        self.heard = []
-        self.factory = Factory.forProtocol(lambda: Echo(self.heard))
+        self.received = []
+        self.factory = Factory.forProtocol(lambda: Echo(self.received))
         if not served:
             self.factory.buildProtocol = lambda _: None
         accept = accepting.accept_plain_or_tls if either else accepting.accept
@@ -157,14 +157,14 @@ class TlsSession:
                 outer.output.append(data)
 
         self.outcome = []
-        self.attempt = dialling.endpoint(plain, host).connect(
+        self.attempt = dialing.endpoint(plain, host).connect(
             Factory.forProtocol(Speaker)
         )
         self.attempt.addBoth(self.outcome.append)
         self.wire = Wire(
             self.accepted.buildProtocol(ADDRESS),
             plain.factory.buildProtocol(ADDRESS),
-            *{accepting._clock, dialling._clock},
+            *{accepting._clock, dialing._clock},
         )
         self.wire.carry()
 

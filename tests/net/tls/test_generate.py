@@ -42,12 +42,12 @@ def port(directory, name, **others):
 def test_generated_certificates_complete_mutual_tls_handshakes(tmp_path):
     directory = str(tmp_path / "tls")
     make_certificates([directory, "--client", "anna", "--host", "member.example"])
-    for dialling in ("client-anna", "peer"):
+    for dialing in ("client-anna", "peer"):
         for accepting, host in (("server", "localhost"), ("peer", "member.example")):
             meeting = TlsSession(
-                port(directory, accepting), port(directory, dialling), host=host
+                port(directory, accepting), port(directory, dialing), host=host
             )
-            assert meeting.output == [b"echo hello"], (dialling, accepting)
+            assert meeting.output == [b"echo hello"], (dialing, accepting)
     for name in os.listdir(directory):
         mode = os.stat(os.path.join(directory, name)).st_mode
         assert stat.S_IMODE(mode) == 0o600
@@ -72,7 +72,7 @@ def certificate(directory, name):
 
 def revoked_serials(directory):
     found = x509.load_pem_x509_crl((directory / "crl.pem").read_bytes())
-    return {each.serial_number for each in found}
+    return {item.serial_number for item in found}
 
 
 STEPS = (
@@ -100,7 +100,7 @@ def test_revoked_client_stays_revoked_after_later_runs(tmp_path, seed):
     for step in steps:
         make_certificates([str(tmp_path), *step])
     assert revoked_serials(tmp_path) == expected, steps
-    names = {each.name for each in tmp_path.glob("client-*.pem")}
+    names = {item.name for item in tmp_path.glob("client-*.pem")}
     assert names == {f"client-{name}.pem" for name in ("anna", "bert", "carl", "dora")}
     for name in ("server", "peer"):
         hosts = certificate_hosts(certificate(tmp_path, name))
@@ -130,10 +130,10 @@ def test_renew_reissues_named_clients_and_member_certificates(tmp_path):
 @pytest.mark.parametrize("mistake", [["--days", "9999999999"], ["--host", "ä"]])
 def test_invalid_argument_leaves_all_certificates_unchanged(tmp_path, mistake):
     make_certificates([str(tmp_path), "--client", "anna"])
-    before = {each.name: each.read_bytes() for each in tmp_path.iterdir()}
+    before = {item.name: item.read_bytes() for item in tmp_path.iterdir()}
     with pytest.raises(AssertionError):
         make_certificates([str(tmp_path), "--renew", "--client", "anna", *mistake])
-    assert {each.name: each.read_bytes() for each in tmp_path.iterdir()} == before
+    assert {item.name: item.read_bytes() for item in tmp_path.iterdir()} == before
 
 
 def test_revocation_is_written_before_the_certificate_is_replaced(tmp_path):

@@ -121,12 +121,12 @@ def test_multiple_pem_crls_and_a_single_der_crl_are_read(certificates):
 @pytest.mark.parametrize("option", ["trusted_ca_file", "cert_file", "crl_file"])
 def test_truncated_pem_file_is_never_read_as_a_shorter_one(certificates, option):
     gone = certificates.issue("gone", usage=CLIENT).certificate
-    pieces = {
+    chunks = {
         "trusted_ca_file": (certificates.ca, certificates.other_ca),
         "cert_file": (certificates.issue("server"), certificates.ca),
     }.get(option)
-    if pieces:
-        first, second = (each.certificate_pem for each in pieces)
+    if chunks:
+        first, second = (chunk.certificate_pem for chunk in chunks)
     else:
         first = revoke(certificates.ca, [gone], now=NOW)
         second = revoke(certificates.other_ca, [gone], now=NOW)

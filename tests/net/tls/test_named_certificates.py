@@ -96,7 +96,7 @@ def connect_with(certificates, name):
 @pytest.mark.parametrize("name", GOOD)
 def test_valid_client_certificate_is_accepted(certificates, name, lines):
     session = connect_with(certificates, name)
-    assert session.heard == [b"hello"]
+    assert session.received == [b"hello"]
     assert session.output == [b"echo hello"]
     assert lines == []
 
@@ -104,7 +104,7 @@ def test_valid_client_certificate_is_accepted(certificates, name, lines):
 @pytest.mark.parametrize("name", BAD)
 def test_invalid_client_certificate_is_rejected_and_logged(certificates, name, lines):
     session = connect_with(certificates, name).end()
-    assert session.heard == []
+    assert session.received == []
     assert session.output == []
     assert len(lines) == 1
     assert lines[0].startswith(

@@ -69,7 +69,7 @@ def test_outbound_connection_verifies_the_server_hostname(certificates):
     assert TlsSession(server(certificates), client_port, host="localhost").output
     for host in ("127.0.0.2", "other.example"):
         tls_session = TlsSession(server(certificates), client_port, host=host)
-        assert tls_session.heard in ([], ["gone"])
+        assert tls_session.received in ([], ["gone"])
         assert handshake_error(tls_session) == (
             "TLS handshake failed: the certificate of server is not valid for host "
             f"{host}"
@@ -171,7 +171,7 @@ def test_min_and_max_tls_versions_are_enforced(
         for name, versions in (("server", accepted), ("peer", dialled))
     ]
     tls_session = TlsSession(*ports)
-    assert bool(tls_session.heard) is bool(version)
+    assert bool(tls_session.received) is bool(version)
     if version:
         connection = tls_session.outcome[0].transport.getHandle()
         assert connection.get_protocol_version_name() == version
@@ -185,7 +185,7 @@ def test_configuring_only_tls_1_3_suites_disables_tls_1_2(certificates):
             "peer", trusted_ca_file="ca.pem", versions=("", newest)
         )
         tls_session = TlsSession(server_port, certificates.port(dialled, Clock()))
-        assert bool(tls_session.heard) is (newest == "TLS1.3")
+        assert bool(tls_session.received) is (newest == "TLS1.3")
 
 
 @pytest.mark.parametrize(
@@ -215,7 +215,7 @@ def test_allowed_cn_and_hostname_restrict_clients(certificates, rule, why):
     )
     tls_session = TlsSession(server_port, client_port)
     tls_session.end()
-    assert bool(tls_session.heard) is not bool(why)
+    assert bool(tls_session.received) is not bool(why)
     assert (server_port.accepted, server_port.rejected) == ((0, 1) if why else (1, 0))
     if why:
         assert list(server_port._rejections_logged) == [why]
@@ -224,8 +224,8 @@ def test_allowed_cn_and_hostname_restrict_clients(certificates, rule, why):
 def test_slow_handshake_times_out(certificates):
     clock = Clock()
     port = server(certificates, clock, seconds=5)
-    heard = []
-    factory = port.accept(Factory.forProtocol(lambda: Echo(heard)))
+    received = []
+    factory = port.accept(Factory.forProtocol(lambda: Echo(received)))
     protocol = factory.buildProtocol(ADDRESS)
     wire = Wire(protocol, SilentProtocol(), clock)
     clock.advance(4.9)
@@ -234,7 +234,7 @@ def test_slow_handshake_times_out(certificates):
     assert wire.ends[0][1].disconnecting
     wire.end()
     assert list(port._rejections_logged) == ["timed out after 5 seconds"]
-    assert heard == []
+    assert received == []
 
 
 class SilentProtocol:
@@ -293,9 +293,9 @@ def test_request_sent_with_handshake_end_is_not_counted_as_handshake(certificate
         def connectionMade(self):
             self.transport.write(bytes(20_000))
 
-    clock, heard, plain = Clock(), [], FakeEndpoint()
+    clock, received, plain = Clock(), [], FakeEndpoint()
     port = server(certificates, clock, pending_max=1000)
-    factory = port.accept(Factory.forProtocol(lambda: Echo(heard)))
+    factory = port.accept(Factory.forProtocol(lambda: Echo(received)))
     others = [factory.buildProtocol(ADDRESS) for _ in range(999)]
     endpoint = certificates.port(CA_ONLY, clock).endpoint(plain, "localhost")
     endpoint.connect(Factory.forProtocol(Speaker))
@@ -308,7 +308,7 @@ def test_request_sent_with_handshake_end_is_not_counted_as_handshake(certificate
     clock.advance(0)  # so that the server reads both at once
     accepted.dataReceived(above.value())
     assert port.handshakes == len(others)
-    assert b"".join(heard) == bytes(20_000)
+    assert b"".join(received) == bytes(20_000)
     wire.end()
 
 
@@ -335,7 +335,7 @@ def test_versions_older_than_tls_1_2_are_rejected(certificates):
     client_port.load()
     client_port._current.outbound = old_version(certificates)
     tls_session = TlsSession(server(certificates), client_port)
-    assert tls_session.heard in ([], ["gone"])
+    assert tls_session.received in ([], ["gone"])
     assert handshake_error(tls_session)
 
 
@@ -427,8 +427,8 @@ def test_revoked_client_cannot_resume_its_session(certificates):
     revoked = revoke(certificates.ca, [client.certificate], now=NOW)
     certificates.put("crl.pem", revoked)
     server_port.load()
-    refused = TlsSession(server_port, client_port).end()
-    assert refused.output == []
+    rejected = TlsSession(server_port, client_port).end()
+    assert rejected.output == []
     assert list(server_port._rejections_logged) == [
         "certificate of anna: it has been revoked"
     ]
@@ -502,7 +502,7 @@ def test_connections_before_the_member_serves_are_closed_silently(certificates):
     assert tls_session.wire.ends[0][1].disconnecting
     tls_session.end()
     assert (server_port.accepted, server_port.rejected) == (0, 0)
-    assert tls_session.heard == []
+    assert tls_session.received == []
 
 
 def test_pending_handshakes_are_aborted_when_the_port_closes(certificates):
@@ -520,11 +520,11 @@ def test_pending_handshakes_are_aborted_when_the_port_closes(certificates):
 
 def test_outbound_close_does_not_wait_for_close_notify(certificates):
     tls_session = TlsSession(server(certificates), certificates.port(CA_ONLY, Clock()))
-    (_, answered), (client, ours) = tls_session.wire.ends
+    (_, responded), (client, ours) = tls_session.wire.ends
     client.wrappedProtocol.transport.loseConnection()
     assert ours.disconnecting
     assert ours.value()  # the close_notify alert
-    assert not answered.disconnecting
+    assert not responded.disconnecting
 
 
 def test_handshake_failure_logging_is_rate_limited(certificates):

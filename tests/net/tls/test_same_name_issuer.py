@@ -72,7 +72,7 @@ class SameNameCa:
             return self.certificates.port(attrs.evolve(shown, **others), clock)
 
         accepting = port("host", client_cert_auth=True, **settings)
-        return TlsSession(accepting, port("client")).heard
+        return TlsSession(accepting, port("client")).received
 
 
 @pytest.mark.parametrize(

@@ -34,8 +34,8 @@ def clock():
 
 class Site:
     def __init__(self, certificates, clock, **limits):
-        self.heard = []
-        factory = Factory.forProtocol(lambda: Echo(self.heard))
+        self.received = []
+        factory = Factory.forProtocol(lambda: Echo(self.received))
         self.tls = certificates.port(certificates.settings("server"), clock, **limits)
         self.factory = self.tls.accept_plain_or_tls(factory)
         self.inner = factory
@@ -49,20 +49,20 @@ def test_plaintext_connection_reaches_the_inner_protocol(certificates, clock):
     client = site.connect()
     for data in (b"G", b"ET /"):
         client.protocol.dataReceived(data)
-    assert site.heard == [b"G", b"ET /"]
+    assert site.received == [b"G", b"ET /"]
     assert client.value() == b"echo Gecho ET /"
     assert clock.getDelayedCalls() == []
     client.loseConnection()
-    assert site.heard[-1] == "gone"
+    assert site.received[-1] == "gone"
 
 
 def test_tls_handshake_is_detected_and_completed(certificates, clock):
-    accepting, dialling = (
+    accepting, dialing = (
         certificates.port(certificates.settings(name, trusted_ca_file="ca.pem"), clock)
         for name in ("server", "peer")
     )
-    meeting = TlsSession(accepting, dialling, either=True)
-    assert meeting.heard == [b"hello"]
+    meeting = TlsSession(accepting, dialing, either=True)
+    assert meeting.received == [b"hello"]
     assert meeting.output == [b"echo hello"]
 
 
@@ -73,17 +73,17 @@ def test_silent_connection_is_closed_after_the_handshake_timeout(certificates, c
     assert client.connected
     clock.advance(0.1)
     assert not client.connected
-    assert site.heard == []
+    assert site.received == []
     assert site.tls.rejected == 0
 
 
 def test_oldest_silent_connection_is_evicted_at_the_limit(certificates, clock):
     site = Site(certificates, clock, pending_max=4)
     clients = [site.connect() for _ in range(3)]
-    assert [each.connected for each in clients] == [False, True, True]
+    assert [client.connected for client in clients] == [False, True, True]
     clients[1].protocol.dataReceived(b"x")
     site.connect()
-    assert [each.connected for each in clients] == [False, True, True]
+    assert [client.connected for client in clients] == [False, True, True]
     clients[2].loseConnection()
     assert len(site.factory.pending) == 1
 

@@ -41,15 +41,15 @@ class TlsConversation:
     ):
         self.clock = Clock()
         self.secrets = {}
-        dialling = certificates.port(TlsSettings(trusted_ca_file="ca.pem"), self.clock)
-        dialling.load()
-        context = dialling._current.outbound
+        dialing = certificates.port(TlsSettings(trusted_ca_file="ca.pem"), self.clock)
+        dialing.load()
+        context = dialing._current.outbound
         context.set_max_proto_version(version)
         context.set_keylog_callback(self._learn)
         accepting = certificates.port(certificates.settings("server"), self.clock)
-        self.meeting = TlsSession(accepting, dialling)
-        self.heard = self.meeting.heard
-        self.heard.clear()
+        self.meeting = TlsSession(accepting, dialing)
+        self.received = self.meeting.received
+        self.received.clear()
         self.meeting.output.clear()
         (self.server, self.below), (client, _) = self.meeting.wire.ends
         self.client = client.getHandle()
@@ -88,7 +88,7 @@ class TlsConversation:
         self.client.send(content)
         return self.client.bio_read(1 << 16)
 
-    def answer(self):
+    def read_response(self):
         """Finish the reactor iteration, and decrypt the next record from the server."""
         self.clock.advance(0)
         self.client.bio_write(self.below.value())
@@ -114,8 +114,8 @@ def test_single_record_request_needs_one_openssl_read(conversation):
     for number in range(3):
         request = b"GET /%d" % number
         conversation.server.dataReceived(conversation.record(request))
-        assert conversation.heard.pop() == request
-        assert conversation.answer() == b"echo " + request
+        assert conversation.received.pop() == request
+        assert conversation.read_response() == b"echo " + request
         assert conversation.reads == number + 1
 
 
@@ -125,10 +125,10 @@ def test_plaintext_does_not_depend_on_read_boundaries(conversation, size):
     stream = b"".join(map(conversation.record, sent))
     for begin in range(0, len(stream), size):
         conversation.server.dataReceived(stream[begin : begin + size])
-    assert conversation.heard == sent
+    assert conversation.received == sent
     conversation.reads = 0
     conversation.server.dataReceived(conversation.record(b"five"))
-    assert conversation.heard[-1] == b"five"
+    assert conversation.received[-1] == b"five"
     assert conversation.reads == 1
 
 
@@ -136,13 +136,13 @@ def test_record_after_a_split_record_is_delivered_immediately(conversation):
     first, second = conversation.record(b"first"), conversation.record(b"second")
     conversation.server.dataReceived(first[:9])
     conversation.server.dataReceived(first[9:] + second)
-    assert conversation.heard == [b"first", b"second"]
+    assert conversation.received == [b"first", b"second"]
 
 
 def test_maximum_size_record_is_read_at_once(conversation):
     content = bytes(1 << 14)
     conversation.server.dataReceived(conversation.record(content))
-    assert conversation.heard == [content]
+    assert conversation.received == [content]
     assert conversation.reads == 1
 
 
@@ -151,9 +151,9 @@ def test_close_notify_is_answered_with_close_notify(conversation):
     conversation.server.dataReceived(conversation.client.bio_read(1 << 16))
     assert conversation.below.disconnecting
     with pytest.raises(SSL.ZeroReturnError):
-        conversation.answer()
+        conversation.read_response()
     conversation.meeting.end()
-    assert conversation.heard == ["gone"]
+    assert conversation.received == ["gone"]
 
 
 def test_corrupt_record_closes_the_connection_with_an_alert(conversation):
@@ -161,16 +161,16 @@ def test_corrupt_record_closes_the_connection_with_an_alert(conversation):
     conversation.server.dataReceived(record[:-1] + bytes([record[-1] ^ 1]))
     assert conversation.below.disconnecting
     with pytest.raises(SSL.Error, match="bad record mac"):
-        conversation.answer()
+        conversation.read_response()
     conversation.server.dataReceived(another)
     conversation.meeting.end()
-    assert conversation.heard == ["gone"]
+    assert conversation.received == ["gone"]
 
 
 def test_no_data_is_delivered_after_an_abort(conversation):
     conversation.server.abortConnection()
     conversation.server.dataReceived(conversation.record(b"GET /"))
-    assert conversation.heard == []
+    assert conversation.received == []
 
 
 def records(stream):
@@ -191,28 +191,31 @@ def test_first_response_is_sent_at_once_and_later_writes_are_coalesced(conversat
     conversation.clock.advance(0)
     assert records(conversation.below.value()) == 2
     assert (
-        conversation.answer() + conversation.client.recv(99)
+        conversation.read_response() + conversation.client.recv(99)
         == b"echo GET / one two three"
     )
 
 
 def test_delayed_response_also_bypasses_write_coalescing(conversation):
-    conversation.server.wrappedProtocol.dataReceived = conversation.heard.append
+    conversation.server.wrappedProtocol.dataReceived = conversation.received.append
     for cut in (None, 9):  # the request whole, and split in two
         record = conversation.record(b"PUT /")
-        for piece in (record[:cut], record[cut:] if cut else b""):
-            if piece:
-                conversation.server.dataReceived(piece)
+        for chunk in (record[:cut], record[cut:] if cut else b""):
+            if chunk:
+                conversation.server.dataReceived(chunk)
         conversation.clock.advance(1)
         conversation.server.write(b"done")
         assert records(conversation.below.value()) == 1
-        assert conversation.answer() == b"done"
+        assert conversation.read_response() == b"done"
 
 
 def test_response_does_not_overtake_earlier_writes(conversation):
     conversation.server.write(b"event ")
     conversation.server.dataReceived(conversation.record(b"GET /"))
-    assert conversation.answer() + conversation.client.recv(99) == b"event echo GET /"
+    assert (
+        conversation.read_response() + conversation.client.recv(99)
+        == b"event echo GET /"
+    )
 
 
 @pytest.mark.parametrize("size", [0, 1, 16_384, 16_385, 100_000])
@@ -221,29 +224,29 @@ def test_response_of_any_size_is_delivered(conversation, size):
     transport.wrappedProtocol.dataReceived = lambda _: transport.write(bytes(size))
     transport.dataReceived(conversation.record(b"GET /"))
     transport.write(b"end")
-    answer = conversation.answer()
-    while not answer.endswith(b"end"):
-        answer += conversation.client.recv(1 << 16)
-    assert answer == bytes(size) + b"end"
+    response = conversation.read_response()
+    while not response.endswith(b"end"):
+        response += conversation.client.recv(1 << 16)
+    assert response == bytes(size) + b"end"
 
 
 def test_response_is_complete_with_a_reduced_record_size(conversation):
     conversation.send_at_most(512)
     request = b"GET /" + b"x" * 2000
     conversation.server.dataReceived(conversation.record(request))
-    answer = conversation.answer()
-    while len(answer) < len(b"echo " + request):
-        answer += conversation.client.recv(1 << 16)
-    assert answer == b"echo " + request
+    response = conversation.read_response()
+    while len(response) < len(b"echo " + request):
+        response += conversation.client.recv(1 << 16)
+    assert response == b"echo " + request
 
 
 def test_nothing_is_sent_after_close_notify(conversation):
     conversation.server.dataReceived(conversation.record(b"GET /"))
-    conversation.answer()
+    conversation.read_response()
     conversation.server.loseConnection()
     conversation.server.dataReceived(conversation.record(b"GET /"))
     with pytest.raises(SSL.ZeroReturnError):
-        conversation.answer()
+        conversation.read_response()
 
 
 def test_encryption_failure_closes_the_connection(conversation):
@@ -283,11 +286,11 @@ def test_client_key_update_is_supported(certificates, functions):
     writer = RecordWriter(conversation.secrets["CLIENT_TRAFFIC_SECRET_0"], sequence=1)
     key_update_requested = b"\x18\0\0\1\1"
     conversation.server.dataReceived(writer.record(key_update_requested, b"\x16"))
-    assert conversation.heard == []
+    assert conversation.received == []
     writer.renew()
     conversation.server.dataReceived(writer.record(b"GET /", b"\x17"))
-    assert conversation.heard == [b"GET /"]
-    assert conversation.answer() == b"echo GET /"
+    assert conversation.received == [b"GET /"]
+    assert conversation.read_response() == b"echo GET /"
 
 
 @pytest.mark.parametrize("requests", [0, 1000])
@@ -323,7 +326,7 @@ def test_server_flooding_key_updates_is_aborted(certificates):
 def test_many_short_data_records_are_all_delivered(conversation):
     sent = [b"%d" % number for number in range(1000)]
     conversation.server.dataReceived(b"".join(map(conversation.record, sent)))
-    assert conversation.heard == sent
+    assert conversation.received == sent
 
 
 @given(

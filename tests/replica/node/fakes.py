@@ -172,7 +172,7 @@ class Network:
 
     def submit(self, sender: int, to: int, kind: bytes, body: bytes) -> Deferred:
         """Deliver an RPC and its response with a delay, or fail it if a link is cut."""
-        answer: Deferred = Deferred()
+        response: Deferred = Deferred()
         target = self.members.get(to)
 
         def passes(*, back: bool) -> bool:
@@ -193,11 +193,13 @@ class Network:
                 result = PeerError(result.getErrorMessage())
             elif not passes(back=True):
                 result = PeerError("lost")
-            fire = answer.errback if isinstance(result, PeerError) else answer.callback
+            fire = (
+                response.errback if isinstance(result, PeerError) else response.callback
+            )
             self.clock.callLater(0.0005, fire, result)
 
         self.clock.callLater(0.0005, arrive)
-        return answer
+        return response
 
     def _arrive(self, target: FakeMember, message) -> None:
         if not target.running:

@@ -73,10 +73,10 @@ def test_learner_below_the_cluster_feature_level_is_not_promoted():
         )
         for id_, level in enumerate((1, 2, 3), 1)
     }
-    asked = []
+    requested = []
     context = SimpleNamespace(
         raft=SimpleNamespace(
-            commit=7, promotable=lambda among: asked.append(among) or NOBODY
+            commit=7, promotable=lambda among: requested.append(among) or NOBODY
         ),
         cluster=cluster,
         clock=Clock(),
@@ -86,4 +86,4 @@ def test_learner_below_the_cluster_feature_level_is_not_promoted():
     promotion.tick()
     context.raft.commit = 9
     promotion.tick()
-    assert asked == [{2: 7, 3: 7}] * 2, "the required indexes stay fixed"
+    assert requested == [{2: 7, 3: 7}] * 2, "the required indexes stay fixed"

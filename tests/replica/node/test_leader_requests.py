@@ -14,10 +14,10 @@ from tests.replica.node.test_node import value_or_none
 
 
 def with_leader_rpc(
-    world, answer=lambda one, body: succeed(b"%d " % one.member_id + body)
+    world, response=lambda one, body: succeed(b"%d " % one.member_id + body)
 ):
     for one in world.all():
-        one.node.register_leader_rpc("who", lambda body, one=one: answer(one, body))
+        one.node.register_leader_rpc("who", lambda body, one=one: response(one, body))
     return world
 
 
@@ -25,8 +25,8 @@ def test_leader_rpc_from_any_member_reaches_the_leader():
     world = with_leader_rpc(World(3).start())
     leader = world.leader.member_id
     for one in world.all():
-        answer = world.result(one.node.call_leader("who", b"leads"))
-        assert answer == b"%d leads" % leader
+        response = world.result(one.node.call_leader("who", b"leads"))
+        assert response == b"%d leads" % leader
 
 
 def test_leader_rpc_waits_until_there_is_a_leader():
@@ -35,26 +35,26 @@ def test_leader_rpc_waits_until_there_is_a_leader():
     for member in (leader, other):
         member.stop()
     world.run_until(lambda: one.node.status().leader == 0)
-    answer = one.node.call_leader("who", b"")
+    response = one.node.call_leader("who", b"")
     other.start()
     other.node.register_leader_rpc("who", lambda _: succeed(b"%d " % other.member_id))
-    assert world.result(answer) == b"%d " % world.leader.member_id
+    assert world.result(response) == b"%d " % world.leader.member_id
 
 
 def test_leader_rpc_is_resent_to_the_new_leader_after_a_failover():
-    answers = []
+    responses = []
 
     def never(one, body):
-        answers.append(one.member_id)
-        return Deferred() if len(answers) == 1 else succeed(b"done")
+        responses.append(one.member_id)
+        return Deferred() if len(responses) == 1 else succeed(b"done")
 
     world = with_leader_rpc(World(3).start(), never)
     one, leader = world.followers[0], world.leader
-    answer = one.node.call_leader("who", b"")
+    response = one.node.call_leader("who", b"")
     world.run(0.01)
     leader.stop()
-    assert world.result(answer) == b"done"
-    assert answers[0] == leader.member_id != answers[1]
+    assert world.result(response) == b"done"
+    assert responses[0] == leader.member_id != responses[1]
 
 
 def test_failed_leader_rpc_is_retried_after_a_delay():
@@ -72,10 +72,10 @@ def test_failed_leader_rpc_is_retried_after_a_delay():
 def test_leader_rpc_without_a_response_times_out_and_is_released():
     world = with_leader_rpc(World(3).start(), lambda *_: Deferred())
     one = world.followers[0]
-    began = world.clock.seconds()
+    started = world.clock.seconds()
     error = world.result(one.node.call_leader("who", b""))
     assert isinstance(error, Unavailable)
-    assert 7.0 <= world.clock.seconds() - began < 7.3
+    assert 7.0 <= world.clock.seconds() - started < 7.3
     assert len(one.node._leader_requests) == 0
 
 
@@ -103,9 +103,9 @@ def test_peer_rpc_is_served_by_any_member():
         member.node.register_peer_rpc(
             "how", lambda body, member=member: succeed(b"well " + body)
         )
-    for asking, asked in ((leader, one), (one, other), (other, leader)):
-        answer = asking.node.call_peer(asked.member_id, "how", b"now")
-        assert world.result(answer) == b"well now"
+    for requesting, requested in ((leader, one), (one, other), (other, leader)):
+        response = requesting.node.call_peer(requested.member_id, "how", b"now")
+        assert world.result(response) == b"well now"
     old = world.result(one.node.call_peer(other.member_id, "why", b""))
     assert isinstance(old, PeerError)
 
@@ -122,17 +122,17 @@ def requests():
 
 
 def test_pending_leader_rpcs_are_limited(requests):
-    answers = [requests.call_leader("who", b"") for _ in range(PENDING_MAX)]
+    responses = [requests.call_leader("who", b"") for _ in range(PENDING_MAX)]
     errors = []
     requests.call_leader("who", b"").addErrback(
         lambda failure: errors.append(failure.value)
     )
     assert errors[0].reason is UnavailableReason.TOO_MANY_REQUESTS
-    answers[0].addErrback(lambda _: None).cancel()
+    responses[0].addErrback(lambda _: None).cancel()
     assert len(requests) == PENDING_MAX - 1
     requests.stop()
     assert len(requests) == 0
-    for member in answers[1:]:
+    for member in responses[1:]:
         member.addErrback(lambda failure: errors.append(failure.value))
     requests.call_leader("who", b"").addErrback(
         lambda failure: errors.append(failure.value)

@@ -83,7 +83,7 @@ def test_leader_stays_and_warns_once_when_all_disks_are_full(log_lines):
     leader, changes = world.leader, record_leader_changes(world)
     stays = "warn cannot transfer leadership, because no other member"
 
-    def said():
+    def output():
         return sum(line.startswith(stays) for line in log_lines)
 
     for times in (1, 2):
@@ -92,7 +92,7 @@ def test_leader_stays_and_warns_once_when_all_disks_are_full(log_lines):
         world.run(60.0)
         assert world.leader is leader
         assert changes == []
-        assert said() == times, "one warning each time the disks fill up"
+        assert output() == times, "one warning each time the disks fill up"
         for one in world.all():
             one.disk.free = PLENTY
         world.run(3.0)

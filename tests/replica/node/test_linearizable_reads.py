@@ -142,11 +142,11 @@ def test_reads_time_out_in_every_stage(core, reads):
     confirmed = reads.wait(now=0.0)
     reads.start_round(now=0.0)
     reads.confirm(1, 9)
-    asked = reads.wait(now=0.0)
+    requested = reads.wait(now=0.0)
     reads.start_round(now=0.0)
     gathering = reads.wait(now=0.0)
     reads.expire(before=1.0, reason=lambda _: UnavailableReason.TIMED_OUT)
-    for read_result in (confirmed, asked, gathering):
+    for read_result in (confirmed, requested, gathering):
         assert result(read_result).value.reason is UnavailableReason.TIMED_OUT
     assert len(reads) == 0
 
@@ -163,16 +163,16 @@ def test_expiry_keeps_reads_that_have_not_timed_out(core, reads):
 
 
 def test_canceled_reads_no_longer_count_as_pending(core, reads):
-    answers = [reads.wait(now=0.0) for _ in range(3)]
-    for read_result in answers:
+    responses = [reads.wait(now=0.0) for _ in range(3)]
+    for read_result in responses:
         read_result.addErrback(lambda _: None)
-    answers[0].cancel()
+    responses[0].cancel()
     reads.start_round(now=0.0)
-    answers[1].cancel()
+    responses[1].cancel()
     reads.expire(before=-1.0, reason=lambda _: UnavailableReason.TIMED_OUT)
     assert len(reads) == 1
     reads.confirm(1, 1)
-    answers[2].cancel()
+    responses[2].cancel()
     release(reads, 1)
     assert len(reads) == 0
 

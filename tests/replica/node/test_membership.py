@@ -232,8 +232,8 @@ def test_removed_member_keeps_voting_until_its_removal_is_confirmed():
     rest = ", ".join(f"{one.member_id:x}" for one in world.all() if one is not victim)
     assert f"it will exit once the remaining members ({rest}) confirm" in line
     assert victim.removed == []
-    for asked in (put(victim, "/a", "1"), victim.node.read_index()):
-        error = world.result(asked)
+    for requested in (put(victim, "/a", "1"), victim.node.read_index()):
+        error = world.result(requested)
         assert isinstance(error, Unavailable)
         assert not error.may_take_effect
     report_removal(victim, world.leader)

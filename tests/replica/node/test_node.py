@@ -108,17 +108,19 @@ def test_slow_entries_are_applied_over_several_reactor_iterations():
         return apply_at_once(**entry)
 
     one.v2.apply = apply_slowly
-    answered = []
+    responded = []
     for number in range(10):
-        put(one, "/a", str(number)).addCallback(answered.append)
+        put(one, "/a", str(number)).addCallback(responded.append)
     first = one.node.applied_index
     seen = [first]
-    while len(answered) < 10:
+    while len(responded) < 10:
         world.step()
         if one.node.applied_index != seen[-1]:
             seen.append(one.node.applied_index)
     assert seen == [first + item for item in (0, 3, 6, 9, 10)]
-    assert [applied.index for applied in answered] == list(range(first + 1, first + 11))
+    assert [applied.index for applied in responded] == list(
+        range(first + 1, first + 11)
+    )
 
 
 def test_large_outbox_is_forwarded_over_several_reactor_iterations():
@@ -143,64 +145,68 @@ def test_large_outbox_is_forwarded_over_several_reactor_iterations():
 def test_watchers_are_notified_in_batches_before_more_entries_apply():
     world = World(1).start()
     world.run(1.0)
-    one, told = world[1], []
+    one, notified = world[1], []
     for _ in range(1200):
         how = {"recursive": False, "stream": True, "since": 0}
-        one.v2.watch("/a", callback=lambda event: told.append(event.node.value), **how)
+        one.v2.watch(
+            "/a", callback=lambda event: notified.append(event.node.value), **how
+        )
     world.result(put(one, "/b", "0"))
     put(one, "/a", "1")
     seen = [0]
-    while len(told) < 2400:
-        if len(told) == 500:
+    while len(notified) < 2400:
+        if len(notified) == 500:
             put(one, "/a", "2")
         world.step()
-        if len(told) != seen[-1]:
-            seen.append(len(told))
-    assert told == ["1"] * 1200 + ["2"] * 1200
+        if len(notified) != seen[-1]:
+            seen.append(len(notified))
+    assert notified == ["1"] * 1200 + ["2"] * 1200
     assert seen == [0, 500, 1000, 1200, 1700, 2200, 2400]
 
 
 def test_batched_watch_notifications_do_not_wait_for_a_tick():
     world = World(1).start()
-    one, told = world[1], []
+    one, notified = world[1], []
     for _ in range(2400):
         how = {"recursive": False, "stream": True, "since": 0}
-        one.v2.watch("/a", callback=told.append, **how)
+        one.v2.watch("/a", callback=notified.append, **how)
     world.result(put(one, "/a", "1"))
     world.run(0.01)
-    assert len(told) == 2400
+    assert len(notified) == 2400
 
 
 def test_streaming_watch_gets_every_event_of_a_write_burst():
     world = World(1).start()
-    one, told = world[1], []
+    one, notified = world[1], []
     how = {"recursive": True, "stream": True, "since": 0}
-    one.v2.watch("/", callback=told.append, **how)
+    one.v2.watch("/", callback=notified.append, **how)
     world.result([put(one, f"/{number}", "") for number in range(3000)][-1])
     world.run(1.0)
-    assert [event.node.key for event in told] == [f"/{item}" for item in range(3000)]
+    assert [event.node.key for event in notified] == [
+        f"/{item}" for item in range(3000)
+    ]
 
 
 def test_writes_wait_a_second_for_watchers_and_no_longer():
     world = World(1).start()
-    one, told = world[1], []
+    one, notified = world[1], []
 
     def take_long(event) -> None:
         world.clock.rightNow += 0.001
-        told.append(event.node.value)
+        notified.append(event.node.value)
 
     for _ in range(5000):
         how = {"recursive": False, "stream": True, "since": 0}
         one.v2.watch("/a", callback=take_long, **how)
     put(one, "/a", "1")
-    while not told:
+    while not notified:
         world.step()
     told_then = []
     for _ in range(2):
         pending = [put(one, "/b", str(number)) for number in range(600)]
         while not pending[-1].called:
             world.step()
-        told_then.append(len(told))
+        told_then.append(len(notified))
     assert 1000 <= told_then[0] <= 3000
     assert told_then[1] >= 5000, "applying waits for the watchers"
 
@@ -216,18 +222,18 @@ def test_quorum_read_sees_every_write_acknowledged_before_it():
 
 def test_many_reads_are_served_over_several_reactor_iterations():
     world = World(1).start()
-    answered = []
+    responded = []
 
     def result(index):
-        answered.append(index)
+        responded.append(index)
         world.clock.rightNow += QUANTUM_SECONDS / 2
 
     for _ in range(20):
         world[1].node.read_index().addCallback(result)
-    while len(answered) < 20:
-        before = len(answered)
+    while len(responded) < 20:
+        before = len(responded)
         world.step()
-        assert len(answered) <= before + 2
+        assert len(responded) <= before + 2
 
 
 def test_lost_read_index_response_is_retried():
@@ -437,8 +443,8 @@ def test_a_failed_save_stops_the_member_and_acknowledges_nothing():
     assert isinstance(error, Unavailable)
     assert error.may_take_effect
     assert one.fatal == [one.disk.broken]
-    for ask in (one.node.propose("v2", b""), one.node.read_index()):
-        assert world.result(ask).reason is UnavailableReason.STOPPED
+    for send_request in (one.node.propose("v2", b""), one.node.read_index()):
+        assert world.result(send_request).reason is UnavailableReason.STOPPED
     change = ConfigChange(ChangeKind.REMOVE, 9)
     assert world.result(one.node.reconfigure(change)).reason is (
         UnavailableReason.STOPPED
@@ -498,14 +504,14 @@ def test_exception_while_notifying_watchers_is_not_fatal(logged_failures):
             raise failures.pop()
         return publish()
 
-    heard = []
+    received = []
     world[1].v2.watch(
-        "/a", recursive=False, stream=True, since=0, callback=heard.append
+        "/a", recursive=False, stream=True, since=0, callback=received.append
     )
     world[1].v2.publish = fail_at_first
     world.result(put(world[1], "/a", "1"))
     world.run(0.1)
-    assert len(heard) == 1
+    assert len(received) == 1
     assert world[1].fatal == []
     assert len(logged_failures) == 2
     logged_failures.clear()
@@ -934,12 +940,12 @@ def follower_restoring_snapshot() -> tuple[World, FakeMember]:
 
 def test_snapshot_restore_yields_to_the_reactor():
     world, follower = follower_restoring_snapshot()
-    turns = 0
+    iterations = 0
     while follower.node.driver.is_restoring:
         assert value_or_none(follower, "/last") is None
-        turns += 1
+        iterations += 1
         world.step()
-    assert turns > 4
+    assert iterations > 4
     assert value_or_none(follower, "/last") == "v"
     world.run(2.0)
     assert state_of(follower.v2) == state_of(world.leader.v2)
@@ -1126,7 +1132,7 @@ def test_learner_serves_reads_and_writes():
 def test_rejected_learner_promotion_is_retried():
     world = World(3).start()
     leader = world.leader
-    asked = []
+    requested = []
     learner = attrs.evolve(learner_9()[0], learner=True, client_urls=("http://c:1",))
     context = SimpleNamespace(
         raft=SimpleNamespace(commit=1, promotable=lambda among: min(among, default=0)),
@@ -1135,7 +1141,8 @@ def test_rejected_learner_promotion_is_retried():
         settings=SimpleNamespace(election_seconds=1.0),
     )
     promotion = LearnerPromoter(
-        context, lambda change: (asked.append(change), pending[len(asked) - 1])[1]
+        context,
+        lambda change: (requested.append(change), pending[len(requested) - 1])[1],
     )
     first: Deferred = Deferred()
     pending = [
@@ -1146,17 +1153,17 @@ def test_rejected_learner_promotion_is_retried():
     ]
     promotion.tick()
     promotion.tick()
-    assert asked == [ConfigChange(ChangeKind.ADD_VOTER, 9)], "one at a time"
+    assert requested == [ConfigChange(ChangeKind.ADD_VOTER, 9)], "one at a time"
     first.errback(ReconfigurationRejected("another one is on its way"))
     promotion.tick()
-    assert len(asked) == 1, "retried after a pause"
+    assert len(requested) == 1, "retried after a pause"
     world.run(1.0)
     promotion.tick()
-    assert len(asked) == 2
+    assert len(requested) == 2
     world.run(1.0)
     promotion.tick()
     promotion.tick()
-    assert len(asked) == 4
+    assert len(requested) == 4
     assert leader.running
 
 
@@ -1249,11 +1256,11 @@ def test_removed_member_stays_a_peer_until_it_is_sent_the_commit():
     # M07: the commit of its removal is sent in the iteration after it was applied.
     world = World(3).start()
     leader, victim = world.leader, world.followers[0]
-    told = []
+    notified = []
     keep = leader.link.set_peers
 
     def set_peers(peer_urls):
-        told.append(set(peer_urls))
+        notified.append(set(peer_urls))
         keep(peer_urls)
 
     leader.link.set_peers = set_peers
@@ -1261,9 +1268,9 @@ def test_removed_member_stays_a_peer_until_it_is_sent_the_commit():
     world.result(
         leader.node.reconfigure(ConfigChange(ChangeKind.REMOVE, victim.member_id))
     )
-    assert told == [rest | {victim.member_id}]
+    assert notified == [rest | {victim.member_id}]
     world.run(0.2)
-    assert told == [rest | {victim.member_id}, rest]
+    assert notified == [rest | {victim.member_id}, rest]
 
 
 def test_removal_callback_is_called_once():

@@ -456,11 +456,11 @@ class StorageFixture:
 
     def read_snapshot(self):
         reader = self.do(self.persistence.open_snapshot())
-        pieces = []
-        while piece := self.do(reader.read(4)):
-            pieces.append(piece)
+        chunks = []
+        while chunk := self.do(reader.read(4)):
+            chunks.append(chunk)
         reader.close()
-        return reader.meta, b"".join(pieces)
+        return reader.meta, b"".join(chunks)
 
     # -- Raw file access ---------------------------------------------------------------
 

@@ -185,8 +185,8 @@ def test_unsupported_preallocation_is_tried_once_per_segment():
     machine.open()
     for index in range(1, 11):
         machine.save(state(), entries(index, index))
-    asked = [path for call, path in machine.disk.calls if call == "allocate"]
-    assert asked == machine.segments()
+    requested = [path for call, path in machine.disk.calls if call == "allocate"]
+    assert requested == machine.segments()
     check_recovers(machine, 10)
 
 

@@ -446,10 +446,10 @@ def test_backup_rejects_an_unreadable_target_directory(monkeypatch):
     machine = with_log()
     real = machine.disk.list
 
-    def forbidden(folder):
-        if folder == TARGET:
-            raise OSError(errno.EACCES, "Permission denied", folder)
-        return real(folder)
+    def forbidden(directory):
+        if directory == TARGET:
+            raise OSError(errno.EACCES, "Permission denied", directory)
+        return real(directory)
 
     monkeypatch.setattr(machine.disk, "list", forbidden)
     with pytest.raises(StorageError, match=f"{TARGET}: Permission denied"):

@@ -88,8 +88,8 @@ def backed_up(machine):
 def files(machine):
     return [
         f"{path}/{name}"
-        for path, folder in machine.disk.directories.items()
-        for name in folder.names
+        for path, directory in machine.disk.directories.items()
+        for name in directory.names
     ]
 
 

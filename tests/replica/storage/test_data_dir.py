@@ -177,11 +177,11 @@ def test_directory_id_is_persistent_and_unique():
     identity = machine.do(machine.persistence.directory_identity())
     assert identity.directory_id
     assert identity.initial_members == InitialMembers({})
-    founders = InitialMembers({3: identity.directory_id, 9: 0xAB}, 4)
-    machine.do(machine.persistence.save_initial_members(founders))
+    initial_members = InitialMembers({3: identity.directory_id, 9: 0xAB}, 4)
+    machine.do(machine.persistence.save_initial_members(initial_members))
     machine.reopen()
     again = machine.do(machine.persistence.directory_identity())
-    assert again == DirectoryIdentity(identity.directory_id, founders)
+    assert again == DirectoryIdentity(identity.directory_id, initial_members)
     new = machine.do(machine.persistence.reset_directory_identity())
     assert new.directory_id != identity.directory_id
     assert (
@@ -199,8 +199,8 @@ def test_directory_id_is_persistent_and_unique():
 
 
 def test_directory_id_file_is_text_and_any_corruption_is_detected():
-    founders = InitialMembers({9: 0xE1, 3: 0x5C0F9D7A1B2E3D4F})
-    identity = DirectoryIdentity(0x5C0F9D7A1B2E3D4F, founders)
+    initial_members = InitialMembers({9: 0xE1, 3: 0x5C0F9D7A1B2E3D4F})
+    identity = DirectoryIdentity(0x5C0F9D7A1B2E3D4F, initial_members)
     data = encode_directory_identity(identity)
     assert data == (
         b"kvd 1\nfolder 5c0f9d7a1b2e3d4f\nfounder 3 5c0f9d7a1b2e3d4f\nfounder 9 e1\n"
@@ -208,7 +208,7 @@ def test_directory_id_file_is_text_and_any_corruption_is_detected():
     )
     assert decode_directory_identity(data) == identity
     identity = attrs.evolve(
-        identity, initial_members=attrs.evolve(founders, feature_level=4)
+        identity, initial_members=attrs.evolve(initial_members, feature_level=4)
     )
     data = encode_directory_identity(identity)
     assert b"founder 9 e1\nlevel 4\ncrc32 " in data

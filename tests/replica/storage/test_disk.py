@@ -30,17 +30,17 @@ def path(tmp_path):
     return str(tmp_path / "file")
 
 
-def disk_on(folder, file_systems):
+def disk_on(directory, file_systems):
     """Return a ``RealDisk`` with a fake sysfs that describes its device, sdx1."""
-    device = os.stat(folder).st_dev
-    link = folder / "dev" / "block" / f"{os.major(device)}:{os.minor(device)}"
+    device = os.stat(directory).st_dev
+    link = directory / "dev" / "block" / f"{os.major(device)}:{os.minor(device)}"
     link.parent.mkdir(parents=True)
     link.symlink_to("../../devices/sdx/sdx1")
     for name, content in file_systems.items():
-        file = folder / "fs" / name
+        file = directory / "fs" / name
         file.parent.mkdir(parents=True)
         file.write_text(content)
-    return RealDisk(str(folder))
+    return RealDisk(str(directory))
 
 
 def test_appended_data_can_be_read_back(disk, path):
@@ -186,14 +186,14 @@ def test_files_can_be_created_renamed_listed_and_removed(disk, path):
         disk.create(path)
     disk.create(path + "2").close()
     disk.rename(path, path + "2")
-    folder = os.path.dirname(path)
-    disk.sync_directory(folder)
+    directory = os.path.dirname(path)
+    disk.sync_directory(directory)
     assert not disk.exists(path)
     assert disk.exists(path + "2")
-    assert disk.list(folder) == ["file2"]
+    assert disk.list(directory) == ["file2"]
     disk.remove(path + "2")
-    assert disk.list(folder) == []
-    assert disk.free_bytes(folder) > 0
+    assert disk.list(directory) == []
+    assert disk.free_bytes(directory) > 0
 
 
 def test_open_file_stays_readable_after_rename_and_deletion(disk, path):
@@ -484,9 +484,9 @@ def test_storage_recovers_its_data_on_a_real_file_system(tmp_path, disk):
     assert recovered.hard_state == state(commit=100)
     reader = worker.finish(persistence.open_snapshot())
     size = 0
-    while piece := worker.finish(reader.read(1 << 22)):
-        assert len(piece) <= 1 << 20
-        size += len(piece)
+    while chunk := worker.finish(reader.read(1 << 22)):
+        assert len(chunk) <= 1 << 20
+        size += len(chunk)
     assert size == reader.size == 40 * 65536
     reader.close()
     assert worker.finish(persistence.free_bytes()) > 0

@@ -475,8 +475,8 @@ def votes():
     (path,) = machine.segments()
     data = bytes(machine.bytes_of(path))
     starts = offsets(data)
-    pieces = [data[a:b] for a, b in pairwise(starts)]
-    return machine, path, data[:SEGMENT_HEADER_BYTES], pieces
+    chunks = [data[a:b] for a, b in pairwise(starts)]
+    return machine, path, data[:SEGMENT_HEADER_BYTES], chunks
 
 
 def check_order():
@@ -494,20 +494,20 @@ def check_order():
         lambda p: [p[0], p[1], p[2][:40], p[3]],
         lambda p: [p[0], b"1234567", p[1], p[2], p[3]],  # junk inserted
     ):
-        machine, path, head, pieces = votes()
-        machine.set_bytes(path, head + b"".join(spoil(pieces)))
+        machine, path, head, chunks = votes()
+        machine.set_bytes(path, head + b"".join(spoil(chunks)))
         check_startup_fails(machine, path)
 
 
 def check_header_is_covered():
     """Check that changing any header byte fails startup if a valid record follows."""
-    machine, path, head, pieces = votes()
+    machine, path, head, chunks = votes()
     for at in range(RECORD_HEADER_BYTES):
-        machine, path, head, pieces = votes()
-        bad = bytearray(pieces[1])
+        machine, path, head, chunks = votes()
+        bad = bytearray(chunks[1])
         bad[at] ^= 0xFF
-        machine.set_bytes(path, head + pieces[0] + bytes(bad) + pieces[2] + pieces[3])
-        check_startup_fails(machine, path, len(head) + len(pieces[0]))
+        machine.set_bytes(path, head + chunks[0] + bytes(bad) + chunks[2] + chunks[3])
+        check_startup_fails(machine, path, len(head) + len(chunks[0]))
 
 
 def test_crc_covers_header_and_order():

@@ -214,8 +214,8 @@ def test_bootstrapping_member_rejects_raft_and_lists_no_members():
             .hello(purpose=purpose)
             .hello_response()["refusal"]
         )
-    asking = query_members(world.network.endpoint, world.clock, [url_of(1)])
-    response = result_of(world, Deferred.fromCoroutine(asking))
+    requesting = query_members(world.network.endpoint, world.clock, [url_of(1)])
+    response = result_of(world, Deferred.fromCoroutine(requesting))
     assert "empty member list" in str(response)
     one.stop()
 
@@ -233,10 +233,10 @@ def test_bootstrap_connection_carries_no_raft_messages():
     one.initial_members[2] = directory_id_of(2)
     vote = RequestVote(1, 2, 9, 5, 5, False, True)
     box = batch_box(frame(encode_message(vote)))
-    asked = RawPeerClient(world, one).hello(
+    requested = RawPeerClient(world, one).hello(
         purpose=b"founding", folder=directory_id_of(2)
     )
-    assert asked.hello_response()["refusal"] == b""
-    assert asked.write(box).closed
+    assert requested.hello_response()["refusal"] == b""
+    assert requested.write(box).closed
     assert one.messages == []
     assert two.transport.connected() == {1}

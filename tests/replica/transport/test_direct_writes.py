@@ -60,9 +60,9 @@ def test_message_is_written_without_waiting_for_the_reactor(
 
 
 def test_data_beyond_the_socket_buffer_is_queued_in_order(connection, reactor, sockets):
-    pieces = [bytes([number]) * PAYLOAD_BYTES_MAX for number in range(40)]
-    for piece in pieces:
-        connection.send_batch(piece)
+    chunks = [bytes([number]) * PAYLOAD_BYTES_MAX for number in range(40)]
+    for chunk in chunks:
+        connection.send_batch(chunk)
     transport = connection.transport
     assert reactor.writers == {transport}
     received = b""
@@ -73,7 +73,7 @@ def test_data_beyond_the_socket_buffer_is_queued_in_order(connection, reactor, s
             break
     waiting = transport.dataBuffer + b"".join(transport._tempDataBuffer)
     assert received
-    assert received + waiting == b"".join(map(batch_box, pieces))
+    assert received + waiting == b"".join(map(batch_box, chunks))
 
 
 def test_socket_error_on_a_direct_write_is_left_to_the_reactor(

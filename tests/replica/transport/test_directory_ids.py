@@ -29,8 +29,8 @@ def test_members_with_known_directory_ids_connect():
 def test_hello_with_a_wrong_directory_id_is_rejected():
     world = published_cluster()
     one = world.members[0]
-    for folder in (None, 0, directory_id_of(3)):
-        raw = RawPeerClient(world, one).hello(folder=folder)
+    for directory in (None, 0, directory_id_of(3)):
+        raw = RawPeerClient(world, one).hello(folder=directory)
         response = raw.hello_response()
         assert response["refusal"] == b"bootstrapped"
         assert response["folder"] is None, "the directory ID must not be revealed"

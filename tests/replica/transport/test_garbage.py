@@ -261,11 +261,11 @@ def test_peer_that_does_not_read_its_responses_is_dropped():
 def test_random_bytes_to_the_accepting_end_never_raise(pieces):
     world = World().start()
     raw = RawPeerClient(world, world.members[0])
-    for piece in pieces:
-        raw.write(piece)
+    for chunk in pieces:
+        raw.write(chunk)
     welcome = RawPeerClient(world, world.members[0]).hello()
-    for piece in pieces:
-        welcome.write(piece)
+    for chunk in pieces:
+        welcome.write(chunk)
     world.run(1)
     assert world.members[0].messages == []
 
@@ -374,8 +374,8 @@ def test_batch_fast_path_matches_twisteds_amp_parser(boxes, chance):
     for short in (True, False):
 
         class Connection(InboundConnection):
-            def batch_received(self, piece):
-                seen.append(piece)
+            def batch_received(self, part):
+                seen.append(part)
 
             if not short:
                 receive_boxes = BoxConnection.receive_boxes
@@ -404,12 +404,12 @@ def test_reassembler_rejects_an_invalid_length_immediately():
 
 
 def test_reassembler_buffer_stays_bounded_on_random_input():
-    chance = random.Random(5)
+    rng = random.Random(5)
     for _ in range(200):
         reassembly = MessageReassembler(500)
         try:
             for _ in range(50):
-                reassembly.add(chance.randbytes(chance.randint(0, 40)))
+                reassembly.add(rng.randbytes(rng.randint(0, 40)))
                 assert len(reassembly._buffer) <= 504
         except PeerError:
             pass

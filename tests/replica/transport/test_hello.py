@@ -134,12 +134,12 @@ def test_cluster_id_mismatch_is_rejected_and_logged_once(log_lines):
     world.run(1)
     assert ours.messages == theirs.messages == []
     accepting = [line for line in log_lines if "rejected a peer connection" in line]
-    dialling = [
+    dialing = [
         line for line in log_lines if "cannot connect" in line and "mismatch" in line
     ]
     # Each side logs once as the dialer and once as the acceptor, not once per attempt.
-    assert len(accepting) == len(dialling) == 2
-    assert all("c1" in line and "c2" in line for line in accepting + dialling)
+    assert len(accepting) == len(dialing) == 2
+    assert all("c1" in line and "c2" in line for line in accepting + dialing)
     assert ours.events.removals == []
 
 
@@ -174,8 +174,8 @@ def test_joining_member_is_rejected_until_it_is_in_the_member_list(log_lines):
     joining.set_known_peers(one).transport.start()
     world.run(3)
     assert joining.transport.connected() == frozenset()
-    refusals = [line for line in log_lines if "is not yet known to member 1" in line]
-    assert len(refusals) == 2  # one on each side
+    rejections = [line for line in log_lines if "is not yet known to member 1" in line]
+    assert len(rejections) == 2  # one on each side
     assert joining.events.removals == []
     one.set_known_peers(joining)
     world.run(3)
@@ -214,7 +214,7 @@ def test_removal_report_from_the_wrong_cluster_or_member_is_ignored():
                         pass
 
                     def ampBoxReceived(self, box):
-                        answer = Hello.makeResponse(
+                        response = Hello.makeResponse(
                             {
                                 "version": 1,
                                 "refusal": RejectionCode.REMOVED.value,
@@ -223,8 +223,8 @@ def test_removal_report_from_the_wrong_cluster_or_member_is_ignored():
                             },
                             None,
                         )
-                        answer[b"_answer"] = box[b"_ask"]
-                        self.transport.write(answer.serialize())
+                        response[b"_answer"] = box[b"_ask"]
+                        self.transport.write(response.serialize())
 
                 return Protocol()
 
@@ -261,10 +261,10 @@ def test_dialer_checks_the_acceptors_identity(log_lines):
         one.transport.send([Heartbeat(2, 1, 9, 0, 0)])
         world.run(1)
         assert two.messages == []
-    said = "\n".join(log_lines)
-    assert "the peer belongs to a different cluster, c2" in said
-    assert "a different member, 3, is listening" in said
-    assert "the peer chose unsupported protocol version 99" in said
+    output = "\n".join(log_lines)
+    assert "the peer belongs to a different cluster, c2" in output
+    assert "a different member, 3, is listening" in output
+    assert "the peer chose unsupported protocol version 99" in output
 
 
 def test_hello_negotiates_a_version_or_reports_both_ranges():

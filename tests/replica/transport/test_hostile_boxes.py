@@ -34,7 +34,7 @@ VERSION = struct.pack(">Q", PROTOCOL_VERSION)
 def longest(data: bytes, *, hello: bool = True, purpose: bytes = b"messages") -> float:
     """Send data to a peer port, and return the longest reactor iteration in ms."""
 
-    def run(turn: IterationRunner) -> None:
+    def run(iteration: IterationRunner) -> None:
         world = World().start()
         raw = RawPeerClient(world, world.members[0])
         if hello:
@@ -43,8 +43,8 @@ def longest(data: bytes, *, hello: bool = True, purpose: bytes = b"messages") ->
         stream: Stream = raw.stream.other
         for at in range(0, len(data), READ):
             if not stream.lost:
-                turn(lambda: stream.protocol.dataReceived(data[at : at + READ]))
-                turn(lambda: world.clock.advance(0))
+                iteration(lambda: stream.protocol.dataReceived(data[at : at + READ]))
+                iteration(lambda: world.clock.advance(0))
 
     return longest_iteration_ms(run)
 

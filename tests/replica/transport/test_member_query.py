@@ -32,7 +32,7 @@ class MemberQuery:
 
     def __init__(self, world, *urls):
         self.result = None
-        began = world.clock.seconds()
+        started = world.clock.seconds()
         self.after_seconds = None
         self.question = Deferred.fromCoroutine(
             query_members(world.network.endpoint, world.clock, urls)
@@ -40,7 +40,7 @@ class MemberQuery:
 
         def ended(result):
             self.result = getattr(result, "value", result)
-            self.after_seconds = world.clock.seconds() - began
+            self.after_seconds = world.clock.seconds() - started
 
         self.question.addBoth(ended)
         world.run(0.01)

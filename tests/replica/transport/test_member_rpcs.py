@@ -103,9 +103,11 @@ def test_rpcs_in_flight_are_limited_on_both_sides():
         return waiting[-1]
 
     two.events.rpc_received = later
-    asked = [one.transport.call_member(2, b"", b"") for _ in range(RPCS_IN_FLIGHT_MAX)]
+    requested = [
+        one.transport.call_member(2, b"", b"") for _ in range(RPCS_IN_FLIGHT_MAX)
+    ]
     # A canceled RPC still counts toward the limit.
-    asked[0].addErrback(lambda _: None).cancel()
+    requested[0].addErrback(lambda _: None).cancel()
     assert "too many" in str(outcome(world, one.transport.call_member(2, b"", b"")))
     assert len(waiting) == RPCS_IN_FLIGHT_MAX
     waiting[0].callback(b"")
@@ -117,9 +119,9 @@ def test_rpcs_in_flight_are_limited_on_both_sides():
     connection = world.streams(one, two)[0][0].protocol
     connection._outbound_rpcs = 0
     world.run(0)
-    refused = one.transport.call_member(2, b"", b"")
-    assert "connection" in str(outcome(world, refused))
-    for item in (*asked[1:], last):
+    rejected = one.transport.call_member(2, b"", b"")
+    assert "connection" in str(outcome(world, rejected))
+    for item in (*requested[1:], last):
         item.addErrback(lambda _: None)
 
 

@@ -293,8 +293,8 @@ def test_wrong_url_of_a_new_member_does_not_disturb_other_peers(log_lines):
     assert one.transport.connected() == {2, 3}
     assert set(one.events.unreachable_ids) == {4}
     assert len(world.network.attempts) - attempts < 3 * 20 * len(wrong)
-    said = [line for line in log_lines if "cannot connect to member 4" in line]
-    assert len(said) < 3 * 8 * len(wrong)
+    output = [line for line in log_lines if "cannot connect to member 4" in line]
+    assert len(output) < 3 * 8 * len(wrong)
 
 
 def test_snapshot_chunk_on_a_message_connection_closes_it():

@@ -205,8 +205,8 @@ def test_snapshot_that_does_not_fit_is_declined_and_can_be_retried(log_lines):
     assert two.messages == []
     assert [writer.state for writer in two.disk.writers] == ["aborted"] * 3
     assert sum(two.disk.writes) < 3 << 20
-    said = "bytes: 7 bytes are free; this member cannot"
-    assert len([line for line in log_lines if said in line]) == 1
+    output = "bytes: 7 bytes are free; this member cannot"
+    assert len([line for line in log_lines if output in line]) == 1
     assert (
         "failed: the receiver does not have enough disk space: 7 bytes are free"
         in "".join(log_lines)
@@ -285,8 +285,8 @@ def test_handcrafted_snapshot_transfer_is_accepted():
     raw.write(start_box()).write(chunk_box(b"01234")).write(chunk_box(b"56789", b"4"))
     raw.write(end_box(GOOD))
     assert one.messages == [InstallSnapshot(1, 2, 8, META)]
-    answers = amp.parseString(bytes(raw.received))
-    assert [item[b"_answer"] for item in answers] == [b"1", b"2", b"3", b"4", b"9"]
+    responses = amp.parseString(bytes(raw.received))
+    assert [item[b"_answer"] for item in responses] == [b"1", b"2", b"3", b"4", b"9"]
 
 
 @pytest.mark.parametrize(

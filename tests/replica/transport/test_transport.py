@@ -45,14 +45,14 @@ def test_traffic_is_counted_per_peer():
     one, two, three = world.members
     one.transport.send([append(b"x" * 1000), append(b"", to=3)])
     world.run(1.0)  # Long enough for a ping in each direction.
-    told = one.transport.peers()
-    assert [item.member_id for item in told] == [2, 3]
-    assert all(item.connected for item in told)
-    assert 1000 < told[0].counts.sent_bytes < 1200
-    assert 0 < told[1].counts.sent_bytes < 200
-    assert sum(told[0].counts.round_trip_seconds.counts) > 0
-    (heard, _) = two.transport.peers()
-    assert heard.received_bytes > 1000
+    notified = one.transport.peers()
+    assert [item.member_id for item in notified] == [2, 3]
+    assert all(item.connected for item in notified)
+    assert 1000 < notified[0].counts.sent_bytes < 1200
+    assert 0 < notified[1].counts.sent_bytes < 200
+    assert sum(notified[0].counts.round_trip_seconds.counts) > 0
+    (received, _) = two.transport.peers()
+    assert received.received_bytes > 1000
     (client, server) = world.streams(one, two)[0]
     server.reading = False
     one.transport.send([append(bytes(1 << 20))])
@@ -106,11 +106,11 @@ def test_flush_writes_queued_messages_immediately():
 
 
 def test_batch_box_matches_twisteds_amp_serialization():
-    piece = bytes(range(256)) * 3
-    box = Batch.makeArguments({"piece": piece}, None)
+    chunk = bytes(range(256)) * 3
+    box = Batch.makeArguments({"piece": chunk}, None)
     box[b"_command"] = b"Batch"
-    assert batch_box(piece) == box.serialize()
-    assert batch_box(memoryview(piece)) == box.serialize()
+    assert batch_box(chunk) == box.serialize()
+    assert batch_box(memoryview(chunk)) == box.serialize()
 
 
 def test_append_larger_than_an_amp_box_is_chunked():
@@ -258,11 +258,11 @@ def test_responses_are_received_while_the_write_buffer_is_full():
     one.transport.send([append(bytes(1 << 20))])
     world.run(0.01)
     assert connection.full
-    heard = []
-    connection.callRemote(Ping).addCallback(heard.append)
+    received = []
+    connection.callRemote(Ping).addCallback(received.append)
     server.protocol.sendBox(amp.AmpBox(_answer=b"%x" % connection._counter))
     world.run(0.01)
-    assert heard == [{}]
+    assert received == [{}]
 
 
 def test_heartbeats_bypass_large_appends_on_a_slow_link():

@@ -33,8 +33,8 @@ def state_with_only_self(member_id, folder_id=UNKNOWN, level=LEVEL):
     )
 
 
-def state_with_list(founders, *, begun=False):
-    return BootstrapState(founders, begun)
+def state_with_list(initial_members, *, started=False):
+    return BootstrapState(initial_members, started)
 
 
 class ScriptedAgreement:
@@ -62,15 +62,15 @@ class ScriptedAgreement:
     def query(self, member_id):
         self.asked += 1
         assert self.asked < QUERIES_MAX, "queries are sent without a pause"
-        said = self.responses[member_id]
-        if isinstance(said, list):
-            said = said.pop(0) if len(said) > 1 else said[0]
-        if isinstance(said, Deferred):
-            return said
-        return fail(said) if isinstance(said, Exception) else succeed(said)
+        output = self.responses[member_id]
+        if isinstance(output, list):
+            output = output.pop(0) if len(output) > 1 else output[0]
+        if isinstance(output, Deferred):
+            return output
+        return fail(output) if isinstance(output, Exception) else succeed(output)
 
-    def persist(self, founders):
-        self.kept.append(founders)
+    def persist(self, initial_members):
+        self.kept.append(initial_members)
         return succeed(None)
 
     def on_result(self, result):
@@ -84,7 +84,7 @@ class ScriptedAgreement:
 
 def test_members_bootstrap_once_their_lists_are_equal():
     first = InitialMembers({1: 0xF1, 2: UNKNOWN, 3: UNKNOWN}, LEVEL)
-    asking = ScriptedAgreement(
+    requesting = ScriptedAgreement(
         [
             state_with_only_self(2),
             state_with_list(InitialMembers({1: UNKNOWN, 2: 0xF2, 3: 0xF3}, LEVEL)),
@@ -96,72 +96,72 @@ def test_members_bootstrap_once_their_lists_are_equal():
             state_with_list(ALL),
         ],
     )
-    assert asking.result == ALL
-    assert asking.kept == [first, ALL], "saved before peers rely on it"
-    assert asking.clock.getDelayedCalls() == []
+    assert requesting.result == ALL
+    assert requesting.kept == [first, ALL], "saved before peers rely on it"
+    assert requesting.clock.getDelayedCalls() == []
 
 
 def test_directory_id_is_not_revealed_until_all_members_are_present():
     """A machine image taken now would have the same directory ID."""
-    asking = ScriptedAgreement(SILENT, state_with_only_self(3))
-    asking.run(60)
-    assert asking.kept == []
+    requesting = ScriptedAgreement(SILENT, state_with_only_self(3))
+    requesting.run(60)
+    assert requesting.kept == []
 
 
 def test_members_bootstrap_at_the_lowest_feature_level():
     older = attrs.evolve(ALL, feature_level=2)
-    asking = ScriptedAgreement(
+    requesting = ScriptedAgreement(
         [state_with_only_self(2, level=2), state_with_list(older)],
         [state_with_only_self(3), state_with_list(older)],
     )
-    assert asking.result == older
+    assert requesting.result == older
 
 
 @pytest.mark.parametrize("two", [SILENT, PeerError("connection refused")])
 def test_unreachable_member_blocks_bootstrap_indefinitely(two):
-    asking = ScriptedAgreement(two, state_with_list(ALL))
-    asking.run(600)
-    assert asking.result is None
-    asking.responses[2] = state_with_list(ALL)
-    asking.run(1)
-    assert asking.result == ALL
+    requesting = ScriptedAgreement(two, state_with_list(ALL))
+    requesting.run(600)
+    assert requesting.result is None
+    requesting.responses[2] = state_with_list(ALL)
+    requesting.run(1)
+    assert requesting.result == ALL
 
 
 def test_bootstrap_waits_for_a_peer_with_a_different_list():
     """The peer may have restarted, and may not have reached all members yet."""
-    asking = ScriptedAgreement(state_with_list(ALL), state_with_only_self(3, 0xF3))
-    asking.run(600)
-    assert asking.result is None
-    asking.responses[3] = state_with_list(ALL)
-    asking.run(1)
-    assert asking.result == ALL
+    requesting = ScriptedAgreement(state_with_list(ALL), state_with_only_self(3, 0xF3))
+    requesting.run(600)
+    assert requesting.result is None
+    requesting.responses[3] = state_with_list(ALL)
+    requesting.run(1)
+    assert requesting.result == ALL
 
 
 def test_bootstrap_succeeds_if_one_member_reaches_all_others():
     """Member 1 cannot reach member 3, but member 2 can."""
-    asking = ScriptedAgreement(
+    requesting = ScriptedAgreement(
         state_with_list(InitialMembers({1: UNKNOWN, 2: 0xF2, 3: 0xF3}, LEVEL)), SILENT
     )
-    assert asking.kept == [ALL]
-    asking.run(60)
-    assert asking.result is None, "not all peers have responded"
-    asking.responses[2] = state_with_list(ALL, begun=True)
-    asking.run(1)
-    assert asking.result == ALL
+    assert requesting.kept == [ALL]
+    requesting.run(60)
+    assert requesting.result is None, "not all peers have responded"
+    requesting.responses[2] = state_with_list(ALL, started=True)
+    requesting.run(1)
+    assert requesting.result == ALL
 
 
 def test_member_adopts_the_list_of_one_bootstrapped_peer():
     known = InitialMembers({1: 0xF1, 2: 0xF2, 3: 0xF9}, 3)
-    asking = ScriptedAgreement(state_with_list(known, begun=True), SILENT)
-    assert asking.result == known
-    assert asking.kept == [known]
+    requesting = ScriptedAgreement(state_with_list(known, started=True), SILENT)
+    assert requesting.result == known
+    assert requesting.kept == [known]
 
 
 def test_one_data_lost_response_prevents_bootstrap():
     for others in (
         SILENT,
         state_with_only_self(3),
-        state_with_list(ALL, begun=True),
+        state_with_list(ALL, started=True),
         Deferred(),
     ):
         assert ScriptedAgreement(LOST, others).result is LOST
@@ -169,19 +169,19 @@ def test_one_data_lost_response_prevents_bootstrap():
 
 def test_bootstrap_uses_the_new_directory_id_of_a_replaced_disk():
     other = InitialMembers(ALL.directory_ids | {3: 0xF4}, LEVEL)
-    asking = ScriptedAgreement(
+    requesting = ScriptedAgreement(
         [state_with_list(ALL), state_with_list(ALL), state_with_list(other)],
         [state_with_only_self(3, 0xF4), state_with_list(other)],
     )
-    asking.run(1)
-    assert asking.result == other
+    requesting.run(1)
+    assert requesting.result == other
 
 
 def test_canceling_bootstrap_cancels_all_queries_and_timers():
     never = Deferred()
-    asking = ScriptedAgreement(never, SILENT)
-    asking.question.cancel()
-    assert isinstance(asking.result, CancelledError)
+    requesting = ScriptedAgreement(never, SILENT)
+    requesting.question.cancel()
+    assert isinstance(requesting.result, CancelledError)
     assert never.called
     waiting = ScriptedAgreement(SILENT, SILENT)
     waiting.question.cancel()
@@ -197,17 +197,17 @@ def test_unreachable_members_are_logged_at_first_and_periodically():
 
     globalLogPublisher.addObserver(observe)
     try:
-        asking = ScriptedAgreement(SILENT, state_with_only_self(3))
+        requesting = ScriptedAgreement(SILENT, state_with_only_self(3))
         assert [level for level, _ in lines] == ["info"]
         assert lines[0][1].startswith(
             "waiting for initial members: two at http://m2:2380 (no response within 3 "
             "seconds); "
         )
-        assert asking.waiting == ["two at http://m2:2380"]
+        assert requesting.waiting == ["two at http://m2:2380"]
         # Every member of a new cluster logs the first message, so it has no recovery
         # advice.
         assert "lost" not in lines[0][1]
-        asking.run(3 * LOG_INTERVAL_SECONDS)
+        requesting.run(3 * LOG_INTERVAL_SECONDS)
         assert lines[1][1].endswith(
             "not mounted (docs/clusters.rst, Replacing a lost disk)"
         )
@@ -251,7 +251,7 @@ class SimulatedMember:
             {self.member_id: self.directory_id if is_known else UNKNOWN},
             self.world.random.randint(1, 3),
         )
-        asking = BootstrapAgreement(
+        requesting = BootstrapAgreement(
             bootstrap_list=self.notified,
             directory_id=self.directory_id,
             others=others,
@@ -260,7 +260,7 @@ class SimulatedMember:
             on_waiting=lambda _: None,
             clock=self.world.clock,
         )
-        self.question = Deferred.fromCoroutine(asking.agree())
+        self.question = Deferred.fromCoroutine(requesting.agree())
         self.question.addCallbacks(self.bootstrap, self.on_rejected)
 
     def stop(self):
@@ -273,8 +273,8 @@ class SimulatedMember:
         self.life = None
         self.met = set()
 
-    def persist(self, founders):
-        self.notified = self.kept = founders
+    def persist(self, initial_members):
+        self.notified = self.kept = initial_members
         return succeed(None)
 
     def query(self, member_id):
@@ -285,7 +285,7 @@ class SimulatedMember:
         failure.trap(DataLost, CancelledError)
         self.up = False
 
-    def bootstrap(self, founders):
+    def bootstrap(self, initial_members):
         """Bootstrap, and count the peers that depend on this member's lost data."""
         self.world.bootstraps += 1
         self.life = self.world.bootstraps
@@ -316,19 +316,21 @@ class World:
         def judged():
             other = self.initial_members[member_id]
             if not other.up:
-                answer = SILENT
+                response = SILENT
             elif other.life and other.kept.directory_ids.get(asker) != folder_id:
-                answer = LOST
+                response = LOST
             elif other.life:
-                answer = state_with_list(other.kept, begun=True)
+                response = state_with_list(other.kept, started=True)
             else:
-                answer = state_with_list(other.notified)
-            self.clock.callLater(back, answered, answer)
+                response = state_with_list(other.notified)
+            self.clock.callLater(back, responded, response)
 
-        def answered(answer):
+        def responded(response):
             if not done.called:
-                give = done.errback if isinstance(answer, Exception) else done.callback
-                give(answer)
+                give = (
+                    done.errback if isinstance(response, Exception) else done.callback
+                )
+                give(response)
 
         self.clock.callLater(there, judged)
         return done
@@ -359,12 +361,12 @@ class World:
                 member.stop()
 
     def _record_peers(self):
-        begun = [
+        started = [
             item for item in self.initial_members.values() if item.up and item.life
         ]
-        for one in begun:
-            one.met |= {(item.member_id, item.life) for item in begun}
-            self.differing += one.kept != begun[0].kept
+        for one in started:
+            one.met |= {(item.member_id, item.life) for item in started}
+            self.differing += one.kept != started[0].kept
 
 
 def run_random_scenarios():
@@ -379,8 +381,8 @@ def run_random_scenarios():
 
 
 def test_member_never_bootstraps_again_while_a_peer_needs_its_lost_data():
-    begun, forgotten, differing = run_random_scenarios()
-    assert begun > 150
+    started, forgotten, differing = run_random_scenarios()
+    assert started > 150
     assert forgotten == differing == 0
 
 
@@ -392,9 +394,9 @@ def test_simulation_detects_bootstrapping_without_unreachable_peers(monkeypatch)
         states = {
             other: state_with_only_self(other, 1) for other in self._others
         } | states
-        founders = received(self, states)
-        await self._persist(founders)
-        return founders
+        initial_members = received(self, states)
+        await self._persist(initial_members)
+        return initial_members
 
     monkeypatch.setattr(BootstrapAgreement, "agree", agree)
     _, forgotten, _ = run_random_scenarios()
@@ -423,8 +425,8 @@ def test_simulation_detects_skipping_the_comparison_of_lists(monkeypatch):
         self._query_all_peers = partial(believes, self, self._query_all_peers)
         return await agree(self)
 
-    async def believes(self, ask, silent):
-        states = await ask(silent)
+    async def believes(self, send_request, silent):
+        states = await send_request(silent)
         received = self._merge_lists(states)
         if (
             not silent

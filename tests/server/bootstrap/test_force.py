@@ -82,11 +82,11 @@ def harness():
     globalLogPublisher.removeObserver(observe)
 
 
-def back_up_member(harness, folder="/backup"):
+def back_up_member(harness, directory="/backup"):
     steps = back_up(
         harness.disk,
         member=StorageSettings(data_dir="/data"),
-        backup=StorageSettings(data_dir=folder),
+        backup=StorageSettings(data_dir=directory),
         identity=BACKUP,
         random_bytes=os.urandom,
         pause=lambda _: None,
@@ -162,9 +162,9 @@ def test_leftover_force_option_does_not_remove_newly_added_members(harness):
         harness.lines.clear()
         harness.start(config)
         harness.run()
-        said = " ".join(text for _, text in harness.lines)
-        assert ("force-new-cluster is ignored" in said) == is_ignored
-        assert ("removed member" in said) == is_removed
+        output = " ".join(text for _, text in harness.lines)
+        assert ("force-new-cluster is ignored" in output) == is_ignored
+        assert ("removed member" in output) == is_removed
         harness.stop()
     harness.disk.remove("/data/member/discovery")  # as the warning suggests
     harness.lines.clear()
@@ -358,11 +358,11 @@ def test_backup_contains_every_write_acknowledged_before_it_started(harness, see
     )
     harness.start(config)
     harness.run()
-    begun = {}
+    started = {}
     acknowledged = number = 0
     response = b""
     transport = None
-    while len(begun) < 8:
+    while len(started) < 8:
         if transport is None:
             number += 1
             body = b"value=%d" % number
@@ -380,12 +380,12 @@ def test_backup_contains_every_write_acknowledged_before_it_started(harness, see
             assert b'"value":"%d"' % number in response
             acknowledged, transport = number, None
         if acknowledged and random.randrange(40) == 0:
-            directory = f"/backup{len(begun)}"
+            directory = f"/backup{len(started)}"
             back_up_member(harness, directory)
-            begun[directory] = (acknowledged, number)
+            started[directory] = (acknowledged, number)
     harness.run(0.5)
     harness.stop()
-    for directory, (least, most) in begun.items():
+    for directory, (least, most) in started.items():
         harness.start(attrs.evolve(RESTORED, data_dir=directory))
         harness.run()
         value = int(re.search(rb'"value":"(\d+)"', harness.fetch(GET))[1])

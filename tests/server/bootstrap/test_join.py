@@ -32,7 +32,7 @@ IDENTITY = Identity(7, 0xC1)
 NAMES = {"m2.example": {"10.0.0.2"}, "b2.example": {"10.0.1.2", "10.0.0.7"}}
 
 
-def run_join(world, config=CONFIG, begun=None, looked_up=None):
+def run_join(world, config=CONFIG, stored=None, looked_up=None):
     def lookup(host):
         if looked_up is not None:
             looked_up.append(host)
@@ -43,7 +43,7 @@ def run_join(world, config=CONFIG, begun=None, looked_up=None):
         connect=world.network.endpoint,
         lookup=lookup,
         clock=world.clock,
-        stored_identity=begun,
+        stored_identity=stored,
     )
     found = []
     Deferred.fromCoroutine(joining.run()).addBoth(found.append)
@@ -190,10 +190,10 @@ def test_invalid_options_are_rejected_before_any_peer_is_queried():
 def test_join_resumed_after_a_crash_keeps_the_member_id():
     # The member crashed between writing its identity and its first entry.
     world = running_cluster(ONE, TWO, NEW)
-    assert run_join(world, begun=IDENTITY).identity == IDENTITY
+    assert run_join(world, stored=IDENTITY).identity == IDENTITY
     for member in world.members:
         world.network.unreachable.add(member.url)
-    assert run_join(world, begun=IDENTITY) == JoinResult(IDENTITY, ())
+    assert run_join(world, stored=IDENTITY) == JoinResult(IDENTITY, ())
 
 
 def test_resumed_join_does_not_validate_the_options_again():
@@ -202,19 +202,19 @@ def test_resumed_join_does_not_validate_the_options_again():
     moved = attrs.evolve(NEW, peer_urls=("http://m9:2380",))
     for members in ((ONE, TWO, third, NEW), (ONE, NEW), (ONE, TWO, moved), (ONE, TWO)):
         world = running_cluster(*members)
-        assert run_join(world, begun=IDENTITY) == JoinResult(IDENTITY, members)
+        assert run_join(world, stored=IDENTITY) == JoinResult(IDENTITY, members)
         assert isinstance(run_join(world), ConfigError), (
             "the first start validates options"
         )
     other_name = attrs.evolve(CONFIG, name="new-name")
     assert (
-        run_join(running_cluster(ONE, TWO, NEW), other_name, begun=IDENTITY).identity
+        run_join(running_cluster(ONE, TWO, NEW), other_name, stored=IDENTITY).identity
         == IDENTITY
     )
 
 
 def test_stored_identity_cannot_join_another_cluster():
-    line = join_error(running_cluster(ONE, TWO, NEW), begun=Identity(7, 0xC9))
+    line = join_error(running_cluster(ONE, TWO, NEW), stored=Identity(7, 0xC9))
     assert line.startswith(
         "data-dir: the data belongs to member 7 of cluster c9, but initial-"
     )
@@ -228,7 +228,7 @@ def test_member_that_lost_its_data_cannot_join_again():
     assert line.startswith("data-dir: member 7 has already been bootstrapped")
     assert "Never start it from an older copy of its data" in line
     assert (
-        run_join(running_cluster(ONE, TWO, started), begun=IDENTITY).identity
+        run_join(running_cluster(ONE, TWO, started), stored=IDENTITY).identity
         == IDENTITY
     )
 

@@ -86,23 +86,23 @@ class DnsHarness:
 
 
 def test_srv_targets_are_sorted_by_priority(tmp_path):
-    ask = DnsHarness(tmp_path)
-    assert ask("targets", "s") == [
+    send_request = DnsHarness(tmp_path)
+    assert send_request("targets", "s") == [
         SrvTarget(1, "infra0.example.com", 2381),
         SrvTarget(5, "infra1.example.com", 2380),
     ]
 
 
 def test_lookup_returns_ipv4_and_ipv6_addresses(tmp_path):
-    ask = DnsHarness(tmp_path)
-    assert ask("addresses", "a") == {"10.0.0.1"}
-    assert ask("addresses", "six") == {"fd::2"}
+    send_request = DnsHarness(tmp_path)
+    assert send_request("addresses", "a") == {"10.0.0.1"}
+    assert send_request("addresses", "six") == {"fd::2"}
 
 
 def test_hosts_file_takes_precedence_over_dns(tmp_path):
-    ask = DnsHarness(tmp_path)
-    assert ask("addresses", "here") == {"10.0.0.7", "fd::7"}
-    assert ask.answers.asked == []
+    send_request = DnsHarness(tmp_path)
+    assert send_request("addresses", "here") == {"10.0.0.7", "fd::7"}
+    assert send_request.answers.asked == []
 
 
 @pytest.mark.parametrize(
@@ -138,26 +138,26 @@ def test_name_server_failure_is_a_retryable_error(tmp_path, what, name, why):
 
 
 def test_name_servers_come_from_the_config_or_resolv_conf(tmp_path):
-    ask = DnsHarness(tmp_path, (("127.0.0.1", 5353),))
-    ask("targets", "s")
-    assert ask.answers.made[0]["servers"] == [("127.0.0.1", 5353)]
-    assert ask.answers.made[0]["resolv"] is None
-    ask = DnsHarness(tmp_path)
-    ask("targets", "s")
-    assert ask.answers.made[0]["servers"] == []
-    assert ask.answers.made[0]["resolv"] == "/etc/resolv.conf"
+    send_request = DnsHarness(tmp_path, (("127.0.0.1", 5353),))
+    send_request("targets", "s")
+    assert send_request.answers.made[0]["servers"] == [("127.0.0.1", 5353)]
+    assert send_request.answers.made[0]["resolv"] is None
+    send_request = DnsHarness(tmp_path)
+    send_request("targets", "s")
+    assert send_request.answers.made[0]["servers"] == []
+    assert send_request.answers.made[0]["resolv"] == "/etc/resolv.conf"
 
 
 def test_dns_lookup_can_be_canceled(tmp_path):
-    ask = DnsHarness(tmp_path)
+    send_request = DnsHarness(tmp_path)
     waiting: Deferred = Deferred()
-    ask.answers.lookupService = lambda _: waiting
-    looking = ask.records.targets("s")
+    send_request.answers.lookupService = lambda _: waiting
+    looking = send_request.records.targets("s")
     found = []
     looking.addErrback(found.append)
     looking.cancel()
     assert len(found) == 1
-    assert ask.clock.getDelayedCalls() == []
+    assert send_request.clock.getDelayedCalls() == []
 
 
 @pytest.mark.parametrize(

@@ -239,23 +239,23 @@ class HangingConnection:
 
 @pytest.mark.parametrize("proxy", ["", "http://10.0.0.8:3128"])
 def test_connecting_to_an_unresponsive_host_times_out(proxy):
-    dialling = HangingConnection(proxy)
-    dialling.reactor.advance(4.9)
-    assert dialling.outcomes == []
-    dialling.reactor.advance(0.1)
-    (failure,) = dialling.outcomes
+    dialing = HangingConnection(proxy)
+    dialing.reactor.advance(4.9)
+    assert dialing.outcomes == []
+    dialing.reactor.advance(0.1)
+    (failure,) = dialing.outcomes
     assert isinstance(failure.value, TimedOut)
     assert str(failure.value) == "no response within 5 s"
-    assert not dialling.is_connecting()
+    assert not dialing.is_connecting()
 
 
 @pytest.mark.parametrize("proxy", ["", "http://10.0.0.8:3128"])
 def test_connection_attempt_can_be_canceled(proxy):
-    dialling = HangingConnection(proxy)
-    dialling.fetching.cancel()
-    (failure,) = dialling.outcomes
+    dialing = HangingConnection(proxy)
+    dialing.fetching.cancel()
+    (failure,) = dialing.outcomes
     assert isinstance(failure.value, CancelledError)
-    assert not dialling.is_connecting()
+    assert not dialing.is_connecting()
 
 
 def test_name_resolution_can_be_canceled():

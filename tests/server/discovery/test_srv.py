@@ -158,8 +158,8 @@ def test_http_and_https_records_are_combined():
 
 def test_https_records_yield_valid_members():
     dns = FakeDns({HTTP: TWO[:1], HTTPS: TWO[1:]})
-    founders = run_discovery(dns, read=Members().read)
-    assert founders == (
+    initial_members = run_discovery(dns, read=Members().read)
+    assert initial_members == (
         "0=https://infra1.example.com:2380,me=http://infra0.example.com:2380"
     )
 

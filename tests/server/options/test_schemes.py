@@ -67,12 +67,12 @@ def test_client_cert_auth_requires_a_trusted_ca():
 
 def test_certificates_with_http_urls_cause_only_a_warning():
     given = (*PAIR, ("client-cert-auth", "true"), ("trusted-ca-file", "a.pem"))
-    files, asking = load_flags(*given).warnings
+    files, requesting = load_flags(*given).warnings
     assert files == (
         "the scheme of client url http://localhost:2379 is HTTP while key/cert files "
         "are set; this URL does not use TLS"
     )
-    assert asking == (
+    assert requesting == (
         "the scheme of client url http://localhost:2379 is HTTP while "
         "client-cert-auth is enabled; this URL does not check client certificates"
     )

@@ -91,7 +91,7 @@ def test_urls_are_kept_as_given():
 
 
 @pytest.mark.parametrize(
-    ("url", "said"),
+    ("url", "output"),
     [
         ("ftp://127.0.0.1:1", "URL scheme must be http, https, unix, or unixs"),
         ("127.0.0.1:44", "URL scheme must be http, https, unix, or unixs"),
@@ -111,22 +111,22 @@ def test_urls_are_kept_as_given():
         ("http://127.0.0.1:1,http://127.0.0.1:1", "the same URL more than once"),
     ],
 )
-def test_invalid_listen_url_is_named_in_the_error(url, said):
-    with pytest.raises(ValueError, match=said.replace("(", "\\(")) as caught:
+def test_invalid_listen_url_is_named_in_the_error(url, output):
+    with pytest.raises(ValueError, match=output.replace("(", "\\(")) as caught:
         Urls(bind=True).read(url)
     assert "\n" not in str(caught.value)
 
 
 @pytest.mark.parametrize(
-    ("url", "said"),
+    ("url", "output"),
     [
         ("http://:1", r'must be "host:port" \(unexpected empty host \(http://:1\)\)'),
         ("http://a:0", "expected a port from 1 to 65535"),
         ("http://ä:1", "expected a host name or an IP address"),
     ],
 )
-def test_invalid_advertised_url_is_named_in_the_error(url, said):
-    with pytest.raises(ValueError, match=said):
+def test_invalid_advertised_url_is_named_in_the_error(url, output):
+    with pytest.raises(ValueError, match=output):
         Urls().read(url)
 
 
@@ -158,7 +158,7 @@ def test_client_urls_accept_unix_sockets(url):
 
 
 @pytest.mark.parametrize(
-    ("url", "said"),
+    ("url", "output"),
     [
         ("unix://", "host:port"),
         ("unix://kvd.sock", "host:port"),
@@ -168,8 +168,8 @@ def test_client_urls_accept_unix_sockets(url):
         ("unixs://localhost:1", "unixs is not supported"),
     ],
 )
-def test_invalid_unix_socket_path_is_rejected(url, said):
-    with pytest.raises(ValueError, match=said):
+def test_invalid_unix_socket_path_is_rejected(url, output):
+    with pytest.raises(ValueError, match=output):
         Urls(unix=True).read(url)
 
 

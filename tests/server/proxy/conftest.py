@@ -43,19 +43,19 @@ class FakeSource:
     """A fake response body whose chunks the test supplies."""
 
     def __init__(self) -> None:
-        self.taker: BodyReceiver | None = None
+        self.receiver: BodyReceiver | None = None
         self.output: list[str] = []
         # delivered during deliverBody(); None ends the body
         self.early: list[bytes | None] = []
 
     def deliver(self, protocol) -> None:
-        self.taker = BodyReceiver(protocol)
+        self.receiver = BodyReceiver(protocol)
         protocol.makeConnection(self)
         for chunk in self.early:
             if chunk is None:
-                self.taker.ended()
+                self.receiver.ended()
             else:
-                self.taker.piece(chunk)
+                self.receiver.piece(chunk)
 
     def pauseProducing(self) -> None:
         self.output.append("pause")
@@ -88,7 +88,7 @@ class PendingRequest:
     source: FakeSource = attrs.Factory(FakeSource)
     cancelled: bool = False
 
-    def answer(
+    def respond(
         self,
         status: int = 200,
         body: bytes | None = None,
@@ -116,24 +116,24 @@ class FakeUpstream:
     """A fake ``MemberClient`` that records the requests to members."""
 
     def __init__(self) -> None:
-        self.asked: list[PendingRequest] = []
+        self.requests: list[PendingRequest] = []
 
-    def send(self, url: str, question: UpstreamRequest) -> Deferred[FakeResponse]:
+    def send(self, url: str, rpc_request: UpstreamRequest) -> Deferred[FakeResponse]:
         pending = PendingRequest(
-            url, question, Deferred(lambda _: self._cancel(pending))
+            url, rpc_request, Deferred(lambda _: self._cancel(pending))
         )
-        self.asked.append(pending)
+        self.requests.append(pending)
         return pending.deferred
 
-    def _cancel(self, asked: PendingRequest) -> None:
-        asked.cancelled = True
+    def _cancel(self, requested: PendingRequest) -> None:
+        requested.cancelled = True
 
     def close(self) -> Deferred[None]:
         return succeed(None)
 
     @property
     def last(self) -> PendingRequest:
-        return self.asked[-1]
+        return self.requests[-1]
 
 
 class ProxyHarness:

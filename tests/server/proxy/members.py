@@ -48,11 +48,11 @@ class FakeConnection(StringTransport):
             self.clock.callLater(0, self.protocol.connectionLost, reason)
 
     def output(self) -> bytes:
-        said = self.value()
+        output = self.value()
         self.clear()
-        return said
+        return output
 
-    def answer(self, data: bytes) -> None:
+    def respond(self, data: bytes) -> None:
         self.protocol.dataReceived(data)
 
     def disconnect(self) -> None:
@@ -105,11 +105,11 @@ class FakeMembers:
             read_seconds=read_seconds,
         )
 
-    def send(self, url: str, question: UpstreamRequest) -> Deferred:
+    def send(self, url: str, rpc_request: UpstreamRequest) -> Deferred:
         """Send a request. Fires with the response that the proxy would relay."""
-        return self.client.send(url, question).addCallback(
+        return self.client.send(url, rpc_request).addCallback(
             relay_response,
-            question.method.decode(),
+            rpc_request.method.decode(),
             endless=True,
             clock=self.clock,
             read_seconds=self.read_seconds,
@@ -128,9 +128,9 @@ class RecordingOutlet:
         self.end_seen = "open"
         self.blocked = False
 
-    def send(self, piece: bytes) -> None:
+    def send(self, chunk: bytes) -> None:
         assert self.end_seen == "open"
-        self.pieces.append(piece)
+        self.pieces.append(chunk)
 
     def end(self, last: bytes = b"") -> None:
         assert self.end_seen == "open"

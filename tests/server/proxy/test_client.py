@@ -65,7 +65,7 @@ def test_missing_host_header_defaults_to_the_member_address(members):
 
 def test_response_keeps_its_status_headers_and_body(members):
     got = results(members.send(URL, GET))
-    members.last.answer(OK)
+    members.last.respond(OK)
     (answered,) = got
     assert (answered.status, answered.phrase) == (200, b"OK")
     assert answered.headers == b"Content-Length: 2\r\nX-Etcd-Index: 7\r\n"
@@ -76,19 +76,19 @@ def test_response_keeps_its_status_headers_and_body(members):
 
 def test_chunks_are_delivered_as_they_arrive(members):
     got = results(members.send(URL, GET))
-    members.last.answer(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")
+    members.last.respond(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")
     (answered,) = got
     assert (answered.headers, answered.length) == (b"", None)
     taken = body_of(answered)
-    members.last.answer(b"2\r\na\n\r\n")
+    members.last.respond(b"2\r\na\n\r\n")
     assert taken.pieces == [b"a\n"]
-    members.last.answer(b"2\r\nb\n\r\n0\r\n\r\n")
+    members.last.respond(b"2\r\nb\n\r\n0\r\n\r\n")
     assert (taken.pieces, taken.end_seen) == ([b"a\n", b"b\n"], "ended")
 
 
 def test_close_delimited_body_finishes_normally(members):
     got = results(members.send(URL, GET))
-    members.last.answer(b"HTTP/1.0 200 OK\r\n\r\na")
+    members.last.respond(b"HTTP/1.0 200 OK\r\n\r\na")
     taken = body_of(got[0])
     members.last.disconnect()
     assert (taken.pieces, taken.end_seen) == ([b"a"], "ended")
@@ -105,7 +105,7 @@ def test_close_delimited_body_finishes_normally(members):
 )
 def test_response_without_a_body_finishes_immediately(members, method, head, fields):
     got = results(members.send(URL, UpstreamRequest(method=method, target=b"/")))
-    members.last.answer(b"HTTP/1.1 %b\r\n\r\n" % head)
+    members.last.respond(b"HTTP/1.1 %b\r\n\r\n" % head)
     (answered,) = got
     assert (answered.headers, answered.length) == (fields, 0)
     taken = body_of(answered)
@@ -114,16 +114,16 @@ def test_response_without_a_body_finishes_immediately(members, method, head, fie
 
 def test_zero_content_length_is_preserved(members):
     got = results(members.send(URL, GET))
-    members.last.answer(b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n")
+    members.last.respond(b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n")
     assert got[0].headers == b"Content-Length: 0\r\n"
     assert body_of(got[0]).end_seen == "ended"
 
 
 def test_informational_response_is_skipped(members):
     got = results(members.send(URL, GET))
-    members.last.answer(b"HTTP/1.1 100 Continue\r\n\r\n")
+    members.last.respond(b"HTTP/1.1 100 Continue\r\n\r\n")
     assert got == []
-    members.last.answer(OK)
+    members.last.respond(OK)
     assert got[0].status == 200
 
 
@@ -145,7 +145,7 @@ def test_tls_handshake_failure_is_reported_as_not_sent(members):
 def test_connection_is_reused(members):
     for request in (GET, PUT, GET, DELETE):
         got = results(members.send(URL, request))
-        members.last.answer(OK)
+        members.last.respond(OK)
         body_of(got[0])
     assert len(members.wires) == 1
     assert members.prepared == [members.last]
@@ -153,7 +153,7 @@ def test_connection_is_reused(members):
 
 def test_trailing_data_is_not_taken_as_the_next_response(members):
     got = results(members.send(URL, GET))
-    members.last.answer(OK + OK[:9])
+    members.last.respond(OK + OK[:9])
     assert body_of(got[0]).end_seen == "ended"
     results(members.send(URL, GET))
     assert len(members.wires) == 2
@@ -170,11 +170,11 @@ def test_trailing_data_is_not_taken_as_the_next_response(members):
 )
 def test_endless_response_headers_close_the_connection(members, start, unit):
     got = results(members.send(URL, GET))
-    members.last.answer(start)
+    members.last.respond(start)
     for _ in range(HEADER_BYTES_MAX // len(unit)):
-        members.last.answer(unit)
+        members.last.respond(unit)
     assert got == []
-    members.last.answer(unit)
+    members.last.respond(unit)
     assert isinstance(problem(got), ResponseLostError)
     assert "the response headers are larger than" in str(problem(got))
     assert members.last.end == "closed"
@@ -183,10 +183,10 @@ def test_endless_response_headers_close_the_connection(members, start, unit):
 def test_a_large_body_does_not_count_as_headers(members):
     got = results(members.send(URL, GET))
     size = 2 * HEADER_BYTES_MAX
-    members.last.answer(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n" % size)
+    members.last.respond(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n" % size)
     taken = body_of(got[0])
     for _ in range(4):
-        members.last.answer(bytes(size // 4))
+        members.last.respond(bytes(size // 4))
     assert taken.end_seen == "ended"
 
 
@@ -202,14 +202,14 @@ def test_consecutive_responses_do_not_add_up_to_the_header_limit(members):
     members.send(URL, PUT).addBoth(send_next)
     filler = b"x" * (HEADER_BYTES_MAX // 100)
     while len(outcomes) < 200:
-        members.last.answer(b"HTTP/1.1 204 No Content\r\nX: %b\r\n\r\n" % filler)
+        members.last.respond(b"HTTP/1.1 204 No Content\r\nX: %b\r\n\r\n" % filler)
     assert set(outcomes) == {204}
     assert len(members.wires) == 1
 
 
 def make_pooled_connection(members, question):
     got = results(members.send(URL, question))
-    members.last.answer(OK)
+    members.last.respond(OK)
     body_of(got[0])
     wire = members.last
     wire.output()
@@ -223,7 +223,7 @@ def test_read_is_retried_if_the_pooled_connection_was_closed(members):
     assert got == []
     assert len(members.wires) == 2
     assert members.last.output().startswith(b"GET ")
-    members.last.answer(OK)
+    members.last.respond(OK)
     assert got[0].status == 200
 
 
@@ -242,7 +242,7 @@ def test_closed_pooled_connection_is_not_reused(members):
     wire.disconnect()
     got = results(members.send(URL, PUT))
     assert len(members.wires) == 2
-    members.last.answer(OK)
+    members.last.respond(OK)
     assert got[0].status == 200
 
 
@@ -251,7 +251,7 @@ def test_idle_connections_are_limited_in_number_and_age(members):
     wires = list(members.wires)
     assert len(wires) == IDLE_CONNECTIONS_MAX + 5
     for wire, got in zip(wires, pending, strict=True):
-        wire.answer(OK)
+        wire.respond(OK)
         body_of(got[0])
     ends = [wire.end for wire in wires]
     assert ends == ["closed"] * 5 + ["open"] * IDLE_CONNECTIONS_MAX
@@ -263,7 +263,7 @@ def test_close_closes_the_idle_connections(members):
     got = results(members.send(URL, GET))
     wire = members.last
     members.send(URL, PUT)
-    wire.answer(OK)
+    wire.respond(OK)
     body_of(got[0])
     closed = results(members.client.close())
     assert closed == []
@@ -281,7 +281,7 @@ def test_close_closes_the_idle_connections(members):
 def test_disconnect_before_the_response_is_reported_as_lost(members, began):
     got = results(members.send(URL, GET))
     if began:
-        members.last.answer(began)
+        members.last.respond(began)
     members.last.disconnect()
     assert isinstance(problem(got), ResponseLostError)
 
@@ -297,7 +297,7 @@ def test_disconnect_before_the_response_is_reported_as_lost(members, began):
 )
 def test_malformed_response_is_reported_as_lost(members, data):
     got = results(members.send(URL, GET))
-    members.last.answer(data)
+    members.last.respond(data)
     members.clock.advance(0)
     assert isinstance(problem(got), ResponseLostError)
     assert members.last.end != "open"
@@ -306,10 +306,10 @@ def test_malformed_response_is_reported_as_lost(members, data):
 @pytest.mark.parametrize("line", [b"A: b", b" b", b"\r\nHTTP/1.1 100 Continue"])
 def test_unterminated_response_headers_are_reported_as_lost(members, line):
     got = results(members.send(URL, GET))
-    members.last.answer(b"HTTP/1.1 100 Continue\r\nA: b\r\n")
+    members.last.respond(b"HTTP/1.1 100 Continue\r\nA: b\r\n")
     while members.last.end == "open":
         assert not got
-        members.last.answer((line + b"\r\n") * 10_000)
+        members.last.respond((line + b"\r\n") * 10_000)
     members.clock.advance(0)
     assert isinstance(problem(got), ResponseLostError)
 
@@ -319,7 +319,7 @@ def test_unterminated_response_headers_are_reported_as_lost(members, line):
 )
 def test_truncated_body_aborts_the_relay(members, head, log_lines):
     got = results(members.send(URL, GET))
-    members.last.answer(b"HTTP/1.1 200 OK\r\n" + head)
+    members.last.respond(b"HTTP/1.1 200 OK\r\n" + head)
     taken = body_of(got[0])
     members.last.disconnect()
     assert taken.pieces == [b"a"]
@@ -348,7 +348,7 @@ def test_canceling_a_connection_attempt_is_not_a_member_failure(members):
 
 def test_stopped_body_delivers_no_more_data(members):
     got = results(members.send(URL, GET))
-    members.last.answer(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")
+    members.last.respond(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")
     taken = RecordingOutlet()
     source = got[0].begin(taken)
     source.stop()
@@ -359,12 +359,12 @@ def test_stopped_body_delivers_no_more_data(members):
 
 def test_a_paused_body_is_not_read(members):
     got = results(members.send(URL, GET))
-    members.last.answer(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")
+    members.last.respond(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")
     taken = RecordingOutlet()
     source = got[0].begin(taken)
     assert members.last.reading
     taken.blocked = True
-    members.last.answer(b"1\r\na\r\n")
+    members.last.respond(b"1\r\na\r\n")
     assert not members.last.reading
     source.resume()
     assert members.last.reading
@@ -376,7 +376,7 @@ def test_a_paused_body_is_not_read(members):
 def test_response_may_take_forever_without_a_read_timeout(members):
     got = results(members.send(URL, GET))
     assert not members.clock.getDelayedCalls()
-    members.last.answer(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")
+    members.last.respond(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")
     body_of(got[0])
     assert not members.clock.getDelayedCalls()
 
@@ -396,14 +396,14 @@ def test_response_that_does_not_start_in_time_is_reported_as_lost():
 def test_idle_body_times_out_unless_it_is_paused(log_lines):
     members = FakeMembers(read_seconds=2.0)
     got = results(members.send(URL, GET))
-    members.last.answer(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")
+    members.last.respond(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")
     taken = RecordingOutlet()
     source = got[0].begin(taken)
     for _ in range(3):
         members.clock.advance(1.9)
-        members.last.answer(b"1\r\na\r\n")
+        members.last.respond(b"1\r\na\r\n")
     taken.blocked = True
-    members.last.answer(b"1\r\na\r\n")
+    members.last.respond(b"1\r\na\r\n")
     members.clock.advance(100)
     assert taken.end_seen == "open"
     source.resume()
@@ -423,7 +423,7 @@ def test_idle_body_times_out_unless_it_is_paused(log_lines):
 def test_finished_body_cancels_the_read_timeout():
     members = FakeMembers(read_seconds=2.0)
     got = results(members.send(URL, GET))
-    members.last.answer(OK)
+    members.last.respond(OK)
     body_of(got[0])
     assert [call.func.__name__ for call in members.clock.getDelayedCalls()] == [
         "_removeConnection"

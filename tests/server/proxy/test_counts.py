@@ -10,7 +10,7 @@ def test_member_response_is_counted_as_handled(harness):
     for status in (200, 404, 404):
         harness.send("GET /v2/keys/a")
         harness.clock.advance(0.3)
-        harness.upstream.last.answer(status, b"", length=0)
+        harness.upstream.last.respond(status, b"", length=0)
     assert harness.counts.requests == {"GET": 3}
     assert harness.counts.handled == {("GET", 200): 1, ("GET", 404): 2}
     assert harness.counts.dropped == {}
@@ -21,7 +21,7 @@ def test_member_response_is_counted_as_handled(harness):
 
 def test_watch_is_excluded_from_the_latency_histogram(harness):
     harness.send("GET /v2/keys/a?wait=true")
-    harness.upstream.last.answer()
+    harness.upstream.last.respond()
     assert harness.counts.handled == {("GET", 200): 1}
     assert harness.counts.latency_seconds == {}
 
@@ -58,7 +58,7 @@ def test_rejected_request_body_is_counted_as_dropped(make_harness):
 def test_unknown_http_methods_share_one_label(harness):
     for number in range(50):
         harness.send(f"M{number} /v2/keys/a")
-        harness.upstream.last.answer(405, b"", length=0)
+        harness.upstream.last.respond(405, b"", length=0)
     harness.send("M /v2/keys/a")
     harness.upstream.last.fail(ResponseLostError("reset"))
     assert harness.counts.requests == {"other": 51}

@@ -22,7 +22,7 @@ def test_peer_url_file_uses_the_etcd_format():
 
 
 @pytest.mark.parametrize(
-    ("data", "said"),
+    ("data", "output"),
     [
         (b"", "Expecting value"),
         (b"\xff", "utf-8"),
@@ -35,8 +35,8 @@ def test_peer_url_file_uses_the_etcd_format():
         (b" " * (BYTES_MAX + 1), "larger than"),
     ],
 )
-def test_invalid_peer_url_file_is_rejected_with_a_reason(data, said):
-    with pytest.raises(ValueError, match=said):
+def test_invalid_peer_url_file_is_rejected_with_a_reason(data, output):
+    with pytest.raises(ValueError, match=output):
         decode_peer_urls(data)
 
 

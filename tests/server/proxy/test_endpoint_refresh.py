@@ -19,7 +19,7 @@ class RefreshHarness:
         self.endpoints = Endpoints(
             clock=self.clock, shuffle=lambda urls: None, failure_wait_seconds=5.0
         )
-        self.asked = []
+        self.requests = []
         self.kept = []
         self.question = None
         self.keeping = None
@@ -32,7 +32,7 @@ class RefreshHarness:
         )
 
     async def fetch(self, peer_urls):
-        self.asked.append(peer_urls)
+        self.requests.append(peer_urls)
         self.question = Deferred()
         return await self.question
 
@@ -46,7 +46,7 @@ class RefreshHarness:
         self.refreshing.start(PEERS, saved=saved).addCallback(self.first.append)
         return self
 
-    def answer(self, listed=LISTED):
+    def respond(self, listed=LISTED):
         self.question.callback(listed)
 
     def fail(self):
@@ -61,34 +61,34 @@ class RefreshHarness:
 def test_member_list_updates_the_endpoints_and_peer_urls():
     harness = RefreshHarness().start()
     assert harness.first == []
-    harness.answer()
+    harness.respond()
     assert harness.first == [None]
     assert harness.endpoints.available() == LISTED.client_urls
     assert harness.kept == [LISTED.peer_urls]
     harness.clock.advance(29.9)
-    assert harness.asked == [PEERS]
+    assert harness.requests == [PEERS]
     harness.clock.advance(0.1)
-    assert harness.asked == [PEERS, LISTED.peer_urls]
-    harness.answer()
+    assert harness.requests == [PEERS, LISTED.peer_urls]
+    harness.respond()
     assert harness.kept == [LISTED.peer_urls]  # unchanged URLs are not saved again
 
 
 def test_refresh_queries_added_members_but_not_removed_ones():
     harness = RefreshHarness().start()
-    harness.answer()
+    harness.respond()
     harness.clock.advance(30)
-    harness.answer(
+    harness.respond(
         MemberUrls(("http://p2:2380", "http://p3:2380"), ("http://c3:2379",))
     )
     assert harness.endpoints.available() == ("http://c3:2379",)
     harness.clock.advance(30)
-    assert harness.asked[-1] == ("http://p2:2380", "http://p3:2380")
+    assert harness.requests[-1] == ("http://p2:2380", "http://p3:2380")
     assert len(harness.kept) == 2
 
 
 def test_unchanged_peer_urls_are_not_saved_again():
     harness = RefreshHarness().start(saved=LISTED.peer_urls)
-    harness.answer()
+    harness.respond()
     assert harness.kept == []
 
 
@@ -98,40 +98,40 @@ def test_refresh_runs_every_second_while_there_is_no_endpoint():
     assert harness.first == [None]  # fires even after a failure
     for times in range(2, 5):
         harness.clock.advance(1)
-        assert len(harness.asked) == times
+        assert len(harness.requests) == times
         harness.fail()
     harness.clock.advance(1)
-    harness.answer()
+    harness.respond()
     harness.clock.advance(1)
-    assert len(harness.asked) == 5
+    assert len(harness.requests) == 5
 
 
 def test_short_refresh_interval_is_used_even_without_endpoints():
     harness = RefreshHarness(interval_seconds=2.0).start()
     harness.fail()
     harness.clock.advance(1.9)
-    assert len(harness.asked) == 1
+    assert len(harness.requests) == 1
     harness.clock.advance(0.1)
-    assert len(harness.asked) == 2
+    assert len(harness.requests) == 2
 
 
 def test_failed_refresh_keeps_the_endpoints():
     harness = RefreshHarness().start()
-    harness.answer()
+    harness.respond()
     harness.clock.advance(30)
     harness.fail()
     assert harness.endpoints.available() == LISTED.client_urls
     assert harness.refreshing.peer_urls == LISTED.peer_urls
     harness.clock.advance(30)
     # no client URLs are published yet
-    harness.answer(MemberUrls(("http://p9:2380",), ()))
+    harness.respond(MemberUrls(("http://p9:2380",), ()))
     assert harness.endpoints.available() == LISTED.client_urls
     assert harness.refreshing.peer_urls == ("http://p9:2380",)
 
 
 def test_invalid_member_urls_are_skipped():
     harness = RefreshHarness().start()
-    harness.answer(
+    harness.respond(
         MemberUrls(
             ("ftp://p1:2380",), ("https://c1:2379", "unix://c", "http://c2:2379")
         )
@@ -145,14 +145,14 @@ def test_failure_to_save_peer_urls_does_not_stop_the_refresh():
     harness = RefreshHarness(interval_seconds=1.0)
     harness.keeping = Deferred()
     harness.start()
-    harness.answer()
+    harness.respond()
     assert harness.first == []
     harness.keeping.errback(StorageError("no space"))
     assert harness.first == [None]
     assert harness.endpoints.available() == LISTED.client_urls
     harness.keeping = None
     harness.clock.advance(1)
-    harness.answer()
+    harness.respond()
     assert harness.kept == [LISTED.peer_urls] * 2  # the write is retried
 
 
@@ -162,7 +162,7 @@ def test_unexpected_exception_is_logged_and_refresh_continues(logged_failures):
     assert harness.first == [None]
     assert logged_failures.pop().check(ZeroDivisionError)
     harness.clock.advance(1)
-    assert len(harness.asked) == 2
+    assert len(harness.requests) == 2
 
 
 def test_stop_cancels_a_refresh_in_flight():
@@ -174,7 +174,7 @@ def test_stop_cancels_a_refresh_in_flight():
 
 def test_stop_cancels_the_delay_between_refreshes():
     harness = RefreshHarness().start()
-    harness.answer()
+    harness.respond()
     assert harness.stop() == [None]
     assert not harness.clock.getDelayedCalls()
 
@@ -184,4 +184,4 @@ def test_start_after_stop_does_nothing():
     assert harness.stop() == [None]
     harness.start()
     assert harness.first == [None]
-    assert harness.asked == []
+    assert harness.requests == []

@@ -16,10 +16,10 @@ def test_endpoints_are_initially_empty():
 
 
 def test_each_refresh_shuffles_the_endpoints():
-    def turn(urls):
+    def iteration(urls):
         urls.reverse()
 
-    instance = endpoints(Clock(), shuffle=turn)
+    instance = endpoints(Clock(), shuffle=iteration)
     instance.replace(["http://b:1", "http://a:1", "http://b:1"])
     assert instance.available() == ("http://b:1", "http://a:1")
 

@@ -15,8 +15,8 @@ FORM = "Content-Type: application/x-www-form-urlencoded\r\n"
 PUT = f"PUT /v2/keys/a\r\n{FORM}"
 
 
-def message(answer):
-    return json.loads(answer.body)["message"]
+def message(response):
+    return json.loads(response.body)["message"]
 
 
 def test_request_is_forwarded_unchanged(harness):
@@ -61,7 +61,7 @@ def test_client_host_header_is_forwarded(harness):
 @pytest.mark.parametrize("status", [200, 404, 500, 503])
 def test_first_response_is_relayed_regardless_of_status(harness, read, status):
     client = harness.send("GET /v2/keys/a")
-    harness.upstream.last.answer(
+    harness.upstream.last.respond(
         status, b"body", ((b"Content-Length", b"4"), (b"X-Etcd-Index", b"7")), length=4
     )
     (response,) = read(client.output)
@@ -74,7 +74,7 @@ def test_first_response_is_relayed_regardless_of_status(harness, read, status):
         ("X-Etcd-Index", "7"),
     ]
     assert response.body == b"body"
-    assert len(harness.upstream.asked) == 1
+    assert len(harness.upstream.requests) == 1
     assert client.end == "open"
 
 
@@ -82,10 +82,10 @@ def test_first_response_is_relayed_regardless_of_status(harness, read, status):
 def test_response_without_a_reason_phrase_is_relayed(harness, status, phrase):
     client = harness.send("GET /v2/keys/a")
     date = (b"Date", b"then")
-    harness.upstream.last.answer(status, b"body", (date,), length=4, phrase=b"")
-    said = client.output
-    assert said.startswith(b"HTTP/1.1 %d %b\r\n" % (status, phrase))
-    assert said.count(b"Date: ") == 1
+    harness.upstream.last.respond(status, b"body", (date,), length=4, phrase=b"")
+    output = client.output
+    assert output.startswith(b"HTTP/1.1 %d %b\r\n" % (status, phrase))
+    assert output.count(b"Date: ") == 1
 
 
 @pytest.mark.parametrize("method", ["GET", "HEAD", "PUT", "POST", "DELETE", "PATCH"])
@@ -93,8 +93,8 @@ def test_any_method_fails_over_after_a_connection_failure(harness, method):
     harness.send(f"{method} /v2/keys/a")
     harness.upstream.last.fail(RequestNotSentError("refused"))
     harness.upstream.last.fail(RequestNotSentError("refused"))
-    assert [pending.url for pending in harness.upstream.asked] == [ONE, TWO, THREE]
-    assert {pending.question for pending in harness.upstream.asked} == {
+    assert [pending.url for pending in harness.upstream.requests] == [ONE, TWO, THREE]
+    assert {pending.question for pending in harness.upstream.requests} == {
         harness.upstream.last.question
     }
     assert harness.endpoints.available() == (THREE,)
@@ -105,9 +105,9 @@ def test_read_fails_over_when_the_response_is_lost(harness, read, method):
     client = harness.send(f"{method} /v2/keys/a")
     harness.upstream.last.fail(ResponseLostError("reset"))
     assert harness.endpoints.available() == (TWO, THREE)
-    harness.upstream.last.answer(200, b"", length=0)
+    harness.upstream.last.respond(200, b"", length=0)
     assert read(client.output, [method])[0].status == 200
-    assert [pending.url for pending in harness.upstream.asked] == [ONE, TWO]
+    assert [pending.url for pending in harness.upstream.requests] == [ONE, TWO]
 
 
 @pytest.mark.parametrize("method", ["PUT", "POST", "DELETE", "PATCH", "get"])
@@ -121,7 +121,7 @@ def test_write_that_may_have_taken_effect_is_never_retried(harness, read, method
         "httpproxy: unable to get response from 1 endpoint(s); the request may have "
         "taken effect"
     )
-    assert len(harness.upstream.asked) == 1
+    assert len(harness.upstream.requests) == 1
     assert harness.endpoints.available() == (TWO, THREE)
 
 
@@ -146,14 +146,14 @@ def test_client_disconnect_cancels_the_forwarded_request(harness):
     client = harness.send("GET /v2/keys/a")
     client.lose()
     assert harness.upstream.last.cancelled
-    assert len(harness.upstream.asked) == 1
+    assert len(harness.upstream.requests) == 1
     assert harness.endpoints.available() == (ONE, TWO, THREE)
 
 
 def test_half_closed_client_does_not_wait_for_a_hung_member(harness):
     client = harness.connect().send("GET /a HTTP/1.1\r\nHost: kvd\r\n\r\n" * 2)
     client.protocol.readConnectionLost()
-    assert [pending.cancelled for pending in harness.upstream.asked] == [True]
+    assert [pending.cancelled for pending in harness.upstream.requests] == [True]
     assert client.end == "closed"
     client.lose()
     assert not harness.site.connections
@@ -161,8 +161,8 @@ def test_half_closed_client_does_not_wait_for_a_hung_member(harness):
 
 def test_half_closed_client_does_not_wait_for_the_rest_of_a_response(harness):
     client = harness.send("GET /a")
-    source = harness.upstream.last.answer(length=9)
-    source.taker.piece(b"half")
+    source = harness.upstream.last.respond(length=9)
+    source.receiver.piece(b"half")
     client.protocol.readConnectionLost()
     assert client.end == "closed"
     client.lose()
@@ -177,7 +177,7 @@ def test_request_body_is_read_completely_before_forwarding(harness):
         f"PUT /a HTTP/1.1\r\nHost: k\r\n{FORM}Transfer-Encoding: chunked\r\n\r\n"
     )
     client.send("5\r\nvalue\r\n")
-    assert not harness.upstream.asked
+    assert not harness.upstream.requests
     client.send("2\r\n=1\r\n0\r\n\r\n")
     request = harness.upstream.last.question
     assert request.body == b"value=1"
@@ -199,7 +199,7 @@ def test_unreadable_request_body_gives_500(harness, read):
         "httpproxy: failed to read request body: invalid byte in chunk length"
     )
     assert response["Connection"] == "close"
-    assert not harness.upstream.asked
+    assert not harness.upstream.requests
 
 
 @pytest.mark.parametrize("chunked", [False, True])
@@ -213,7 +213,7 @@ def test_oversized_body_gives_413_and_is_not_forwarded(make_harness, read, chunk
     (response,) = read(client.output)
     assert response.status == 413
     assert message(response) == "httpproxy: request body too large"
-    assert not harness.upstream.asked
+    assert not harness.upstream.requests
 
 
 def test_body_exactly_at_the_limit_is_forwarded(make_harness):
@@ -225,17 +225,17 @@ def test_body_exactly_at_the_limit_is_forwarded(make_harness):
 def test_total_size_of_pending_request_bodies_is_limited(make_harness, read):
     harness = make_harness(ONE, outbox_bytes_max=2000)
     clients = [harness.send("PUT /a", b"a" * 1000) for _ in range(3)]
-    assert len(harness.upstream.asked) == 2
+    assert len(harness.upstream.requests) == 2
     (response,) = read(clients[2].output)
     assert response.status == 503
     assert message(response) == "httpproxy: too many request bodies"
     # A response or a client disconnect frees capacity.
-    harness.upstream.asked[0].answer(200, b"", length=0)
+    harness.upstream.requests[0].respond(200, b"", length=0)
     clients[1].lose()
-    assert harness.upstream.asked[1].cancelled
+    assert harness.upstream.requests[1].cancelled
     for _ in range(2):
         harness.send("PUT /a", b"a" * 1000)
-    assert len(harness.upstream.asked) == 4
+    assert len(harness.upstream.requests) == 4
     assert harness.fetch("PUT /a", b"a").status == 503
 
 
@@ -244,12 +244,12 @@ def test_one_client_cannot_use_all_capacity_for_bodies(make_harness):
     lock = b"POST /v3/lock/lock HTTP/1.1\r\nHost: kvd\r\nContent-Length: 500\r\n\r\n"
     for _ in range(4):
         Client(harness, "10.0.0.8").send(lock + b"a" * 500)
-    assert len(harness.upstream.asked) == 2
+    assert len(harness.upstream.requests) == 2
     Client(harness, "10.0.0.9").send(lock + b"a" * 500)
-    assert len(harness.upstream.asked) == 3
+    assert len(harness.upstream.requests) == 3
     # A read uses no capacity.
     Client(harness, "10.0.0.8").send(b"GET /v2/keys/a HTTP/1.1\r\nHost: kvd\r\n\r\n")
-    assert len(harness.upstream.asked) == 4
+    assert len(harness.upstream.requests) == 4
 
 
 def test_expect_header_gets_100_continue(harness):
@@ -270,28 +270,28 @@ WATCH = "GET /v2/keys/a?wait=true&stream=true"
 
 def test_headers_and_chunks_are_relayed_as_they_arrive(harness):
     client = harness.send(WATCH)
-    source = harness.upstream.last.answer(fields=((b"X-Etcd-Index", b"7"),))
+    source = harness.upstream.last.respond(fields=((b"X-Etcd-Index", b"7"),))
     head = client.output
     assert head.startswith(b"HTTP/1.1 200 OK\r\n")
     assert head.endswith(b"X-Etcd-Index: 7\r\nTransfer-Encoding: chunked\r\n\r\n")
     for _ in range(2):
-        source.taker.piece(b'{"action":"set"}\n')
+        source.receiver.piece(b'{"action":"set"}\n')
         assert client.output == b'11\r\n{"action":"set"}\n\r\n'
-    source.taker.piece(b"")
+    source.receiver.piece(b"")
     assert client.output == b""
-    source.taker.ended()
+    source.receiver.ended()
     assert client.output == b"0\r\n\r\n"
     assert client.end == "open"
-    harness.upstream.asked.clear()
+    harness.upstream.requests.clear()
     client.send("GET /b HTTP/1.1\r\nHost: k\r\n\r\n")
     assert harness.upstream.last.question.target == b"/b"
 
 
 def test_slow_client_pauses_reading_from_the_member(harness):
     client = harness.send(WATCH)
-    source = harness.upstream.last.answer()
+    source = harness.upstream.last.respond()
     client.wire.capacity = 0
-    source.taker.piece(b"1\n")
+    source.receiver.piece(b"1\n")
     assert source.output == ["pause"]
     client.wire.client_reads()
     assert source.output == ["pause", "resume"]
@@ -301,23 +301,23 @@ def test_already_blocked_client_pauses_the_member_immediately(harness):
     client = harness.connect()
     client.send("GET /a HTTP/1.1\r\nHost: k\r\n\r\n")
     client.protocol.pauseProducing()
-    source = harness.upstream.last.answer(200, None)
+    source = harness.upstream.last.respond(200, None)
     assert source.output == ["pause"]
 
 
 def test_client_disconnect_closes_the_watch_on_the_member(harness):
     client = harness.send(WATCH)
-    source = harness.upstream.last.answer()
+    source = harness.upstream.last.respond()
     client.lose()
     assert source.output == ["drop"]
-    source.taker.piece(b"late\n")
-    source.taker.ended()
-    source.taker.broken("late")
+    source.receiver.piece(b"late\n")
+    source.receiver.ended()
+    source.receiver.broken("late")
 
 
 def test_half_closed_client_stops_receiving_a_watch(harness):
     client = harness.send(WATCH)
-    source = harness.upstream.last.answer()
+    source = harness.upstream.last.respond()
     assert client.output
     client.protocol.readConnectionLost()
     assert source.output == ["drop"]
@@ -327,21 +327,23 @@ def test_half_closed_client_stops_receiving_a_watch(harness):
 
 def test_member_disconnect_aborts_the_client_connection(harness):
     client = harness.send(WATCH)
-    source = harness.upstream.last.answer()
-    source.taker.piece(b"1\n")
+    source = harness.upstream.last.respond()
+    source.receiver.piece(b"1\n")
     assert client.output
-    source.taker.broken("reset")
+    source.receiver.broken("reset")
     assert client.output == b""  # no final chunk, which would signal success
     assert client.end == "aborted"
 
 
 def test_response_with_a_known_length_is_not_chunked(harness):
     client = harness.send("GET /a")
-    source = harness.upstream.last.answer(fields=((b"Content-Length", b"4"),), length=4)
+    source = harness.upstream.last.respond(
+        fields=((b"Content-Length", b"4"),), length=4
+    )
     assert client.output.endswith(b"Content-Length: 4\r\n\r\n")
-    source.taker.piece(b"ab")
-    source.taker.piece(b"cd")
-    source.taker.ended()
+    source.receiver.piece(b"ab")
+    source.receiver.piece(b"cd")
+    source.receiver.ended()
     assert client.output == b"abcd"
     assert client.end == "open"
 
@@ -349,7 +351,7 @@ def test_response_with_a_known_length_is_not_chunked(harness):
 @pytest.mark.parametrize("fields", [(), ((b"Content-Length", b"84"),)])
 def test_head_response_has_no_body(harness, fields):
     client = harness.send("HEAD /a")
-    harness.upstream.last.answer(200, b"", fields, length=0)
+    harness.upstream.last.respond(200, b"", fields, length=0)
     head = client.output
     assert head.count(b"\r\n\r\n") == 1
     assert head.endswith(b"\r\n\r\n")
@@ -360,17 +362,17 @@ def test_head_response_has_no_body(harness, fields):
 
 def test_http_1_0_body_of_unknown_length_closes_the_connection(harness):
     client = harness.connect().send("GET /a HTTP/1.0\r\nConnection: keep-alive\r\n\r\n")
-    source = harness.upstream.last.answer()
+    source = harness.upstream.last.respond()
     assert client.output.startswith(b"HTTP/1.0 200 OK\r\n")
-    source.taker.piece(b"abc")
-    source.taker.ended()
+    source.receiver.piece(b"abc")
+    source.receiver.ended()
     assert client.output == b"abc"
     assert client.end == "closed"
 
 
 def test_http_1_0_response_with_a_length_keeps_the_connection_open(harness):
     client = harness.connect().send("GET /a HTTP/1.0\r\nConnection: keep-alive\r\n\r\n")
-    harness.upstream.last.answer(200, b"abc", ((b"Content-Length", b"3"),), length=3)
+    harness.upstream.last.respond(200, b"abc", ((b"Content-Length", b"3"),), length=3)
     assert client.output.endswith(
         b"Content-Length: 3\r\nConnection: keep-alive\r\n\r\nabc"
     )
@@ -379,7 +381,7 @@ def test_http_1_0_response_with_a_length_keeps_the_connection_open(harness):
 
 def test_last_response_has_connection_close(harness):
     client = harness.send("GET /a\r\nConnection: close\r\n")
-    harness.upstream.last.answer(200, b"abc", ((b"Content-Length", b"3"),), length=3)
+    harness.upstream.last.respond(200, b"abc", ((b"Content-Length", b"3"),), length=3)
     assert client.output.endswith(b"Content-Length: 3\r\nConnection: close\r\n\r\nabc")
     assert client.end == "closed"
 
@@ -389,10 +391,10 @@ def test_last_response_has_connection_close(harness):
 
 def test_shutdown_closes_watches_and_finishes_other_responses(harness, read):
     watching, reading = harness.send(WATCH), harness.send("GET /big")
-    watched = harness.upstream.asked[0].answer()
-    read_from = harness.upstream.asked[1].answer()
-    watched.taker.piece(b"1\n")
-    read_from.taker.piece(b"1\n")
+    watched = harness.upstream.requests[0].respond()
+    read_from = harness.upstream.requests[1].respond()
+    watched.receiver.piece(b"1\n")
+    read_from.receiver.piece(b"1\n")
     assert watching.output
     assert reading.output
     done = []
@@ -401,8 +403,8 @@ def test_shutdown_closes_watches_and_finishes_other_responses(harness, read):
     assert watching.end == "closed"
     assert watched.output == ["drop"]
     assert reading.end == "open"
-    read_from.taker.piece(b"2\n")
-    read_from.taker.ended()
+    read_from.receiver.piece(b"2\n")
+    read_from.receiver.ended()
     assert reading.output == b"2\r\n2\n\r\n0\r\n\r\n"
     assert reading.end == "closed"
     for client in (watching, reading):
@@ -412,10 +414,10 @@ def test_shutdown_closes_watches_and_finishes_other_responses(harness, read):
 
 def test_shutdown_closes_web_ui_event_streams(harness):
     client = harness.send("GET /ui/api/stream")
-    source = harness.upstream.last.answer(
+    source = harness.upstream.last.respond(
         fields=((b"Content-Type", b"text/event-stream"),)
     )
-    source.taker.piece(b"event: figures\ndata: 1\n\n")
+    source.receiver.piece(b"event: figures\ndata: 1\n\n")
     assert client.output
     harness.site.drain(5.0)
     assert client.output == b"0\r\n\r\n"
@@ -425,12 +427,12 @@ def test_shutdown_closes_web_ui_event_streams(harness):
 
 def test_shutdown_waits_for_a_partial_event_to_complete(harness):
     client = harness.send(WATCH)
-    source = harness.upstream.last.answer()
-    source.taker.piece(b'{"action":')
+    source = harness.upstream.last.respond()
+    source.receiver.piece(b'{"action":')
     assert client.output
     harness.site.drain(5.0)
     assert client.output == b""
-    source.taker.piece(b'"set"}\n')
+    source.receiver.piece(b'"set"}\n')
     assert client.output == b'7\r\n"set"}\n\r\n0\r\n\r\n'
     assert source.output == ["drop"]
     assert client.end == "closed"
@@ -440,7 +442,7 @@ def test_shutdown_waits_for_a_partial_event_to_complete(harness):
 
 def test_shutdown_aborts_responses_that_do_not_finish(harness):
     client = harness.send("GET /big")
-    harness.upstream.last.answer().taker.piece(b"1")
+    harness.upstream.last.respond().receiver.piece(b"1")
     harness.site.drain(5.0)
     harness.clock.advance(5)
     assert client.end == "aborted"
@@ -449,7 +451,7 @@ def test_shutdown_aborts_responses_that_do_not_finish(harness):
 def test_shutdown_waits_for_a_watch_without_response_headers(harness):
     client = harness.send(WATCH)
     harness.site.drain(5.0)
-    harness.upstream.last.answer()
+    harness.upstream.last.respond()
     assert client.output.endswith(b"0\r\n\r\n")
     assert client.end == "closed"
     client.lose()
@@ -462,9 +464,9 @@ def test_hostile_request_target_does_not_stall_the_proxy(make_harness, target, u
     long = unit * (1_048_000 // len(unit.encode()))
     head = f"GET {target.format(long)} HTTP/1.1\r\nHost: kvd\r\n\r\n"
 
-    def run(turn: IterationRunner) -> None:
+    def run(iteration: IterationRunner) -> None:
         client = make_harness(ONE).connect()
-        turn(lambda: client.send(head))
-        assert client.output or client.port.upstream.asked
+        iteration(lambda: client.send(head))
+        assert client.output or client.port.upstream.requests
 
     assert longest_iteration_ms(run) < ITERATION_MAX_MS

@@ -65,7 +65,7 @@ def test_kvd_peer_is_queried_over_amp():
         ("http://m1:2380", "http://m2:2380", "http://m3:2380"),
         ("http://m1:2379", "http://m3:2379", "http://x:2379"),
     )
-    assert not harness.upstream.asked
+    assert not harness.upstream.requests
 
 
 def test_permanent_learner_is_not_used_as_an_endpoint():
@@ -82,23 +82,23 @@ def test_etcd_peer_is_queried_over_http():
     pending = harness.upstream.last
     assert pending.url == "http://m1:2380"
     assert (pending.question.method, pending.question.target) == (b"GET", b"/members")
-    pending.answer(200, ETCDS)
+    pending.respond(200, ETCDS)
     assert harness.result == LISTED
 
 
 def test_last_successful_protocol_is_tried_first():
     harness = QueryHarness(()).fetch_members()
-    harness.upstream.last.answer(200, ETCDS)
+    harness.upstream.last.respond(200, ETCDS)
     connections = len(harness.world.network.connections)
     harness.fetch_members()
-    harness.upstream.last.answer(200, ETCDS)
+    harness.upstream.last.respond(200, ETCDS)
     assert harness.result == LISTED
     assert len(harness.world.network.connections) == connections
 
 
 def test_query_switches_protocol_after_migration_from_etcd_to_kvd():
     harness = QueryHarness(()).fetch_members()
-    harness.upstream.last.answer(200, ETCDS)
+    harness.upstream.last.respond(200, ETCDS)
     for member in harness.world.members:
         member.records = RECORDS
     harness.fetch_members()
@@ -111,7 +111,7 @@ def test_query_switches_protocol_after_migration_from_etcd_to_kvd():
 def test_query_failure_lists_the_error_of_each_peer():
     harness = QueryHarness(()).fetch_members()
     harness.upstream.last.fail(RequestNotSentError("refused"))
-    harness.upstream.last.answer(404, b"404 page not found\n")
+    harness.upstream.last.respond(404, b"404 page not found\n")
     assert (
         "http://m1:2380: the peer returned an empty member list; it may still be "
         "starting"
@@ -123,7 +123,7 @@ def test_query_failure_lists_the_error_of_each_peer():
 
 
 @pytest.mark.parametrize(
-    ("body", "said"),
+    ("body", "output"),
     [
         (b"nonsense", "cannot parse"),
         (b"{}", "cannot parse"),
@@ -131,39 +131,39 @@ def test_query_failure_lists_the_error_of_each_peer():
         (b" " * (BYTES_MAX + 1), "too large"),
     ],
 )
-def test_invalid_member_list_is_an_error(body, said):
+def test_invalid_member_list_is_an_error(body, output):
     harness = QueryHarness(()).fetch_members(URLS[:1])
-    harness.upstream.last.answer(200, body)
-    assert said in harness.problem
+    harness.upstream.last.respond(200, body)
+    assert output in harness.problem
 
 
 def test_oversized_member_list_is_an_error():
     harness = QueryHarness(()).fetch_members(URLS[:1])
-    source = harness.upstream.last.answer()
+    source = harness.upstream.last.respond()
     for _ in range(BYTES_MAX // 65536):
-        source.taker.piece(b" " * 65536)
+        source.receiver.piece(b" " * 65536)
         assert source.output == []
-    source.taker.piece(b" ")
+    source.receiver.piece(b" ")
     assert source.output == ["drop"]
     assert "too large" in harness.problem
-    source.taker.ended()
+    source.receiver.ended()
 
 
 def test_truncated_member_list_is_an_error():
     harness = QueryHarness(()).fetch_members(URLS[:1])
-    source = harness.upstream.last.answer()
-    source.taker.piece(b"[")
-    source.taker.broken("reset")
+    source = harness.upstream.last.respond()
+    source.receiver.piece(b"[")
+    source.receiver.broken("reset")
     assert "/members: reset" in harness.problem
 
 
 def test_each_peer_has_its_own_timeout():
     harness = QueryHarness(()).fetch_members()
-    harness.upstream.last.answer().taker.piece(b"[")
+    harness.upstream.last.respond().receiver.piece(b"[")
     harness.world.run(QUERY_TIMEOUT_SECONDS - 0.1)
-    assert len(harness.upstream.asked) == 1
+    assert len(harness.upstream.requests) == 1
     harness.world.run(0.2)
-    assert harness.upstream.asked[0].source.output == ["drop"]
+    assert harness.upstream.requests[0].source.output == ["drop"]
     assert harness.upstream.last.url == URLS[1]
     harness.world.run(QUERY_TIMEOUT_SECONDS)
     assert harness.upstream.last.cancelled
@@ -175,4 +175,4 @@ def test_canceling_aborts_the_query_immediately():
     harness.question.cancel()
     assert isinstance(harness.result, CancelledError)
     assert harness.upstream.last.cancelled
-    assert len(harness.upstream.asked) == 1
+    assert len(harness.upstream.requests) == 1

@@ -24,7 +24,7 @@ def test_local_proxy_path_rejects_writes(harness, method):
     response = harness.fetch(f"{method} /v2/config/local/proxy")
     assert response.status == 405
     assert response["Allow"] == "GET"
-    assert not harness.upstream.asked
+    assert not harness.upstream.requests
 
 
 @pytest.mark.parametrize("path", ["/v2/config/local/proxy/", "/v2/config/local/log"])
@@ -38,7 +38,7 @@ def test_options_request_is_served_by_the_proxy(harness, path):
     response = harness.fetch(f"OPTIONS {path}")
     assert (response.status, response.body) == (200, b"")
     assert response[ORIGIN] == "*"
-    assert not harness.upstream.asked
+    assert not harness.upstream.requests
 
 
 def test_options_asterisk_is_served_by_the_proxy(harness):
@@ -55,7 +55,7 @@ def test_unclean_path_is_redirected_before_other_checks(make_harness, method):
         assert response.status == 301
         assert response["Location"] == "/v2/keys/a?x=1"
         assert response[ORIGIN] is None
-        assert not harness.upstream.asked
+        assert not harness.upstream.requests
 
 
 def test_connect_method_is_rejected(harness, read):
@@ -63,7 +63,7 @@ def test_connect_method_is_rejected(harness, read):
     (response,) = read(client.output)
     assert response.status == 404
     assert response[ORIGIN] is None
-    assert not harness.upstream.asked
+    assert not harness.upstream.requests
 
 
 @pytest.mark.parametrize("method", ["HEAD", "PUT", "POST", "DELETE", "OPTIONS", "get"])
@@ -76,7 +76,7 @@ def test_read_only_proxy_rejects_everything_but_get(make_harness, method):
             "Date"
         ]
         assert (response["Content-Length"] is None) == (method == "HEAD")
-    assert not harness.upstream.asked
+    assert not harness.upstream.requests
 
 
 def test_read_only_proxy_forwards_get(make_harness):
@@ -94,14 +94,14 @@ def test_proxy_serves_its_own_metrics_for_any_method_and_mode(make_harness, meth
         assert response.body == (b"" if method == "HEAD" else b"# the page\n")
         assert response["Content-Type"] == "text/plain; version=0.0.4; charset=utf-8"
         assert response[ORIGIN] is None
-        assert not harness.upstream.asked
+        assert not harness.upstream.requests
 
 
 def test_cors_headers_come_from_the_proxy_not_the_member(make_harness, read):
     harness = make_harness(ONE, cors=("http://a.example",))
     for origin, reported in (("http://a.example", True), ("http://b.example", False)):
         client = harness.send(f"GET /a\r\nOrigin: {origin}\r\n")
-        harness.upstream.last.answer(200, b"", length=0)
+        harness.upstream.last.respond(200, b"", length=0)
         (response,) = read(client.output)
         assert response[ORIGIN] == (origin if reported else None)
 
@@ -110,7 +110,7 @@ def test_same_origin_response_gets_no_cors_headers(make_harness, read):
     harness = make_harness(ONE, cors=("*",))
     client = harness.send("GET /ui/api/me\r\nOrigin: http://b.example\r\n")
     fields = ((b"Cross-Origin-Resource-Policy", b"same-origin"),)
-    harness.upstream.last.answer(200, b"", fields, length=0)
+    harness.upstream.last.respond(200, b"", fields, length=0)
     (response,) = read(client.output)
     assert response.headers == [
         ("Content-Length", "0"),
@@ -124,11 +124,11 @@ def test_cross_origin_write_requires_an_allowed_origin(make_harness):
     for method in ("PUT", "POST", "DELETE"):
         head = f"{method} /v2/keys/a\r\nAuthorization: Basic eA==\r\nOrigin: http://"
         assert harness.fetch(f"{head}b.example\r\n").status == 403
-        assert not harness.upstream.asked
+        assert not harness.upstream.requests
         harness.send(f"{head}a.example\r\n")
-        assert harness.upstream.asked.pop().question.method == method.encode()
+        assert harness.upstream.requests.pop().question.method == method.encode()
     harness.send("GET /v2/keys/a\r\nOrigin: http://b.example\r\n")
-    assert harness.upstream.asked
+    assert harness.upstream.requests
 
 
 def test_web_ui_files_are_served_locally_and_its_api_is_forwarded(
@@ -139,33 +139,33 @@ def test_web_ui_files_are_served_locally_and_its_api_is_forwarded(
     page = harness.fetch("GET /ui/")
     assert page.body.startswith(b"<!doctype html>")
     assert page["Content-Security-Policy"]
-    assert not harness.upstream.asked
+    assert not harness.upstream.requests
     harness.send("GET /ui/api/me")
-    assert harness.upstream.asked.pop().question.target == b"/ui/api/me"
+    assert harness.upstream.requests.pop().question.target == b"/ui/api/me"
     harness = make_harness(ONE, ui="off")
     harness.send(browser)
     harness.send("GET /ui/")
-    assert len(harness.upstream.asked) == 2
+    assert len(harness.upstream.requests) == 2
 
 
 def test_host_outside_the_whitelist_is_rejected(make_harness):
     harness = make_harness(ONE, host_whitelist=("elsewhere",))
     assert harness.fetch("GET /v2/keys/a").status == 421
-    assert not harness.upstream.asked
+    assert not harness.upstream.requests
 
 
 def test_connection_limit_also_applies_to_watches(make_harness, read):
     harness = make_harness(ONE, connections_max=1)
     first = harness.send("GET /v2/keys/a?wait=true")
-    harness.upstream.last.answer()
+    harness.upstream.last.respond()
     assert first.output
     second = harness.send("GET /v2/keys/a?wait=true")
     assert second.output.startswith(b"HTTP/1.1 503 Service Unavailable\r\n")
-    assert len(harness.upstream.asked) == 1
+    assert len(harness.upstream.requests) == 1
     second.lose()
     first.lose()
     harness.send("GET /v2/keys/a?wait=true")
-    assert len(harness.upstream.asked) == 2
+    assert len(harness.upstream.requests) == 2
 
 
 @pytest.mark.parametrize(
@@ -182,7 +182,7 @@ def test_member_request_limits_also_apply_to_the_proxy(
     harness = make_harness(ONE, **options)
     client = harness.send(head)
     assert client.output.startswith(b"HTTP/1.1 %d " % status)
-    assert not harness.upstream.asked
+    assert not harness.upstream.requests
 
 
 def test_header_timeout_gives_408(make_harness):

@@ -357,11 +357,11 @@ class FakeDiscovery:
     """A fake discovery whose result the test supplies."""
 
     def __init__(self):
-        self.asked = 0
+        self.requests = 0
         self.notified = Deferred()
 
     async def __call__(self):
-        self.asked += 1
+        self.requests += 1
         return await self.notified
 
 
@@ -378,7 +378,7 @@ def test_proxy_finds_the_members_by_discovery(harness):
     # The discovered URLs were saved, so the next start skips discovery.
     harness.start(NOWHERE, find=find)
     assert harness.pending_connections() == [("10.0.0.2", 2380)]
-    assert find.asked == 1
+    assert find.requests == 1
     harness.stop()
 
 
@@ -386,7 +386,7 @@ def test_proxy_with_known_peer_urls_skips_discovery(harness):
     find = FakeDiscovery()
     harness.start(find=find)
     assert harness.pending_connections() == [("10.0.0.1", 2380)]
-    assert find.asked == 0
+    assert find.requests == 0
     harness.stop()
 
 

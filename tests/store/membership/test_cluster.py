@@ -53,7 +53,7 @@ def test_every_change_reads_the_member_and_removed_member_lists(cluster):
 
     def looks():
         writes = cluster.take_writes()
-        return [(each.key, each.ok) for each in writes if each.action == "get"]
+        return [(write.key, write.ok) for write in writes if write.action == "get"]
 
     here, gone = "/0/members", "/0/removed_members"
     add(cluster, record(1))  # rejected
@@ -136,8 +136,8 @@ def test_removed_member_id_cannot_be_reused(cluster):
     for kind in ChangeKind:
         change = ConfigChange(kind, 3, encode_record(record(3)))
         assert rejection_reason(cluster.change(change)) is RejectionReason.REMOVED
-    told = apply_request(cluster, encode_publish(3, "again", ()))
-    assert rejection_reason(told) is RejectionReason.REMOVED
+    notified = apply_request(cluster, encode_publish(3, "again", ()))
+    assert rejection_reason(notified) is RejectionReason.REMOVED
     assert writes(cluster) == []
 
 
@@ -246,8 +246,8 @@ def test_malformed_request_returns_an_error(cluster, body):
 
 
 def test_unknown_member_cannot_publish_attributes(cluster):
-    told = apply_request(cluster, encode_publish(9, "nine", ()))
-    assert rejection_reason(told) is RejectionReason.NOT_FOUND
+    notified = apply_request(cluster, encode_publish(9, "nine", ()))
+    assert rejection_reason(notified) is RejectionReason.NOT_FOUND
 
 
 def test_cluster_version_only_increases_and_each_increase_is_a_write(cluster):

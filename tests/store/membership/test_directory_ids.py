@@ -35,7 +35,7 @@ def directory_ids(
 
 def test_directory_id_comes_from_bootstrap_or_from_publishing(cluster):
     known = directory_ids(cluster)
-    assert [known.id_of(each) for each in (1, 2, 3, 9)] == [
+    assert [known.id_of(item) for item in (1, 2, 3, 9)] == [
         0xF1,
         0xF2,
         UNKNOWN,
@@ -97,9 +97,9 @@ def test_directory_ids_are_in_snapshots_but_not_in_cluster_info(cluster):
         other.prepare_restore(version=section.version, chunks=section.chunks)
     )()
     assert other.member(2).directory_id == 0xF2
-    told = encode_cluster_info(ClusterInfo(1, "3.4.0", cluster.members()))
-    assert b"folder" not in told
-    assert decode_cluster_info(told).members[1] == attrs.evolve(
+    notified = encode_cluster_info(ClusterInfo(1, "3.4.0", cluster.members()))
+    assert b"folder" not in notified
+    assert decode_cluster_info(notified).members[1] == attrs.evolve(
         cluster.member(2), directory_id=0
     )
 

@@ -74,7 +74,7 @@ class Subject:
         found = finished(self.v3.find(request))
         immediate = self.v3.evaluate_short_range(request)
         assert immediate is None or immediate == found
-        return [pb.KeyValue.FromString(each) for each in found.records], found
+        return [pb.KeyValue.FromString(record) for record in found.records], found
 
     def collect_all_garbage(self):
         """Collect all garbage, including the history retained for slow watchers."""
@@ -88,7 +88,7 @@ class Subject:
         other = Subject()
         section = self.v3.snapshot()
         chunks = list(section.chunks)
-        assert all(len(each) <= 64 << 10 for each in chunks)
+        assert all(len(chunk) <= 64 << 10 for chunk in chunks)
         run_to_completion(
             other.v3.prepare_restore(version=section.version, chunks=chunks)
         )()

@@ -113,7 +113,7 @@ def key_set(members):
 @given(st.lists(st.tuples(keys, ends), max_size=6), st.lists(keys, max_size=20))
 def test_key_ranges_contain_all_matches_a_per_key_check(given_, asked):
     found = KeyRanges(given_).contain_all(key_set(asked))
-    assert found == all(any(contains(each, key) for each in given_) for key in asked)
+    assert found == all(any(contains(item, key) for item in given_) for key in asked)
 
 
 @given(st.lists(st.tuples(keys, ends), max_size=6), keys, ends, st.lists(keys))
@@ -123,7 +123,7 @@ def test_key_ranges_split_an_interval_into_the_covered_parts(given_, least, end,
     assert all(stop is None or start < stop for start, stop in parts)
     for key in asked:
         is_in = contains((least, end), key) and any(
-            contains(each, key) for each in given_
+            contains(item, key) for item in given_
         )
         assert sum(contains(part, key) for part in parts) == is_in
 
@@ -213,12 +213,14 @@ def test_roles_are_granted_and_revoked(guarded):
     assert accounts_.revision == revision, "the user already has the role"
     assert guarded.grant_role("ann", "root").revision
     assert accounts_.users["ann"].roles == ("root", "web")
-    for name, role, refusal in (
+    for name, role, rejection in (
         ("root", "root", rpc_errors.INVALID_AUTH_MGMT),
         ("x", "web", rpc_errors.USER_NOT_FOUND),
         ("bob", "web", rpc_errors.ROLE_NOT_GRANTED),
     ):
-        assert guarded.submit(user_revoke_role=revoke(name=name, role=role)) is refusal
+        assert (
+            guarded.submit(user_revoke_role=revoke(name=name, role=role)) is rejection
+        )
     assert guarded.submit(user_revoke_role=revoke(name="ann", role="root")).revision
     assert accounts_.users["ann"].roles == ("web",)
 
@@ -261,12 +263,12 @@ def test_permissions_are_granted_and_revoked(guarded):
     assert grant("web", b"a", b"\0", WRITE).revision, "replaces the earlier permission"
     assert roles["web"][b"a", b"\0"] == WRITE
     revoke = pb.AuthRoleRevokePermissionRequest
-    for role, end, refusal in (
+    for role, end, rejection in (
         ("x", b"\0", rpc_errors.ROLE_NOT_FOUND),
         ("web", b"", rpc_errors.PERMISSION_NOT_GRANTED),
     ):
         request = revoke(role=role, key=b"a", range_end=end)
-        assert guarded.submit(role_revoke_permission=request) is refusal
+        assert guarded.submit(role_revoke_permission=request) is rejection
     request = revoke(role="web", key=b"a", range_end=b"\0")
     assert guarded.submit(role_revoke_permission=request).revision
     assert (b"a", b"\0") not in roles["web"]
@@ -393,8 +395,8 @@ def test_request_permissions_for_an_ordinary_user_and_for_root(
             guarded.grant(lease)
         guarded.put(key + b"%d" % lease, lease=lease)
     guarded.become("ann")
-    refusal = guarded.v3.check_permission(guarded.by, request_)
-    assert refusal is (None if allowed else rpc_errors.PERMISSION_DENIED)
+    rejection = guarded.v3.check_permission(guarded.by, request_)
+    assert rejection is (None if allowed else rpc_errors.PERMISSION_DENIED)
     guarded.become("root")
     assert guarded.v3.check_permission(guarded.by, request_) is None
 
@@ -495,7 +497,7 @@ def test_issued_tokens_are_passed_to_the_token_callback(guarded):
     guarded.become("ann")
     token = guarded.submit(**issue).value
     assert token == f"abc.{len(guarded.bodies)}"
-    guarded.v3.token_issued = lambda *told: kept.append(told)
+    guarded.v3.token_issued = lambda *notified: kept.append(notified)
     token = guarded.submit(**issue).value
     assert kept == [(token, guarded.by, 0)]
     guarded.become("root")

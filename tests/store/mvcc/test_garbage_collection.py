@@ -63,8 +63,10 @@ def observable_state(subject):
     """Return everything about a store that clients and peers can observe."""
     v3 = subject.v3
     revisions = range(max(1, v3.compacted_revision), v3.revision + 1)
-    reads = [subject.range(b"\0", b"\0", revision=each)[0] for each in revisions]
-    hashes = [finished(v3.hash_kv(each)) for each in revisions]
+    reads = [
+        subject.range(b"\0", b"\0", revision=revision)[0] for revision in revisions
+    ]
+    hashes = [finished(v3.hash_kv(revision)) for revision in revisions]
     return v3.revision, reads, hashes, finished(v3.compute_checksum())
 
 
@@ -172,15 +174,17 @@ def test_record_before_never_returns_the_change_itself(subject):
     puts = [pb.RequestOp(request_put=pb.PutRequest(key=key)) for key in KEYS]
     for _ in range(3):
         subject.txn(success=puts)
-    heard = []
+    received = []
     subject.v3.watch(
-        (b"a", b"b"), position=3, callback=lambda *told: heard.append(told) or True
+        (b"a", b"b"),
+        position=3,
+        callback=lambda *notified: received.append(notified) or True,
     )
     while subject.v3.notify_unsynced():
         pass
     subject.compact(subject.v3.revision)
     publish(subject)
-    change = heard[0][0][0]
+    change = received[0][0][0]
     while subject.v3.has_garbage:
         before = subject.v3.record_before(change)
         assert before is None or mod_revision_of(before) == 2
@@ -210,27 +214,27 @@ def test_deleting_all_keys_and_compacting_frees_all_space(subject):
     subject.delete(b"0", b"\0")
     revision = subject.v3.revision
     subject.compact(revision)
-    heard = []
+    received = []
     subject.v3.watch(
         (b"", None),
         position=revision,
-        callback=lambda changes, _: heard.extend(changes) or True,
+        callback=lambda changes, _: received.extend(changes) or True,
     )
     while subject.v3.notify_unsynced() or subject.v3.publish():
         pass
-    assert len(heard) == 9, "a watcher can still start at the deletions"
+    assert len(received) == 9, "a watcher can still start at the deletions"
     subject.collect_all_garbage()
     assert subject.v3.size == 0
     again = subject.restored()
     again.v3.publish()
     again.collect_all_garbage()
     assert again.v3.size == 0
-    for each in (subject, again):
-        each.put(b"a")
-        each.compact(revision + 1)
-        each.v3.publish()
-        each.collect_all_garbage()
-        assert each.v3.size == each.v3.live_size > 0
+    for item in (subject, again):
+        item.put(b"a")
+        item.compact(revision + 1)
+        item.v3.publish()
+        item.collect_all_garbage()
+        assert item.v3.size == item.v3.live_size > 0
 
 
 class SlowWatchClient:
@@ -251,7 +255,9 @@ class SlowWatchClient:
 
     def on_changes(self, changes, _revision):
         if self.takes:
-            self.heard += [mod_revision_of(each) for each in changes] or ["compacted"]
+            self.heard += [mod_revision_of(change) for change in changes] or [
+                "compacted"
+            ]
             self.before += map(self.v3.record_before, changes)
         return self.takes
 
@@ -280,7 +286,7 @@ def test_compaction_retains_previous_records_for_slow_watchers(compacted):
     assert reader.take_the_rest() == [2, 3, 4, 5, 6]
     first, *others = reader.before
     assert first is None
-    assert [mod_revision_of(each) for each in others] == [2, 3, 4, 5]
+    assert [mod_revision_of(other) for other in others] == [2, 3, 4, 5]
 
 
 def test_history_for_slow_watchers_is_released_after_two_periods():
@@ -291,10 +297,13 @@ def test_history_for_slow_watchers_is_released_after_two_periods():
 
 
 @pytest.mark.parametrize(
-    ("limit", "heard"), [(1500, [3, 4, 5, 6]), (1000, ["compacted"])]
+    ("limit", "received"), [(1500, [3, 4, 5, 6]), (1000, ["compacted"])]
 )
-def test_history_for_slow_watchers_is_limited_in_bytes(limit, heard):
-    assert SlowWatchClient(undelivered_bytes_max=limit).take_the_rest() == [2, *heard]
+def test_history_for_slow_watchers_is_limited_in_bytes(limit, received):
+    assert SlowWatchClient(undelivered_bytes_max=limit).take_the_rest() == [
+        2,
+        *received,
+    ]
 
 
 def test_history_for_slow_watchers_is_limited_in_revisions(monkeypatch):

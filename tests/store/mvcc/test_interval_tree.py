@@ -27,7 +27,7 @@ def test_tree_finds_exactly_the_intervals_that_contain_a_key(given_, asked):
         for key in asked:
             found = subject.containing(key)
             assert len(found) == len(set(found))
-            assert set(found) == {each for each in model if contains(each, key)}
+            assert set(found) == {item for item in model if contains(item, key)}
 
 
 def test_many_intervals_are_removed_one_by_one():
@@ -38,7 +38,7 @@ def test_many_intervals_are_removed_one_by_one():
     while left:
         subject.remove(left.pop(len(left) // 2))
         for key in (b"100", b"150", b"200"):
-            found = [each for each in left if contains(each, key)]
+            found = [item for item in left if contains(item, key)]
             assert sorted(subject.containing(key)) == found
 
 

@@ -46,13 +46,13 @@ def test_nospace_alarm_blocks_only_puts_and_lease_grants(subject):
     put = pb.RequestOp(request_put=pb.PutRequest(key=b"a"))
     deletion = pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=b"b"))
     inner = pb.RequestOp(request_txn=pb.TxnRequest(failure=[put]))
-    for refused in (
+    for rejected in (
         subject.put(b"a"),
         subject.grant(8),
         subject.txn(failure=[deletion, put]),
         subject.txn(success=[deletion, inner]),
     ):
-        assert refused is rpc_errors.NO_SPACE
+        assert rejected is rpc_errors.NO_SPACE
     assert subject.txn(success=[deletion]).revision == 2
     assert subject.delete(b"a").revision == 3
     assert subject.revoke(7).revision == 3
@@ -64,9 +64,9 @@ def test_nospace_alarm_blocks_only_puts_and_lease_grants(subject):
 def test_corrupt_alarm_blocks_writes_except_lease_checkpoints(subject):
     subject.grant(7)
     change_alarm(subject, CORRUPT)
-    for refused in (subject.delete(b"a"), subject.revoke(7), subject.compact(1)):
-        assert refused is rpc_errors.CORRUPT
-    checkpoints = [pb.LeaseCheckpoint(ID=each, remaining_TTL=5) for each in (6, 7)]
+    for rejected in (subject.delete(b"a"), subject.revoke(7), subject.compact(1)):
+        assert rejected is rpc_errors.CORRUPT
+    checkpoints = [pb.LeaseCheckpoint(ID=item, remaining_TTL=5) for item in (6, 7)]
     request = pb.LeaseCheckpointRequest(checkpoints=checkpoints)
     assert subject.submit(lease_checkpoint=request).revision == 1
     assert subject.v3.leases[7].remaining == 5
@@ -195,13 +195,13 @@ def test_watcher_gets_a_whole_revision_even_if_the_store_is_replaced(late):
         subject.put(b"%d" % number)
     while subject.v3.publish():
         pass
-    heard = []
+    received = []
 
     def watch():
         subject.v3.watch(
             (b"0", b"a"),
             position=keys + 2,
-            callback=lambda changes, _: heard.append(len(changes)) or True,
+            callback=lambda changes, _: received.append(len(changes)) or True,
         )
 
     tell = subject.v3.notify_unsynced if late else subject.v3.publish
@@ -217,17 +217,17 @@ def test_watcher_gets_a_whole_revision_even_if_the_store_is_replaced(late):
     run_to_completion(subject.v3.prepare_restore(version=1, chunks=chunks))()
     while tell():
         subject.v3.collect_garbage(1)
-    assert heard == [keys]
+    assert received == [keys]
 
 
 def test_hash_kv_rejects_compacted_and_future_revisions(subject):
     for _ in range(4):
         subject.put(b"a")
     subject.compact(3)
-    for revision, refusal in ((2, rpc_errors.COMPACTED), (6, rpc_errors.FUTURE_REV)):
-        with pytest.raises(RequestRejected) as refused:
+    for revision, rejection in ((2, rpc_errors.COMPACTED), (6, rpc_errors.FUTURE_REV)):
+        with pytest.raises(RequestRejected) as rejected:
             subject.v3.hash_kv(revision)
-        assert refused.value.rejection is refusal
+        assert rejected.value.rejection is rejection
 
 
 def test_long_checksums_take_several_steps():

@@ -81,7 +81,10 @@ class CheckedWatcher:
     def on_changes(self, changes, revision):
         if not changes:
             self.compacted = True
-        assert all(mod_revision_of(each) <= revision for each in changes) or not changes
+        assert (
+            all(mod_revision_of(change) <= revision for change in changes)
+            or not changes
+        )
         self.changes += changes
         return True
 
@@ -94,13 +97,15 @@ class CheckedWatcher:
             for key, state in model.events[revision]
             if least <= key and (end is None or key < end)
         ]
-        heard = [(mod_revision_of(c), key_of(c), is_deletion(c)) for c in self.changes]
-        assert heard == expected[: len(heard)]
+        received = [
+            (mod_revision_of(c), key_of(c), is_deletion(c)) for c in self.changes
+        ]
+        assert received == expected[: len(received)]
         if complete and not self.compacted:
-            assert heard == expected
+            assert received == expected
 
 
-def run(subject, model, step, heard):
+def run(subject, model, step, received):
     match step:
         case "put", key, value:
             subject.put(key, value)
@@ -108,7 +113,7 @@ def run(subject, model, step, heard):
         case "delete", key, range_end:
             subject.delete(key, range_end)
             found = model.select(model.revision, *interval(key, range_end))
-            model.change([(each, None) for each in found])
+            model.change([(item, None) for item in found])
         case "txn", changes:
             changes = dict(changes)
             subject.txn(
@@ -126,7 +131,7 @@ def run(subject, model, step, heard):
             subject.v3.collect_garbage(most)
         case "watch", key, range_end, position:
             position = max(position, model.compacted, 2)
-            heard.append(CheckedWatcher(subject, key, range_end, position))
+            received.append(CheckedWatcher(subject, key, range_end, position))
         case ("publish",):
             subject.v3.publish()
         case ("late",):
@@ -158,16 +163,16 @@ def check(subject, model):
 @given(steps)
 @pytest.mark.slow
 def test_every_revision_reads_as_in_the_model(taken):
-    subject, model, heard = Subject(), Model(), []
+    subject, model, received = Subject(), Model(), []
     for step in taken:
-        run(subject, model, step, heard)
-        for each in heard:
-            each.check(model, complete=False)
+        run(subject, model, step, received)
+        for item in received:
+            item.check(model, complete=False)
     check(subject, model)
     while subject.v3.publish() or subject.v3.notify_unsynced():
         pass
-    for each in heard:
-        each.check(model, complete=True)
+    for item in received:
+        item.check(model, complete=True)
     subject.collect_all_garbage()
     check(subject, model)
 
@@ -219,10 +224,10 @@ def test_store_size_is_the_same_after_a_restore(taken):
     for step in taken:
         run(subject, model, step, [])
     other = subject.restored()
-    for each in (subject, other):
-        while each.v3.publish() or each.v3.notify_unsynced():
+    for item in (subject, other):
+        while item.v3.publish() or item.v3.notify_unsynced():
             pass
-        each.collect_all_garbage()
+        item.collect_all_garbage()
     again = other.v3
     assert (subject.v3.size, subject.v3.live_size) == (again.size, again.live_size)
 

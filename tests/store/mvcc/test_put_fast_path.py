@@ -111,17 +111,17 @@ def test_fast_path_parses_the_same_as_protobuf(txn, data):
         pb.RequestOp(request_put=pb.PutRequest(key=key, value=value, lease=lease))
         for key, value, lease in found.puts
     ]
-    assert not any(each.range_end for each in read.compare)
+    assert not any(item.range_end for item in read.compare)
     assert ([found.comparison] if found.comparison else []) == [
         Comparison(
-            each.key, each.result, each.target, getattr(each, FIELDS[each.target])
+            item.key, item.result, item.target, getattr(item, FIELDS[item.target])
         )
-        for each in read.compare
+        for item in read.compare
     ]
-    for each in read.failure:
-        key = each.request_range.key
+    for item in read.failure:
+        key = item.request_range.key
         assert key
-        assert each == pb.RequestOp(request_range=pb.RangeRequest(key=key))
+        assert item == pb.RequestOp(request_range=pb.RangeRequest(key=key))
     size = read.ByteSize()
     read.DiscardUnknownFields()
     assert read.ByteSize() == size

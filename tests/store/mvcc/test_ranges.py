@@ -140,10 +140,10 @@ def test_range_rejects_compacted_and_future_revisions(subject):
     for _ in range(4):
         subject.put(b"a")
     subject.compact(3)
-    for revision, refusal in ((2, COMPACTED), (6, FUTURE_REV)):
-        with pytest.raises(RequestRejected) as refused:
+    for revision, rejection in ((2, COMPACTED), (6, FUTURE_REV)):
+        with pytest.raises(RequestRejected) as rejected:
             subject.range(b"a", revision=revision)
-        assert refused.value.rejection is refusal
+        assert rejected.value.rejection is rejection
     assert subject.range(b"a", revision=3)[0][0].version == 2
     assert subject.range(b"a", revision=-1)[0][0].version == 4
 
@@ -168,7 +168,9 @@ def test_multi_step_range_sees_a_consistent_view(subject):
             try:
                 next(finding)
             except StopIteration as done:
-                found = [pb.KeyValue.FromString(each) for each in done.value.records]
+                found = [
+                    pb.KeyValue.FromString(record) for record in done.value.records
+                ]
                 break
         assert sorted(found, key=ORDERS[0]) == expected
 
@@ -185,8 +187,8 @@ def test_range_in_a_transaction_sees_only_the_earlier_operations(subject, monkey
     ranges_ = [done.value.results[place] for place in (0, 2, 4, 6)]
     subject.delete(**EVERYTHING)  # The ranges are evaluated after this later write.
     seen = []
-    for each in ranges_:
-        found = finished(subject.v3.find(each.request, each.view))
+    for item in ranges_:
+        found = finished(subject.v3.find(item.request, item.view))
         kvs = [pb.KeyValue.FromString(record) for record in found.records]
         assert found.count == len(kvs)
         seen.append(b" ".join(kv.key + kv.value for kv in kvs))

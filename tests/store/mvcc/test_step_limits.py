@@ -62,7 +62,7 @@ def copied(chunks):
 def stepping(make):
     """Run each step of a generator as one timed reactor iteration."""
 
-    def run(turn):
+    def run(iteration):
         steps = make()
         results = []
 
@@ -73,7 +73,7 @@ def stepping(make):
                 results.append(done.value)
 
         while not results:
-            turn(step)
+            iteration(step)
 
     return run
 
@@ -128,7 +128,7 @@ def test_deleting_all_keys_takes_short_steps_in_every_phase(chunks):
     deletion = pb.DeleteRangeRequest(**EVERYTHING, prev_kv=True)
     body = pb.Request(delete_range=deletion).SerializeToString()
 
-    def run(turn):
+    def run(iteration):
         v3 = copied(chunks)
         v3.watch((b"", None), position=v3.revision + 1, callback=lambda *_: True)
         done = []
@@ -146,19 +146,19 @@ def test_deleting_all_keys_takes_short_steps_in_every_phase(chunks):
                 v3.collect_garbage(256)
                 yield
 
-        stepping(deleting)(turn)
-        stepping(publishing)(turn)
-        stepping(lambda: delete_response(b"", done.pop()))(turn)
-        stepping(lambda: iter(v3.snapshot().chunks))(turn)
+        stepping(deleting)(iteration)
+        stepping(publishing)(iteration)
+        stepping(lambda: delete_response(b"", done.pop()))(iteration)
+        stepping(lambda: iter(v3.snapshot().chunks))(iteration)
         again = V3()
         new = list(v3.snapshot().chunks)
-        stepping(lambda: again.prepare_restore(version=1, chunks=new))(turn)
+        stepping(lambda: again.prepare_restore(version=1, chunks=new))(iteration)
         put = pb.Request(put=pb.PutRequest(key=b"a"))
         v3.apply(index=1, time_ns=0, body=put.SerializeToString())
         compaction = pb.Request(compaction=pb.CompactionRequest(revision=v3.revision))
         v3.apply(index=1, time_ns=0, body=compaction.SerializeToString())
-        stepping(publishing)(turn)
-        stepping(forgetting)(turn)
+        stepping(publishing)(iteration)
+        stepping(forgetting)(iteration)
         assert finished(v3.find(pb.RangeRequest(**EVERYTHING))).count == 1
 
     assert longest_iteration_ms(run, limit=MAX_MS) < MAX_MS

@@ -105,7 +105,7 @@ def test_range_after_a_large_deletion_in_a_transaction_takes_steps(full, last):
 def test_revoking_a_lease_with_many_keys_takes_short_steps(monkeypatch):
     monkeypatch.undo()
 
-    def run(turn):
+    def run(iteration):
         subject = Subject()
         subject.grant(1)
         fill(subject, 60_000, lease=1)
@@ -114,7 +114,7 @@ def test_revoking_a_lease_with_many_keys_takes_short_steps(monkeypatch):
         steps = subject.v3.apply(index=1, time_ns=0, body=body).steps
         left = [None]
         while left.pop() is None:
-            turn(lambda: left.append(next(steps, True)))
+            iteration(lambda: left.append(next(steps, True)))
         assert subject.range(**EVERYTHING)[0] == []
 
     assert longest_iteration_ms(run) < ITERATION_MAX_MS
@@ -129,7 +129,7 @@ def test_revoking_a_large_lease_keeps_the_keys_of_other_leases(subject, monkeypa
     subject.revoke(1)
     found, result = subject.range(**EVERYTHING)
     assert result.count == KEYS // 2
-    assert [each.key for each in found] == [b"%05d" % n for n in range(1, KEYS, 2)]
+    assert [item.key for item in found] == [b"%05d" % n for n in range(1, KEYS, 2)]
     subject.revoke(2)
     assert subject.range(**EVERYTHING)[1].count == 0
 
@@ -141,7 +141,7 @@ def test_sorted_map_without_keys_is_built_in_steps():
     gone = [*range(1000, 3500), 4999]
     left = finished(numbers.without(gone))
     kept = sorted({*range(5000)} - {*gone})
-    assert left.range_items(0, None, 5000) == (kept, [-each for each in kept])
+    assert left.range_items(0, None, 5000) == (kept, [-item for item in kept])
     assert (len(left), left.count(999, 4000)) == (len(kept), 501)
     assert len(numbers) == 5000
     assert 3 <= steps_of(numbers.without(gone)) <= 5
@@ -165,8 +165,8 @@ def test_many_readers_do_not_slow_down_garbage_collection(subject):
     readers = [subject.v3.find(reading) for _ in range(60_000)]
     subject.compact(2000)
 
-    def run(turn):
-        turn(lambda: subject.v3.collect_garbage(400))
+    def run(iteration):
+        iteration(lambda: subject.v3.collect_garbage(400))
 
     assert longest_iteration_ms(run) < ITERATION_MAX_MS
     assert subject.v3.has_garbage

@@ -123,17 +123,17 @@ def test_a_transaction_is_one_revision_with_its_changes_in_order(subject):
     assert (second.count, len(second.records)) == (1, 1)
     assert nested.results == [PutResult(None)]
     assert (done.value.unchanged, nested.unchanged) == (0, 0)
-    heard = []
+    received = []
     subject.v3.watch(
         (b"\0", None),
         position=3,
-        callback=lambda *told: bool(heard.append(told)) or True,
+        callback=lambda *notified: bool(received.append(notified)) or True,
     )
     while subject.v3.notify_unsynced():
         pass
-    ((changes, revision),) = heard
+    ((changes, revision),) = received
     assert revision == 3
-    assert [is_deletion(each) for each in changes] == [False, True, False]
+    assert [is_deletion(change) for change in changes] == [False, True, False]
 
 
 def test_inner_comparisons_see_the_state_before_the_outer_transaction(subject):
@@ -161,7 +161,7 @@ def test_put_can_keep_the_existing_value_or_lease(subject):
 
 
 @pytest.mark.parametrize(
-    ("operation", "refusal"),
+    ("operation", "rejection"),
     [
         (put(b"b", lease=4711), rpc_errors.LEASE_NOT_FOUND),
         (put(b"b", ignore_value=True), rpc_errors.KEY_NOT_FOUND),
@@ -170,7 +170,9 @@ def test_put_can_keep_the_existing_value_or_lease(subject):
         (get(b"a", revision=5), rpc_errors.FUTURE_REV),
     ],
 )
-def test_rejected_transaction_changes_nothing(subject, operation, refusal):  # T08, T09
+def test_rejected_transaction_changes_nothing(
+    subject, operation, rejection
+):  # T08, T09
     for _ in range(3):
         subject.put(b"a")
     subject.compact(3)
@@ -179,7 +181,7 @@ def test_rejected_transaction_changes_nothing(subject, operation, refusal):  # T
         [put(b"x"), operation],
         [put(b"x"), delete(b"a"), inner(success=[operation])],
     ):
-        assert subject.txn(success=operations) is refusal
+        assert subject.txn(success=operations) is rejection
         assert finished(subject.v3.compute_checksum()) == before
     # Operations in the branch that does not run are not checked.
     assert subject.txn(success=[put(b"x")], failure=[operation]).revision == 5
@@ -197,20 +199,20 @@ def test_readable_revisions_do_not_depend_on_garbage_collection():  # T08
     members[1].v3.collect_garbage(3)
     members[2].collect_all_garbage()
     for revision in range(5, 11):
-        answers = [
-            each.txn(success=[put(b"x"), get(b"a", revision=revision)])
-            for each in members
+        responses = [
+            item.txn(success=[put(b"x"), get(b"a", revision=revision)])
+            for item in members
         ]
         expected = rpc_errors.COMPACTED if revision < 7 else None
-        for answer, member in zip(answers, members, strict=True):
+        for response, member in zip(responses, members, strict=True):
             if expected:
-                assert answer is expected
+                assert response is expected
                 continue
-            selected = answer.value.results[1]
+            selected = response.value.results[1]
             found = finished(member.v3.find(selected.request, selected.view))
             (record,) = found.records
             assert pb.KeyValue.FromString(record).mod_revision == revision
-    assert len({finished(each.v3.compute_checksum()) for each in members}) == 1
+    assert len({finished(item.v3.compute_checksum()) for item in members}) == 1
 
 
 @pytest.mark.usefixtures("_small_steps")
@@ -264,7 +266,7 @@ def test_deletions_may_overlap(subject):
     done = subject.txn(
         success=[delete(b"b", b"\0"), delete(b"c"), delete(b"a", b"d"), delete(b"b")]
     )
-    assert [each.count for each in done.value.results] == [3, 0, 1, 0]
+    assert [result.count for result in done.value.results] == [3, 0, 1, 0]
     assert subject.range(**EVERYTHING)[1].count == 0
 
 

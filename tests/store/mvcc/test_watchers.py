@@ -219,10 +219,10 @@ def test_many_watchers_are_notified_once_each_over_several_steps(subject, monkey
     recorders = [RecordingWatcher(subject, b"a") for _ in range(5)]
     put(subject, b"a")
     put(subject, b"a")
-    turns = 1
+    iterations = 1
     while subject.v3.publish():
-        turns += 1
-    assert turns == 3
+        iterations += 1
+    assert iterations == 3
     assert [item.received for item in recorders] == [["+a2", "+a3"]] * 5
 
 
@@ -384,11 +384,11 @@ def test_many_compacted_watchers_are_canceled_over_several_steps(subject):
     for item in recorders:
         item.takes = True
         subject.v3.resume(item.watcher)
-    turns = 0
+    iterations = 0
     while subject.v3.notify_unsynced():
-        turns += 1
+        iterations += 1
         received = sum(len(item.received) for item in recorders)
-        assert received <= turns * watchers.CALLBACKS_MAX
+        assert received <= iterations * watchers.CALLBACKS_MAX
     assert [item.received for item in recorders] == [["compacted"]] * count
 
 

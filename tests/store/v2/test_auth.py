@@ -446,11 +446,11 @@ def same_log_same_users(requests: list[AuthRequest], make) -> None:
     first, second = make(), make()
     for number, request in enumerate(requests):
         body = encode_auth_request(request)
-        told = [
-            each.apply(index=1, time_ns=number * clock, body=body)
-            for clock, each in ((1, first), (7, second))
+        notified = [
+            item.apply(index=1, time_ns=number * clock, body=body)
+            for clock, item in ((1, first), (7, second))
         ]
-        assert told[0] == told[1]
+        assert notified[0] == notified[1]
         # Local reads between entries must not affect the state.
         second.check_access(request.by, "/a", write=True, recursive=True)
         second.user_names()

@@ -31,12 +31,12 @@ def written(make_subject):
 
 def values_from(subject, index, count=1):
     """Return the values that successive one-shot watches from ``index`` receive."""
-    told = []
+    notified = []
     for since in range(index, index + count):
         (event,) = subject.watch("/", recursive=True, since=since)
         assert event.node.modified_index == since
-        told.append(event.node.value)
-    return told
+        notified.append(event.node.value)
+    return notified
 
 
 def restored(written, size, make_subject, before=0):
@@ -89,16 +89,18 @@ def test_watcher_dropped_after_a_restore_can_resume_from_the_history(
 ):
     monkeypatch.setattr(watchers, "PENDING_MAX", 1000)
     other = make_subject(of_size(EVENTS))
-    told = other.watch("/", recursive=True, stream=True, since=1)
+    notified = other.watch("/", recursive=True, stream=True, since=1)
     section = written.v2.snapshot()
     run_to_completion(
         other.v2.prepare_restore(version=section.version, chunks=section.chunks)
     )()
     while other.v2.is_publishing:
         other.v2.publish()
-    assert told[-1] is None  # The stream closes, and the client watches again.
-    last = told[-2].node.modified_index
-    assert [event.node.value for event in told[:-1]] == [str(n) for n in range(last)]
+    assert notified[-1] is None  # The stream closes, and the client watches again.
+    last = notified[-2].node.modified_index
+    assert [event.node.value for event in notified[:-1]] == [
+        str(n) for n in range(last)
+    ]
     assert values_from(other, last + 1) == [str(last)]
 
 
@@ -168,8 +170,8 @@ def files(v2):
 
 def test_history_and_tree_share_values_even_after_a_restart(make_subject):
     subject = overwritten(make_subject, 10)
-    for each in (subject, subject.restarted()):
-        distinct, all_of_them = files(each.v2)
+    for item in (subject, subject.restarted()):
+        distinct, all_of_them = files(item.v2)
         assert (len(distinct), all_of_them) == (10, 20)
 
 
@@ -190,6 +192,6 @@ def test_oversized_history_in_a_snapshot_is_truncated_while_loading(make_subject
     assert peak < BYTES_MAX + 8 * MIB, "peak memory exceeded the history limit"
     always = overwritten(make_subject, 100)
     assert state_of(after.v2) == state_of(always.v2)
-    for each in (after, always):
-        each.set("/k", large(101))
+    for item in (after, always):
+        item.set("/k", large(101))
     assert state_of(after.v2) == state_of(always.v2)

@@ -269,21 +269,21 @@ def test_store_matches_the_reference_model(steps):
                 subject = subject.restarted()
         elif isinstance(step, Command):
             expected = model.apply(step)
-            answer = subject.apply(encode_command(step))
-            if isinstance(answer, RequestError):
-                assert (answer.code, answer.cause) == expected
-                assert answer.index == model.index
-            elif type(answer) is tuple:
-                assert [plain(event) for event in answer] == expected
+            response = subject.apply(encode_command(step))
+            if isinstance(response, RequestError):
+                assert (response.code, response.cause) == expected
+                assert response.index == model.index
+            elif type(response) is tuple:
+                assert [plain(event) for event in response] == expected
             else:
-                assert plain(answer) == expected
+                assert plain(response) == expected
         else:
             path, recursive, stream, since = step
             fields = {"recursive": recursive, "stream": stream, "since": since}
             seen.append((model.watch(path, **fields), subject.watch(path, **fields)))
     check_tree(model, subject)
-    for expected, told in seen:
-        assert [plain(event) for event in told] == expected
+    for expected, notified in seen:
+        assert [plain(event) for event in notified] == expected
     assert subject.v2.stats.watchers == len(model.watches)
     assert state_of(subject.restarted().v2) == state_of(subject.v2)
 
@@ -325,11 +325,11 @@ def test_store_matches_the_model_when_all_paths_use_directory_chains(steps):
                 subject = subject.restarted()
                 continue
             expected = model.apply(step)
-            answer = subject.apply(encode_command(step))
-            if isinstance(answer, RequestError):
-                assert (answer.code, answer.cause) == expected
-            elif type(answer) is not tuple:
-                assert plain(answer) == expected
+            response = subject.apply(encode_command(step))
+            if isinstance(response, RequestError):
+                assert (response.code, response.cause) == expected
+            elif type(response) is not tuple:
+                assert plain(response) == expected
             old.append((state_of(subject.v2), subject.v2.snapshot()))
         check_tree(model, subject)
         for digest, section in old:

@@ -154,13 +154,13 @@ def same_log_same_state(make_subject, make) -> None:
         second.v2.due(time_ns=NOW + 99 * SECOND)
     assert watched
     assert state_of(second.v2) == state_of(first.v2)
-    answers = [make_subject(make), make_subject(make)]
+    responses = [make_subject(make), make_subject(make)]
     for now, body in first.log:
-        told = []
-        for subject in answers:
+        notified = []
+        for subject in responses:
             subject.now = now
-            told.append(repr(subject.apply(body)))
-        assert told[0] == told[1]
+            notified.append(repr(subject.apply(body)))
+        assert notified[0] == notified[1]
 
 
 class ReadsTheClock(V2):
@@ -266,8 +266,8 @@ def indexes_are_unique(make_subject, make) -> None:
     seen: list[int] = []
     for now, body in subject.log:
         other.now = now
-        answer = other.apply(body)
-        for event in answer if type(answer) is tuple else (answer,):
+        response = other.apply(body)
+        for event in response if type(response) is tuple else (response,):
             if isinstance(event, Event):
                 assert event.node.modified_index == event.etcd_index
                 seen.append(event.etcd_index)
@@ -305,11 +305,11 @@ def compare_is_atomic(make_subject, make) -> None:
         subject = make_subject(make)
         subject.set("/k", "1")
         before = state_of(subject.v2)
-        answer = subject.do(op, "/k", value="2", prev_value=value, prev_index=index)
+        response = subject.do(op, "/k", value="2", prev_value=value, prev_index=index)
         cause = " ".join(part for part in (values[value], indexes[index]) if part)
         if cause:
-            assert isinstance(answer, RequestError), (op, value, index)
-            assert (answer.code, answer.cause, answer.index) == (101, cause, 1)
+            assert isinstance(response, RequestError), (op, value, index)
+            assert (response.code, response.cause, response.index) == (101, cause, 1)
             assert subject.get("/k").node.value == "1"
             if op is Op.COMPARE_AND_DELETE:  # counts as success, changes nothing else
                 subject.v2.stats.compare_and_deletes_success -= 1
@@ -317,7 +317,7 @@ def compare_is_atomic(make_subject, make) -> None:
                 subject.v2.stats.compare_and_swaps_fail -= 1
             assert state_of(subject.v2) == before
         else:
-            assert isinstance(answer, Event)
+            assert isinstance(response, Event)
             left = [] if op is Op.COMPARE_AND_DELETE else ["/k"]
             assert subject.keys() == left
     # prevExist: only one of two creators wins.

@@ -29,7 +29,7 @@ def steps(*pairs):
 def no_event_is_lost(make_subject, make) -> None:
     """Check that a watch from any index gets the first event at or after it."""
     subject = make_subject(make)
-    asked = []
+    requested = []
     for number in range(20):
         subject.v2.apply(
             index=number,
@@ -38,12 +38,12 @@ def no_event_is_lost(make_subject, make) -> None:
         )
         # This includes watches that start between apply and publish.
         for since in range(1, number + 4):
-            asked.append((since, subject.watch("/k", recursive=True, since=since)))
+            requested.append((since, subject.watch("/k", recursive=True, since=since)))
         subject.v2.publish()
     subject.set("/k/20")
     subject.set("/k/21")
     subject.set("/k/22")
-    for since, seen in asked:
+    for since, seen in requested:
         assert seen.steps() == steps((f"/k/{since - 1}", since)), since
 
 
@@ -103,9 +103,9 @@ def check_history_keeps_1000_events(make_subject, make) -> None:
         subject.set(f"/k/{number % 3}", refresh=number % 3 == 0 and number > 2)
     assert subject.watch("/k", recursive=True, since=1).steps() == steps(("/k/0", 1))
     subject.set("/k/x")
-    with pytest.raises(RequestError) as refusal:
+    with pytest.raises(RequestError) as rejection:
         subject.watch("/k", recursive=True, since=1)
-    error = refusal.value
+    error = rejection.value
     assert (error.code, error.index) == (401, 1001)
     assert error.cause == "the requested history has been cleared [2/1]"
     assert subject.watch("/k", recursive=True, since=2).steps() == steps(("/k/1", 2))
@@ -295,9 +295,9 @@ def test_mass_expiration_with_many_watchers_queues_bounded_events(subject):
     )
     while subject.v2.publish():
         pass
-    told = [len(events) for events in many]
-    assert sum(told) <= watchers.ALL_PENDING_MAX + 2 * len(many)
-    assert max(told) - min(told) <= 1
+    notified = [len(events) for events in many]
+    assert sum(notified) <= watchers.ALL_PENDING_MAX + 2 * len(many)
+    assert max(notified) - min(notified) <= 1
     assert all(events[-1] is None for events in many)
     assert len(once) == len(late) == 1
     assert subject.v2.stats.watchers == 1
@@ -316,8 +316,8 @@ def test_recursive_watch_survives_recreation_of_its_directory(subject):
     subject.set("/d/y", "3")
     subject.delete("/d", recursive=True)
     gone = ("delete", "/d")
-    told = [(e.action, e.node.key) for e in stream]
-    assert told == [gone, gone, ("set", "/d/x"), ("set", "/d/y"), gone, gone]
+    notified = [(e.action, e.node.key) for e in stream]
+    assert notified == [gone, gone, ("set", "/d/x"), ("set", "/d/y"), gone, gone]
     assert [(e.action, e.node.key) for e in child] == [gone, ("set", "/d/x"), gone]
     assert [(e.action, e.node.key) for e in plain] == [gone, gone, gone, gone]
 

@@ -49,9 +49,9 @@ def test_the_root_of_a_new_store_has_no_key_and_no_indexes(subject):
 
 def test_key_not_found_error_names_the_first_missing_path_segment(subject):
     subject.set("/a/b", "1")
-    with pytest.raises(RequestError) as refusal:
+    with pytest.raises(RequestError) as rejection:
         subject.get("/a/no/way/out")
-    assert error_fields(refusal.value) == (100, "/a/no", 1)
+    assert error_fields(rejection.value) == (100, "/a/no", 1)
 
 
 def test_find_does_not_affect_the_statistics(subject):
@@ -63,9 +63,9 @@ def test_find_does_not_affect_the_statistics(subject):
 
 def test_path_through_a_file_fails_with_not_a_directory(subject):
     subject.set("/a/b", "1")
-    with pytest.raises(RequestError) as refusal:
+    with pytest.raises(RequestError) as rejection:
         subject.get("/a/b/c/d")
-    assert error_fields(refusal.value) == (104, "/a/b", 1)
+    assert error_fields(rejection.value) == (104, "/a/b", 1)
 
 
 def test_a_directory_shows_children_but_not_grandchildren_unless_recursive(subject):

@@ -167,13 +167,13 @@ def test_snapshot_is_unaffected_by_concurrent_writes():
     digest = state_of(subject.v2)
     section = subject.v2.snapshot()
     chunks = []
-    for turn, chunk in enumerate(section.chunks):
+    for iteration, chunk in enumerate(section.chunks):
         chunks.append(chunk)
         for number in range(0, 2_000, 7):
-            subject.set(f"/many/{number}", f"{turn}")
-        subject.set(f"/many/new-{turn}", "1")
-        subject.delete(f"/many/{turn + 1}")
-        if turn == 1:
+            subject.set(f"/many/{number}", f"{iteration}")
+        subject.set(f"/many/new-{iteration}", "1")
+        subject.delete(f"/many/{iteration + 1}")
+        if iteration == 1:
             subject.delete("/_hidden", recursive=True)
     again = V2()
     run_to_completion(again.prepare_restore(version=section.version, chunks=chunks))()
@@ -433,8 +433,8 @@ def test_directory_chain_is_split_where_another_key_is_inserted(other):
     before = subject.v2.snapshot(), state_of(subject.v2)
     assert isinstance(subject.v2._store.root.items["a"], tree.DirectoryChain)
     below_a_file = other.endswith("/j")
-    answer = subject.set(other, "2")
-    assert getattr(answer, "code", None) == (104 if below_a_file else None)
+    response = subject.set(other, "2")
+    assert getattr(response, "code", None) == (104 if below_a_file else None)
     for path in ("/a/b/c/d/e/f/g/h/i", *(() if below_a_file else (other,))):
         assert subject.get(path).node.key == path
     assert state_of(subject.restarted().v2) == state_of(subject.v2)
@@ -584,11 +584,11 @@ def test_a_removed_directory_is_freed_in_small_steps(monkeypatch):
     subject.delete("/d", recursive=True)
     assert len(disposal) > 0
     assert subject.v2._store.expiries.first() is None
-    turns = 0
+    iterations = 0
     while disposal:
-        subject.set("/k", f"{turns}")
-        turns += 1
-    assert 5 < turns < 200
+        subject.set("/k", f"{iterations}")
+        iterations += 1
+    assert 5 < iterations < 200
     assert seen() is None
     subject.set("/d/1", "again")
     assert subject.keys("/d") == ["/d/1"]

@@ -72,7 +72,7 @@ def test_directory_removal_is_cheap_with_many_deep_watchers(subject, shared):
         subject.set(f"{above}{'/a' * depth}/x", "1")
         seen.append(subject.watch(above + "/a" * (depth - 1)))
     assert count_executed_lines(lambda: subject.delete("/d", recursive=True)) < 20_000
-    assert all(actions_and_keys(each) == [("delete", "/d")] for each in seen)
+    assert all(actions_and_keys(item) == [("delete", "/d")] for item in seen)
 
 
 def test_a_removal_reaches_a_stream_at_its_own_path_twice(subject):

@@ -263,9 +263,9 @@ class Greeting(Resource):
 class PullProducer:
     """A pull producer that writes one chunk each time it is resumed."""
 
-    def __init__(self, transport, pieces):
+    def __init__(self, transport, chunks):
         self._transport = transport
-        self.left = pieces
+        self.left = chunks
 
     def resumeProducing(self):
         if self.left:
@@ -296,11 +296,11 @@ def test_in_memory_web_server_is_reachable_with_treq(member):
     pool = HTTPConnectionPool(member.reactor)
     client = treq.client.HTTPClient(Agent(member.reactor, pool=pool))
 
-    async def ask():
+    async def send_request():
         response = await client.get("http://localhost:8080/")
         return await response.content()
 
-    assert member.result_of(ask()) == b"hello 127.0.0.1"
+    assert member.result_of(send_request()) == b"hello 127.0.0.1"
     member.result_of(pool.closeCachedConnections())
     port.stopListening()
     site.stopFactory()

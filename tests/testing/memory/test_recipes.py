@@ -100,8 +100,8 @@ def test_v3_lock_has_one_holder_under_random_faults(cluster):
     Tokens must increase, and every client must get the lock. Failures print the seed.
     """
     seed = random.randrange(1 << 32)
-    chance = random.Random(seed)
-    held, tokens, turns = {}, [0], set()
+    rng = random.Random(seed)
+    held, tokens, iterations = {}, [0], set()
 
     async def contend(name):
         client = cluster.v3_client(limits=Limits(request_seconds=1.5))
@@ -111,36 +111,34 @@ def test_v3_lock_has_one_holder_under_random_faults(cluster):
             assert holders == [name], seed
             assert mine.token > tokens[-1], seed
             tokens.append(mine.token)
-            turns.add(name)
-            await deferLater(cluster.reactor, chance.uniform(0.05, 2))
+            iterations.add(name)
+            await deferLater(cluster.reactor, rng.uniform(0.05, 2))
             await mine.release()
 
     contending = [Deferred.fromCoroutine(contend(name)) for name in range(3)]
     for _ in range(5):
-        member = chance.choice(cluster.members)
-        chance.choice(
-            [member.kill, member.pause, lambda: member.isolate(clients=True)]
-        )()
-        cluster.advance(chance.uniform(0.5, 8))
+        member = rng.choice(cluster.members)
+        rng.choice([member.kill, member.pause, lambda: member.isolate(clients=True)])()
+        cluster.advance(rng.uniform(0.5, 8))
         if not member.is_running:
             member.start()
         member.heal()
-        cluster.advance(chance.uniform(0.5, 3))
+        cluster.advance(rng.uniform(0.5, 3))
     cluster.advance(10)
     for item in contending:
         assert not item.called, item
         item.addErrback(lambda failure: failure.trap(CancelledError)).cancel()
-    assert turns == {0, 1, 2}, seed
+    assert iterations == {0, 1, 2}, seed
     cluster.result_of(gatherResults([item.release() for item in held.values()]))
     cluster.settle()
 
 
 def test_lead_cancels_work_on_lost_leadership_and_restarts_it(cluster, connect):
     ours, theirs = cluster.members[:2]
-    begun, ended = [], []
+    started, ended = [], []
 
     async def work(held):
-        begun.append(held.token)
+        started.append(held.token)
         try:
             await deferLater(cluster.reactor, 60)
         except CancelledError:
@@ -154,13 +152,13 @@ def test_lead_cancels_work_on_lost_leadership_and_restarts_it(cluster, connect):
     cluster.settle()
     ours.isolate(clients=True)
     held = cluster.result_of(following)
-    assert (len(begun), ended) == (1, [False])
+    assert (len(started), ended) == (1, [False])
 
     cluster.heal()
     cluster.advance(5)
     cluster.result_of(held.release())
     assert cluster.result_of(leading, seconds=90) == "done"
-    assert begun[0] < held.token < begun[1]
+    assert started[0] < held.token < started[1]
 
 
 def test_a_leader_that_is_canceled_resigns(member, connect):

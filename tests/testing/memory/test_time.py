@@ -246,8 +246,8 @@ def run_scenario(seed):
         cluster.result_of(client.set("/a", "1"))
         cluster.drop_leader()
         cluster.wait_for_leader()
-        answer = cluster.result_of(client.set("/b", "2"))
-        return [*observed, cluster.seconds, cluster.leader.name, answer]
+        response = cluster.result_of(client.set("/b", "2"))
+        return [*observed, cluster.seconds, cluster.leader.name, response]
 
 
 def test_same_seed_gives_the_same_results():

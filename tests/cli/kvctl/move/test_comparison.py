@@ -46,7 +46,7 @@ def test_a_report_has_a_limited_number_of_names_and_subtrees():
     assert comparison.different.count == 1000
     assert len(comparison.different.lines) == NAMES_MAX
     assert len(comparison.subtrees) == SUBTREES_MAX + 1
-    assert sum(each.count for each in comparison.subtrees.values()) == 1000
+    assert sum(subtree.count for subtree in comparison.subtrees.values()) == 1000
 
 
 def test_batch_keeps_newest_change_per_key_within_request_limits():
@@ -60,7 +60,7 @@ def test_batch_keeps_newest_change_per_key_within_request_limits():
     assert batch.has_capacity((Record(b"a", b""),))
     assert not batch.has_capacity((Record(b"a", b""), Record(b"b", b"")))
     assert not batch.has_capacity((Record(b"a", b"x" * (1 << 20)),))
-    assert [len(each) for each in batch.take()] == [127]
+    assert [len(item) for item in batch.take()] == [127]
     batch.add(tuple(Record(b"%d" % number, None) for number in range(300)))
-    assert [len(each) for each in batch.take()] == [128, 128, 44]
+    assert [len(item) for item in batch.take()] == [128, 128, 44]
     assert batch.take() == []

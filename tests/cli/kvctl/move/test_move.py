@@ -754,12 +754,12 @@ def test_progress_bar_shows_compared_keys_then_replication_lag(clusters):
         keys = range(first, first + 100)
         put_all(source, {f"/{number}": "1" for number in keys})
     move = clusters.move(
-        2, 3, when_equal=False, advance=lambda *told: shown.append(told)
+        2, 3, when_equal=False, advance=lambda *notified: shown.append(notified)
     )
     clusters.finish(clusters.start(move.claim_target(delete_others=False)))
     fill("ACTIVATE")
     results = clusters.start(move.run())
-    clusters.until(lambda: (129, 200) in [told[:2] for told in shown])
+    clusters.until(lambda: (129, 200) in [notified[:2] for notified in shown])
     assert move.migrators[0].source.size == 27  # 20 keys and 7 directories
     fill("DEACTIVATE")
     clusters.until(lambda: shown[-1] == (1, 1, "v2: 0 changes behind"))

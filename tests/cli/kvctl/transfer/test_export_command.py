@@ -17,7 +17,7 @@ COUNT = "/v3/kv/range"
 def run(line, first, *others, keys_of_v3="0"):
     """Run an export, supplying the response to its count of v3 keys."""
     result = fake_transport.run(line, first, {"count": keys_of_v3}, *others)
-    return result._replace(sent=[each for each in result.sent if each[1] != COUNT])
+    return result._replace(sent=[item for item in result.sent if item[1] != COUNT])
 
 
 def get_response(**node):

@@ -70,7 +70,7 @@ def test_every_invalid_line_is_reported_with_its_number():
     found = problems(
         HEADER, bad, A, HEADER, A, Record(b"/q/", b""), b"\n", EndMarker(1), B
     )
-    assert [each.partition(":")[0] for each in found] == [
+    assert [item.partition(":")[0] for item in found] == [
         f"line {number}" for number in (2, 4, 5, 6, 7, 9)
     ]
     assert "duplicate key" in found[2]

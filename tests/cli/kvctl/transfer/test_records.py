@@ -45,8 +45,8 @@ def test_export_lines_round_trip(line):
 def test_export_format_matches_the_documentation():
     header = Header(prefix="/", index=9)
     assert [
-        encode(each)
-        for each in (
+        encode(item)
+        for item in (
             header,
             Record(b"/empty/", b""),
             Record(b"/session", "späť".encode(), ttl=27),

@@ -50,9 +50,9 @@ def read_piecewise(*responses):
         item if isinstance(item, tuple) else {"action": "get", "node": item}
         for item in responses
     ]
-    store, asked = make_store(*nodes, piecewise=True)
+    store, requested = make_store(*nodes, piecewise=True)
     records = list(iterate_blocking(store.records()))
-    return records, [target.partition("?")[0] for _, target, _ in asked]
+    return records, [target.partition("?")[0] for _, target, _ in requested]
 
 
 def test_keys_are_sorted_and_nonempty_directories_are_implied():
@@ -114,7 +114,7 @@ def test_lone_surrogates_are_exported_as_replacement_characters():
 
 
 def test_piecewise_read_requests_each_directory_once():
-    found, asked = read_piecewise(
+    found, requested = read_piecewise(
         {
             "dir": True,
             "nodes": [{"key": "/a", "dir": True}, {"key": "/e", "dir": True}],
@@ -124,7 +124,7 @@ def test_piecewise_read_requests_each_directory_once():
         {"key": "/e", "dir": True},
     )
     assert found == [v2_record("/a/2/x", b"1"), v2_record("/e")]
-    assert asked == ["/v2/keys/", "/v2/keys/a", "/v2/keys/a/2", "/v2/keys/e"]
+    assert requested == ["/v2/keys/", "/v2/keys/a", "/v2/keys/a/2", "/v2/keys/e"]
 
 
 def test_piecewise_read_tolerates_deleted_or_replaced_directory():

@@ -47,25 +47,25 @@ def make_writer(*responses):
 
 def test_imported_keys_share_one_lease_that_a_second_run_reuses():
     exists = error_response("lease already exists")
-    first, asked = make_writer({}, CREATED, CREATED)
+    first, requested = make_writer({}, CREATED, CREATED)
     assert [first.put(RECORD), first.put(RECORD)] == [Outcome.CREATED] * 2
-    assert [target for _, target, _ in asked] == [
+    assert [target for _, target, _ in requested] == [
         *("/v3/lease/grant", "/v3/kv/txn", "/v3/kv/txn")
     ]
-    granted, written, _ = (json.loads(body) for _, _, body in asked)
+    granted, written, _ = (json.loads(body) for _, _, body in requested)
     put = written["success"][0]["request_put"]
     assert put == {"key": "L2L/", "value": "/w==", "lease": granted["ID"]}
     assert granted["TTL"] == 5
-    again, asked = make_writer(exists, CREATED)
+    again, requested = make_writer(exists, CREATED)
     assert again.put(RECORD) is Outcome.CREATED
-    assert [json.loads(body) for _, _, body in asked] == [granted, written]
+    assert [json.loads(body) for _, _, body in requested] == [granted, written]
 
 
 def test_lease_that_expires_during_import_is_granted_again():
     ended = error_response("requested lease not found")
-    late, asked = make_writer({}, ended, {}, CREATED)
+    late, requested = make_writer({}, ended, {}, CREATED)
     assert late.put(RECORD) is Outcome.CREATED
-    assert len(asked) == 4
+    assert len(requested) == 4
 
 
 def test_export_caches_lease_ttls_up_to_a_limit(monkeypatch):
