@@ -122,6 +122,30 @@ class Scheduler:
         self.current, self._since = flow, now
         return previous
 
+    def enter(self, flow: Flow) -> bool:
+        """
+        Make ``flow`` current if no other is and it may run; :meth:`leave` undoes that.
+
+        This is :meth:`may_run` and :meth:`switch` for the common case. In pure Python,
+        calling those instead adds 3 % to a v2 GET.
+        """
+        if self.root.queue or self.current is not None:
+            return False
+        is_same_read = self._read_count == self._after_reading.read_count
+        if (is_same_read and self._left_seconds > 0) or self.may_run():
+            self.current, self._since = flow, self._seconds()
+            return True
+        return False
+
+    def leave(self, flow: Flow) -> None:
+        """Charge the flow that :meth:`enter` made current."""
+        seconds = self._seconds() - self._since
+        self.current = None
+        flow.cpu_seconds += seconds
+        self._left_seconds -= seconds
+        if self._left_seconds <= 0 or self._is_scheduled:
+            _advance(flow, seconds)
+
     def has_time(self, size: int = STEP_BYTES) -> bool:
         """
         Return whether the caller may go on to process ``size`` bytes without yielding.

@@ -131,10 +131,15 @@ class Connection:
         self._parser.feed(data)
         if self._is_large:
             self._request_memory.note_progress(len(data))
-        if self._can_start_request():
-            self._process_requests()
-        else:
+        if not self._can_start_request():
             self._read_ahead()
+        elif self._scheduler.enter(self._flow):
+            try:
+                self._serve_requests()
+            finally:
+                self._scheduler.leave(self._flow)
+        else:
+            self._process_requests()
             if self._on_input is not None:
                 self._on_input()
 
@@ -286,7 +291,8 @@ class Connection:
         """Serve buffered requests now, or queue them if other clients are waiting."""
         scheduler = self._scheduler
         if not self._parser.unread:
-            self._serve_requests()
+            self._buffer.flush()
+            self._wait_for_more()
         elif scheduler.may_run():
             previous = scheduler.switch(self._flow)
             try:
@@ -300,7 +306,9 @@ class Connection:
 
     def _must_yield(self) -> bool:
         """Return whether a pipelined request could start, but the quantum has ended."""
-        return self._request is None and not self._scheduler.has_time()
+        if self._request is not None or not self._parser.unread:
+            return False
+        return not self._scheduler.has_time()
 
     def _yield(self) -> None:
         self._yielded = True
@@ -316,6 +324,7 @@ class Connection:
         self._is_processing = True
         parser = self._parser
         is_open = self._port.is_open
+        is_pipelined = False
         try:
             while self._request is None and not self.blocked and not self._closing:
                 if not is_open and not parser.starts_with(self._port.early):
@@ -324,9 +333,11 @@ class Connection:
                 if parsed is None:
                     break
                 self._start_request(parsed.handler, parsed.request, unread=parsed.last)
-                if parser.unread and self._must_yield():
+                # A client that does not pipeline never pays for reading the clock.
+                if is_pipelined and self._must_yield():
                     self._yield()
                     break
+                is_pipelined = True
         except Http2PrefaceError as preface:
             self._upgrade_to_http2(preface)
         except BadRequestError as rejection:

@@ -18,7 +18,7 @@ class _PendingRead(NamedTuple):
     result: Deferred[int]
     started_at: float
     needs_apply: bool
-    flow: Flow | None
+    flow: Flow
 
 
 class _ReadIndexRound(NamedTuple):
@@ -87,9 +87,8 @@ class LinearizableReads:
                 UnavailableReason.TOO_MANY_REQUESTS, may_take_effect=False
             )
         result: Deferred[int] = Deferred()
-        self._queued.append(
-            _PendingRead(result, now, needs_apply, self._scheduler.current)
-        )
+        flow = self._scheduler.current or self._scheduler.background
+        self._queued.append(_PendingRead(result, now, needs_apply, flow))
         self._count += 1
         return result
 
@@ -129,12 +128,18 @@ class LinearizableReads:
             self._count -= 1
             _fire(waiter.result, index)
         scheduler = self._scheduler
+        previous = scheduler.current
         while self._confirmed and self._confirmed[0][0] <= applied_index:
             _, waiter = self._confirmed.popleft()
             self._count -= 1
-            # The read may run later. It then sees a newer state, which is as valid.
-            task = partial(_fire, waiter.result, applied_index)
-            scheduler.start(waiter.flow or scheduler.background, task)
+            result, _, _, flow = waiter
+            scheduler.switch(flow)
+            if flow.is_full or not scheduler.may_run():
+                # The read will see a newer state, which is just as linearizable.
+                scheduler.start_later(flow, partial(_fire, result, applied_index))
+            elif not result.called:
+                result.callback(applied_index)
+        scheduler.switch(previous)
 
     def expire(
         self, *, before: float, reason: Callable[[float], UnavailableReason]
