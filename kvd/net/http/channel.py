@@ -292,7 +292,8 @@ class Connection:
         scheduler = self._scheduler
         if not self._parser.unread:
             self._buffer.flush()
-            self._wait_for_more()
+            if not self._closing:
+                self._wait_for_more()
         elif scheduler.may_run():
             previous = scheduler.switch(self._flow)
             try:
