@@ -245,7 +245,8 @@ class Gateway:
             if size <= SHORT_BYTES and self._port.scheduler.has_time(size):
                 return Response(200, _HEADERS, response_json(kind, response))
         else:
-            size = CHUNK_BYTES  # The records are shared with the store.
+            # The records are shared with the store, unless they are parsed all at once.
+            size = response.size if response.is_nested else CHUNK_BYTES
             if response.is_nested and response.size > NESTED_BYTES_MAX:
                 raise RequestRejected(
                     error_after_write(response.written_revision, _TOO_LONG)

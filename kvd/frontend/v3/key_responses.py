@@ -25,7 +25,13 @@ SHORT_BYTES: Final = 256 << 10
 Total record size above which a response is encoded over several reactor iterations.
 """
 
+SCARCE_SHORT_BYTES: Final = 64 << 10
+"""The same limit while memory is scarce. A chunked response retains about this much."""
+
 _STEP_RECORDS: Final = 512
+_SPLIT_BYTES_MAX: Final = (
+    2 << 20
+)  # The gateway parses a response with split items whole.
 
 
 def field(tag: bytes, content: bytes) -> bytes:
@@ -33,11 +39,11 @@ def field(tag: bytes, content: bytes) -> bytes:
     return tag + varint(len(content)) + content
 
 
-def is_short(records: list[bytes]) -> bool:
+def is_short(records: list[bytes], bytes_max: int = SHORT_BYTES) -> bool:
     """
     Return whether a response with these records is small enough to encode in one step.
     """
-    return len(records) <= SHORT_RECORDS and sum(map(len, records)) <= SHORT_BYTES
+    return len(records) <= SHORT_RECORDS and sum(map(len, records)) <= bytes_max
 
 
 def _encode_repeated(tag: bytes, records: Sequence[bytes]) -> bytes:
@@ -123,16 +129,20 @@ def list_response(
     :param content: encodes one item, or None if the items are already encoded.
     :param copied_max: the size above which the items are encoded only as they are sent.
     """
+    is_split = False
     if len(items) <= SHORT_RECORDS:
         batch = _encode_items(items, content)
-        if sum(map(len, batch)) <= copied_max:
+        total = sum(map(len, batch))
+        if total <= copied_max:
             return b"".join((prefix, _encode_repeated(tag, batch), tail))
+        is_split = total <= _SPLIT_BYTES_MAX and max(map(len, batch)) > CHUNK_BYTES
     size = len(prefix) + len(tail)
     for at in range(0, len(items), _STEP_RECORDS):
         batch = _encode_items(items[at : at + _STEP_RECORDS], content)
         size += sum([len(item) + 1 + len(varint(len(item))) for item in batch])
         yield
-    return ChunkedMessage(size, _list_chunks(prefix, tag, items, tail, content))
+    chunks = _list_chunks(prefix, tag, items, tail, content, is_split)
+    return ChunkedMessage(size, chunks, is_nested=is_split)
 
 
 def _encode_items(
@@ -147,11 +157,20 @@ def _list_chunks(
     items: Sequence[Any],
     tail: bytes,
     content: Callable[[Any], bytes] | None,
+    is_split: bool,
 ) -> Iterator[bytes]:
+    """:param is_split: whether to copy large items in pieces, not all at once."""
     parts = [prefix]
     size = 0
     for item in items:
         encoded: bytes = item if content is None else content(item)
+        if is_split and len(encoded) > CHUNK_BYTES:
+            yield b"".join((*parts, tag, varint(len(encoded))))
+            for at in range(0, len(encoded), CHUNK_BYTES):
+                yield encoded[at : at + CHUNK_BYTES]
+            parts = []
+            size = 0
+            continue
         parts += (tag, varint(len(encoded)), encoded)
         size += len(encoded)
         if size >= CHUNK_BYTES or len(parts) > 3 * _STEP_RECORDS:
@@ -171,10 +190,10 @@ def nested_field(tag: bytes, response: Encoded) -> Encoded:
     return ChunkedMessage(len(prefix) + response.size, chunks, is_nested=True)
 
 
-def concatenate_fields(fields: list[Encoded]) -> Encoded:
+def concatenate_fields(fields: list[Encoded], copied_max: int = SHORT_BYTES) -> Encoded:
     """Concatenate encoded fields, some of which may be chunked, into one message."""
     size = sum(map(encoded_size, fields))
-    if size <= SHORT_BYTES:
+    if size <= copied_max:
         return b"".join(map(join_chunks, fields))
     return ChunkedMessage(
         size,

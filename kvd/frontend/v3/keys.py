@@ -25,6 +25,7 @@ from kvd.frontend.v3.calls import (
 from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.failures import raise_as_rpc_error, translate_error
 from kvd.frontend.v3.key_responses import (
+    SCARCE_SHORT_BYTES,
     SHORT_BYTES,
     concatenate_fields,
     delete_response,
@@ -121,6 +122,7 @@ class Keys:
         self._responses = context.responses
         self._clock = context.clock
         self._scheduler = context.scheduler
+        self._ledger = context.admission.ledger
         self._log_budget = context.admission.log_budget
         self._pinned = PinnedReads(context)
         self._operations_max = context.config.max_txn_ops
@@ -408,7 +410,10 @@ class Keys:
         self._authorization.check(caller, request)
         store = self._store
         found = store.evaluate_short_range(request)
-        if found is not None and is_short(found.records):
+        if found is not None and (
+            is_short(found.records, SCARCE_SHORT_BYTES)
+            or is_short(found.records, self._copied_max())
+        ):
             header = self._headers.field(store.revision)
             return short_range_response(header, request, found)
         begin = partial(self._range_steps, caller, request)
@@ -419,7 +424,11 @@ class Keys:
         self, caller: Caller, request: pb.RangeRequest
     ) -> Generator[None, None, Encoded]:
         header, found = yield from self._evaluate_range(caller, request)
-        return (yield from range_response(header, request, found))
+        return (yield from range_response(header, request, found, self._copied_max()))
+
+    def _copied_max(self) -> int:
+        """Return the size up to which a response copies its records at once."""
+        return SCARCE_SHORT_BYTES if self._ledger.is_scarce else SHORT_BYTES
 
     def _read_txn(
         self,
@@ -484,7 +493,7 @@ class Keys:
         fields: list[Encoded] = [prefix]
         size = len(prefix)
         is_simple = len(result.results) <= 2 and header != _EMPTY_HEADER
-        copied_max = SHORT_BYTES if is_simple else _OPERATION_BYTES
+        copied_max = self._copied_max() if is_simple else _OPERATION_BYTES
         for position, operation in enumerate(result.results):
             changed = position >= result.unchanged
             response: Encoded
@@ -511,7 +520,7 @@ class Keys:
                 or encoded_size(fields[-1]) > CHUNK_BYTES
             ):
                 yield
-        return concatenate_fields(fields)
+        return concatenate_fields(fields, self._copied_max())
 
     def _encode_operation(
         self,

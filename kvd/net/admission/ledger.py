@@ -196,6 +196,11 @@ class Ledger:
         """The size of all reservations."""
         return self._root.reserved_bytes
 
+    @property
+    def is_scarce(self) -> bool:
+        """Whether more than half of the budget is in use."""
+        return 2 * self._root.reserved_bytes > self.budget_bytes
+
     def reserve(
         self,
         flow: Flow,
@@ -221,8 +226,7 @@ class Ledger:
         used = self._root.reserved_bytes
         if reservation.is_backlog:
             flow.backlog_bytes += change
-            is_scarce = 2 * used > self.budget_bytes
-            limit = SCARCE_BACKLOG_BYTES_MAX if is_scarce else BACKLOG_BYTES_MAX
+            limit = SCARCE_BACKLOG_BYTES_MAX if self.is_scarce else BACKLOG_BYTES_MAX
             was_full, flow.is_full = flow.is_full, flow.backlog_bytes > limit
             if was_full and not flow.is_full:
                 self._scheduler.resume(flow)
@@ -330,7 +334,7 @@ class Ledger:
         while self._watched:
             reservation = next(iter(self._watched))
             allowed = self._progress_seconds
-            if self._waiting or 2 * self.used_bytes > self.budget_bytes:
+            if self._waiting or self.is_scarce:
                 allowed = min(allowed, SCARCE_PROGRESS_SECONDS)
             if now - (reservation.progress_at or 0.0) < allowed:
                 break

@@ -51,9 +51,9 @@ def test_unread_responses_on_many_connections_stay_within_the_budget(start_membe
     member.call("Put", pb.PutRequest(key=b"a", value=bytes(200 * KIB)))
     victim = member.connect("victim", window=0)
     waiting = victim.start("Range", pb.RangeRequest(key=b"a"))
-    for _ in range(60):
+    for _ in range(160):
         attacker = member.connect("attacker", window=0)
-        for _ in range(20):
+        for _ in range(12):
             attacker.start("Range", pb.RangeRequest(key=b"a"))
     member.settle()
     assert member.admission.events["shed"]

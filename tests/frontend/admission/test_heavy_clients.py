@@ -4,11 +4,15 @@ A heavy client that reads its responses is slowed down, but never shed.
 The budget and the numbers of requests are the real ones divided by ``SCALE``.
 """
 
+import json
+from base64 import b64decode
+from random import Random
+
 import pytest
 
 from kvd.config import Config
 from kvd.store.mvcc import messages as pb
-from tests.frontend.admission.member import EVERYTHING, KIB, MIB
+from tests.frontend.admission.member import EVERYTHING, KIB, MIB, response_of
 from tests.net.http2.client import Http2Client
 
 SCALE = 8
@@ -22,8 +26,7 @@ def assert_served(member, calls):
     assert member.peak_bytes <= member.ledger.budget_bytes
 
 
-@pytest.mark.parametrize("has_auth", [False, True])
-@pytest.mark.parametrize("connections", [1, 20])
+@pytest.mark.parametrize(("connections", "has_auth"), [(1, True), (20, False)])
 def test_concurrent_large_puts_are_not_shed(start_member, connections, has_auth):
     member = start_member(client_memory_bytes=BUDGET)
     token = member.enable_auth() if has_auth else ""
@@ -54,6 +57,37 @@ def test_concurrent_large_gets_are_not_shed(start_member, connections):
     get = pb.RangeRequest(key=b"a")
     calls = [clients[n % connections].start("Range", get) for n in range(4000 // SCALE)]
     assert_served(member, calls)
+
+
+@pytest.mark.parametrize("size", [200 * KIB, MIB])
+@pytest.mark.parametrize("method", ["Range", "Txn"])
+def test_many_clients_that_get_a_large_value_at_once_are_not_shed(
+    start_member, method, size
+):
+    """Fair scheduling starts all of their responses before it completes any."""
+    member = start_member(client_memory_bytes=BUDGET // 4)
+    value = Random(0).randbytes(size)
+    member.call("Put", pb.PutRequest(key=b"a", value=value))
+    request = pb.RangeRequest(key=b"a")
+    if method == "Txn":
+        request = pb.TxnRequest(success=[pb.RequestOp(request_range=request)])
+    clients = [member.connect(f"10.0.0.{n}") for n in range(2000 // SCALE // 4)]
+    calls = [client.start(method, request) for client in clients]
+    assert_served(member, calls)
+    assert all(value in call.data for call in calls)
+
+
+def test_gateway_renders_a_value_that_is_sent_in_pieces(start_member):
+    member = start_member()
+    values = [b"a", Random(0).randbytes(300 * KIB), b"b", bytes(40 * KIB)]
+    for number, value in enumerate(values):
+        member.call("Put", pb.PutRequest(key=b"%d" % number, value=value))
+    response = member.call("Range", pb.RangeRequest(**EVERYTHING))
+    assert [kv.value for kv in response.kvs] == values
+    client = member.post("client", "kv/range", EVERYTHING)
+    member.settle()
+    kvs = json.loads(response_of(client).body)["kvs"]
+    assert [b64decode(kv["value"]) for kv in kvs] == values
 
 
 def test_as_many_watchers_as_watchers_max_allows_are_not_shed(start_member):

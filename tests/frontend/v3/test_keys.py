@@ -237,7 +237,7 @@ def read_all_keys_in_txn(harness, times):
 
 @pytest.mark.usefixtures("_small_steps")
 def test_large_transaction_response_is_chunked(harness, monkeypatch):
-    monkeypatch.setattr(key_responses, "SHORT_BYTES", 100)
+    monkeypatch.setattr(keys, "SHORT_BYTES", 100)
     for number in range(20):
         put(harness, b"%d" % number, b"value")
     response = read_all_keys_in_txn(harness, 5)

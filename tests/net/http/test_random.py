@@ -8,6 +8,8 @@ import httptools
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from tests.admission import assert_nothing_is_charged
+
 FORM = b"Content-Type: application/x-www-form-urlencoded\r\n"
 SETTINGS = settings(
     max_examples=60,
@@ -182,6 +184,8 @@ def test_responses_to_garbage_do_not_depend_on_read_boundaries(
         assert not port.site.connections
         assert not port.site.deadlines
         assert port.v2.stats.watchers == 0
+        port.settle()
+        assert_nothing_is_charged(port.admission)
         return client.output.replace(
             b"HTTP/1.1 100 Continue\r\n\r\n", b""
         ), end == "open"

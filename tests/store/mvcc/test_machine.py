@@ -377,3 +377,9 @@ def test_snapshot_packs_changes_of_any_size_into_nearly_full_chunks(subject):
     assert all(58 << 10 < size <= 60 << 10 for size in sizes[1:-1])
     assert len(sizes) > 3
     assert subject.restored().range(b"0", b"a")[0] == subject.range(b"0", b"a")[0]
+
+
+def test_reported_database_size_is_never_zero(subject):
+    assert subject.v3.database_size > subject.v3.size
+    subject.put(b"a", bytes(1 << 20))
+    assert subject.v3.database_size == subject.v3.size
