@@ -447,6 +447,13 @@ ui-streams-max: 100
 # request: stdout, stderr or a file path; empty disables it
 audit-log: ""
 
+# where the leader continuously backs up all data: s3://BUCKET/PREFIX, or
+# file:///PATH for a directory that all members share; empty disables it
+backup-url: ""
+
+# how far into the past the backup at backup-url can be restored
+backup-retention: 168h
+
 # how force-new-cluster raises the v3 revision and the v2 index, marking older
 # ones as compacted: auto continues above any that clients may hold, a number
 # adds that many, and 0 keeps the revisions and their history

@@ -119,6 +119,15 @@ groups:
           summary: "The event loop of {{ $labels.instance }} was blocked"
           description: >-
             Check whether the machine is overloaded, is swapping or was suspended.
+      - alert: KvdBackupLagging
+        expr: kvd_backup_lag_seconds > 60
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: "The continuous backup from {{ $labels.instance }} is {{ $value | humanizeDuration }} behind"
+          description: >-
+            Recent writes would not survive the loss of the cluster. Look for
+            "continuous backup failed" in this member's log.
       - alert: KvdCertificateExpiring
         expr: kvd_certificate_days_left < 14
         labels: {severity: ticket}

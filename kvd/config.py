@@ -210,6 +210,8 @@ class Config:
     ui_changes_bytes_max: int = 16 << 20  # recent changes kept for the web UI
     ui_streams_max: int = 100  # browser pages that receive live updates
     audit_log: str = ""  # stdout, stderr or a file path; empty: disabled
+    backup_url: str = ""  # empty: no continuous backup
+    backup_retention: int = 168 * 3_600_000  # ms
     bump_revision: int | None = None  # None: derive it from the wall clock
     # The newest etcd release whose behavior kvd has. From 3.5.28 on, etcd requires
     # authentication for the member list and the status.

@@ -433,7 +433,7 @@ class Port:
         return {}
 
     def make_root(self, site: ClientPort):
-        return HttpApi(site, self.ui, self.randbelow).app.resource()
+        return HttpApi(site, self.ui, self.randbelow, backup_source=None).app.resource()
 
     def randbelow(self, limit: int) -> int:
         self.tokens += 1

@@ -23,7 +23,7 @@ mkdir -p "$root"/{DEBIAN,etc/{kvd,logrotate.d},usr/bin,usr/lib/systemd/system,us
 
 "$interpreter" -m venv --without-pip "$opt"
 "$python" -m pip freeze --exclude txkvd > "$root/pins"
-"$python" -m pip --python "$opt/bin/python" install -qq --no-compile -c "$root/pins" "$wheel"
+"$python" -m pip --python "$opt/bin/python" install -qq --no-compile -c "$root/pins" "${wheel}[s3]"
 "$opt/bin/python" -B -c "import twisted.plugin as p, twisted.plugins; p.getCache(twisted.plugins)"
 rm "$root/pins" "$opt"/bin/[Aa]ctivate*
 grep -rlI "$root" "$opt" | xargs sed -i "s|$root||g"

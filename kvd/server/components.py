@@ -29,12 +29,15 @@ from kvd.net.admission.control import AdmissionControl
 from kvd.raft.core import Raft
 from kvd.raft.messages import RaftConfig
 from kvd.replica.apply.applier import Applier
+from kvd.replica.archive.stores import open_store
+from kvd.replica.archive.uploader import BackupSource, Uploader
 from kvd.replica.node.context import NodeContext
 from kvd.replica.node.node import Node
 from kvd.replica.node.settings import NodeSettings
 from kvd.replica.storage.data_dir import Identity
 from kvd.replica.storage.directory_identity import DirectoryIdentity
 from kvd.replica.storage.persistence import Storage
+from kvd.replica.storage.worker import ThreadWorker
 from kvd.replica.transport.connector import Connect
 from kvd.replica.transport.settings import PeerIdentity, PeerSettings
 from kvd.replica.transport.transport import AmpTransport
@@ -218,6 +221,11 @@ class Components:
         """All state machines except the one for cluster membership."""
         return [self.auth, self.v2, self.v3]
 
+    @cached_property
+    def applier(self) -> Applier:
+        """The applier, which passes committed entries to the state machines."""
+        return Applier(self.machines, self.cluster)
+
     # -- consensus ------------------------------------------------------------------
 
     @cached_property
@@ -290,7 +298,7 @@ class Components:
         context = NodeContext(
             settings=self.settings,
             raft=self.raft,
-            applier=Applier(self.machines, self.cluster),
+            applier=self.applier,
             cluster=self.cluster,
             persistence=self.storage,
             transport=self.transport,
@@ -310,6 +318,34 @@ class Components:
         )
         self.transport.set_events(node)
         return node
+
+    @cached_property
+    def backup_source(self) -> BackupSource:
+        """The view of this member from which backups are taken."""
+        return BackupSource(
+            node=self.node,
+            log=self.raft.log,
+            applier=self.applier,
+            v3=self.v3,
+            clock=self.environment.reactor,
+            wall_time_ns=self.environment.wall_time_ns,
+        )
+
+    @cached_property
+    def uploader(self) -> Uploader | None:
+        """The continuous backup, or None if it is disabled."""
+        if not self.config.backup_url:
+            return None
+        # Daemon threads, so that a hung archive cannot keep the process from exiting.
+        worker = partial(ThreadWorker, self.environment.reactor, daemon=True)
+        return Uploader(
+            source=self.backup_source,
+            store=open_store(self.config.backup_url),
+            retention_seconds=self.config.backup_retention / 1000,
+            log_worker=worker(name="kvd-backup-log"),
+            base_worker=worker(name="kvd-backup-base"),
+            randbelow=self.environment.randbelow,
+        )
 
     # -- client and operator APIs ------------------------------------------------------
 
@@ -415,7 +451,8 @@ class Components:
     def _make_root(self, port: ClientPort) -> IResource:
         from kvd.server.http_api import HttpApi  # noqa: PLC0415 -- lazy import
 
-        return HttpApi(port, self.page, self.environment.randbelow).app.resource()
+        api = HttpApi(port, self.page, self.environment.randbelow, self.backup_source)
+        return api.app.resource()
 
     @cached_property
     def page(self) -> WebUi | None:
@@ -468,6 +505,7 @@ class Components:
                     certificates=self.environment.certificates,
                     handshakes=self.environment.handshakes,
                     audit_log=self.audit_log,
+                    uploader=self.uploader,
                 ),
             )
         )

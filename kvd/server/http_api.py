@@ -23,6 +23,7 @@ from werkzeug.exceptions import NotFound
 from kvd.frontend.admin.debug_vars import handle_debug_vars
 from kvd.frontend.admin.log_level import put_log_level
 from kvd.frontend.admin.status import StatusEndpoints, handle_livez, handle_readyz
+from kvd.frontend.backup import BackupApi
 from kvd.frontend.client_port import ClientPort
 from kvd.frontend.ui.static_files import redirect_to_ui, should_redirect_to_ui
 from kvd.frontend.v2.auth import AuthApi
@@ -33,6 +34,7 @@ from kvd.frontend.v2.stats import StatsApi
 from kvd.net.http.common_responses import METRICS, method_not_allowed
 from kvd.net.http.exchange import AnyResponse, PendingResponse, Response, RouteResult
 from kvd.net.http.resources import default_errors, endpoint, mapper, parsed
+from kvd.replica.archive.uploader import BackupSource
 from kvd.server.web_ui import WebUi
 
 _READ_METHODS: Final = ("GET", "HEAD")
@@ -49,10 +51,15 @@ class HttpApi:
     app = Klein()
 
     def __init__(
-        self, port: ClientPort, ui: WebUi | None, randbelow: Callable[[int], int]
+        self,
+        port: ClientPort,
+        ui: WebUi | None,
+        randbelow: Callable[[int], int],
+        backup_source: BackupSource,
     ) -> None:
         self._port = port
         self._ui = ui
+        self._backup = BackupApi(port, backup_source)
         self._member = member = port.member
         self._status = StatusEndpoints(member, port.counts)
         self._members = MembersApi(member, port.authorization)
@@ -172,6 +179,14 @@ class HttpApi:
     def log_level(self, request: Request) -> Response:
         """Change the log level."""
         return put_log_level(self._member, parsed(request))
+
+    @app.route("/backup/<any(snapshot, checksum):what>", methods=["GET"])
+    @endpoint
+    def backup(self, request: Request, what: str) -> RouteResult:
+        """Stream the complete state of the member, or its checksum."""
+        return Deferred.fromCoroutine(
+            self._backup.handle(parsed(request), is_checksum=what == "checksum")
+        )
 
     # -- the web UI --
 

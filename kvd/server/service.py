@@ -188,6 +188,8 @@ class KvdService(PortService):
         components.v3_api.start()
         if components.page is not None:
             components.page.start()
+        if components.uploader is not None:
+            components.uploader.start()
         components.node.on_log_compacted(self._process.on_memory_freed)
         await components.node.start()
         self._process.waiting("a quorum of members")
@@ -380,6 +382,8 @@ class KvdService(PortService):
         await self._metrics_ports.close()
         if components is not None:
             await components.metrics.drain(_DRAIN_SECONDS)
+            if components.uploader is not None:
+                await components.uploader.stop()
             await (node_stopped or components.node.stop())
         await self._peer_ports.close()
         await self._bootstrap.finish()

@@ -1362,6 +1362,7 @@ def test_leader_transfers_leadership_before_closing_anything(harness, handed):
     service._components.v3_api = Recorder("v3 api", calls)
     service._components.page = Recorder("page", calls)
     service._components.site = Recorder("site", calls)
+    service._components.uploader = Recorder("backup", calls)
     service._components.metrics = Recorder("metrics", calls)
     service._components.transport = Recorder("transport", calls)
     service._components.threads = Recorder("threads", calls)
@@ -1380,6 +1381,7 @@ def test_leader_transfers_leadership_before_closing_anything(harness, handed):
         ("site.drain", 5.0),
         ("metrics ports.close",),
         ("metrics.drain", 5.0),
+        ("backup.stop",),
         ("node.stop",),
         ("peers.close",),
         ("transport.stop",),

@@ -27,6 +27,7 @@ from kvd.frontend.v3.lease_clock import LeaseClock
 from kvd.frontend.v3.quota import Quota
 from kvd.frontend.v3.watches import Watches
 from kvd.raft.status import RaftStatus
+from kvd.replica.archive.uploader import Uploader
 from kvd.replica.node.node import Node
 from kvd.replica.storage.persistence import Storage
 from kvd.replica.transport.transport import AmpTransport
@@ -62,6 +63,7 @@ class RuntimeMetricSources:
     :ivar handshakes: returns the number of TLS handshakes in flight on the busiest
         port, and the limit.
     :ivar audit_log: None if audit logging is disabled.
+    :ivar uploader: None if continuous backup is disabled.
     """
 
     loop: StallWatchdog
@@ -70,6 +72,7 @@ class RuntimeMetricSources:
     certificates: Callable[[], Sequence[tuple[str, float]]] = tuple
     handshakes: Callable[[], tuple[int, int]] = lambda: (0, 0)
     audit_log: AuditLog | None = None
+    uploader: Uploader | None = None
 
 
 @attrs.frozen(eq=False, kw_only=True)
@@ -109,6 +112,12 @@ class MemberCollector(Collector):
         yield from self._queue_samples()
         yield from self._process_samples()
         yield Sample("kvd_out_of_space", status.out_of_space)
+        if (backup := self.runtime.uploader) is not None:
+            yield from unlabeled_samples(
+                kvd_backup_lag_seconds=backup.lag_seconds,
+                kvd_backup_last_success_timestamp_seconds=backup.last_success_ns / 1e9,
+                kvd_backup_failures_total=backup.failures,
+            )
 
     def _server_samples(self, raft: RaftStatus) -> Iterator[Sample]:
         node, cluster = self.node, self.site.member.cluster

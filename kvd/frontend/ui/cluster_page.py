@@ -106,6 +106,7 @@ class ClusterPage:
                 "index": self._member.v2.index,
                 "revision": self._member.v3.revision,
                 "version": version_string(),
+                "backup": _backup_json(overview),
                 "etcd_version": self._member.config.reported_etcd_version,
             },
         }
@@ -214,6 +215,19 @@ class ClusterPage:
             found = findings(seen, cluster_id=self._member.node.cluster_id)
             self._checked = self._survey.polled_at, found
         return found
+
+
+def _backup_json(overview: ClusterOverview) -> dict[str, float] | None:
+    """Return the backup's lag and last success in ms, or None if it is disabled."""
+    lags, times = (
+        [
+            value * 1000
+            for report in overview.reports.values()
+            if (value := report.metric(f"kvd_backup_{name}_seconds")) is not None
+        ]
+        for name in ("lag", "last_success_timestamp")
+    )
+    return {"lag": max(lags), "last": max(times, default=0)} if lags else None
 
 
 def _timelines_json(

@@ -7,6 +7,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final
 
+from kvd.frontend.checks.backup import check_backup
 from kvd.frontend.checks.certificate_expiry import check_reported_certificates
 from kvd.frontend.checks.disk import check_members_disks
 from kvd.frontend.checks.findings import Finding, Level, problem, warning
@@ -63,6 +64,7 @@ def _quorum_loss_advice(cluster: ClusterOverview) -> Iterator[Finding]:
 def _run_checks(observations: Sequence[Observation]) -> Iterator[Finding]:
     yield from check_quorum(observations)
     yield from check_members_disks(observations)
+    yield from check_backup(observations)
     yield from check_reported_certificates(observations)
 
 

@@ -30,6 +30,8 @@ METRICS: Final = frozenset(
         "etcd_network_peer_round_trip_time_seconds_sum",
         "etcd_server_is_learner",
         "kvd_authentication",
+        "kvd_backup_lag_seconds",
+        "kvd_backup_last_success_timestamp_seconds",
         "kvd_certificate_days_left",
         "kvd_disk_floor_bytes",
         "kvd_disk_free_bytes",

@@ -14,6 +14,7 @@ from kvd.replica.apply.sections import SectionReader, encode_sections
 from kvd.store.membership.feature_level import REVISION_BUMP
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.state_machine import (
+    ChecksumSteps,
     IncrementalApply,
     InternalWriter,
     RestoreSteps,
@@ -217,6 +218,10 @@ class Applier:
         """Capture the current state, and encode it lazily in chunks of up to 64 KiB."""
         sections = [machine.snapshot() for machine in self._machines.values()]
         return encode_sections(applied_index=self.applied_index, sections=sections)
+
+    def checksum(self) -> ChecksumSteps:
+        """Capture the current state, and compute its checksum incrementally."""
+        return checksums.checksum_machines(self._machines.values())
 
     def prepare_restore(self, chunks: Iterable[bytes]) -> RestoreSteps:
         """

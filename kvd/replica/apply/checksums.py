@@ -85,7 +85,7 @@ class ChecksumReports:
         if body == CHECK_REQUEST:
             if index > self.ignore_through:
                 self.request_index = index
-                self.checking = _checksum_machines(machines)
+                self.checking = checksum_machines(machines)
                 self.by_member = {}
         elif len(body) == _REPORT.size:
             version, kind, request_index, checksum = _REPORT.unpack(body)
@@ -97,7 +97,7 @@ class ChecksumReports:
                 self.by_member[member_id] = checksum
 
 
-def _checksum_machines(machines: Iterable[StateMachine]) -> ChecksumSteps:
+def checksum_machines(machines: Iterable[StateMachine]) -> ChecksumSteps:
     """Capture all state machines now, and compute their checksum incrementally."""
     parts = {
         machine.name: (

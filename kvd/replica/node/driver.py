@@ -82,6 +82,9 @@ UNPUBLISHED_BYTES_MAX: Final = 8 << 20
 COMPACTED_BYTES_MAX: Final = 16 << 20
 """The size limit for log entries freed per iteration; a log can hold gigabytes."""
 
+UNARCHIVED_BYTES_MAX: Final = 32 << 20
+"""The size limit of the entries that outlive a snapshot until they are backed up."""
+
 RESTORE_CHUNK_BYTES: Final = 1 << 20
 
 
@@ -156,6 +159,8 @@ class Driver:
         self.saves = 0  # The number of completed WAL writes.
         self.last_save_seconds = 0.0
         self.applied_term = 0
+        # The last index in the continuous backup, while this member uploads it.
+        self.archived_index: int | None = None
         self.stopped = False
 
     # -- Entry points ------------------------------------------------------------------
@@ -210,6 +215,11 @@ class Driver:
     def is_restoring(self) -> bool:
         """Whether the state machines are being restored from a leader's snapshot."""
         return self._restoring is not None
+
+    @property
+    def is_changing_state(self) -> bool:
+        """Whether the state machines may differ from those at the applied index."""
+        return self._restoring is not None or self._unfinished is not None
 
     @property
     def saving_seconds(self) -> float:
@@ -473,11 +483,7 @@ class Driver:
     # -- Snapshots ---------------------------------------------------------------------
 
     def _maybe_snapshot(self) -> None:
-        if (
-            self._restoring is None
-            and self._unfinished is None
-            and self._snapshots.is_due()
-        ):
+        if not self.is_changing_state and self._snapshots.is_due():
             members = self.raft.status().configuration
             meta = SnapshotMeta(self.raft.applied_index, self.applied_term, members)
             self._snapshots.start_snapshot(meta, self._applier.snapshot())
@@ -500,6 +506,11 @@ class Driver:
                 meta.index, self._snapshots.catchup_bytes
             )
             first = max(meta.index - self._catchup_entries, size_limit_index)
+        archived = self.archived_index
+        if archived is not None and archived >= self.raft.log.tail(
+            meta.index, UNARCHIVED_BYTES_MAX
+        ):
+            first = min(first, archived)
         self._compact_to = first
         self._compact_batch()
         # Keep the WAL back to the previous snapshot, in case the newest one is corrupt.

@@ -7,10 +7,12 @@ from typing import Final
 from kvd.server.options.discovery_types import NameServers
 from kvd.server.options.option import in_bytes, in_milliseconds, kvd_option
 from kvd.server.options.values import (
+    ArchiveUrl,
     AutoOrInteger,
     Boolean,
     Choice,
     Integer,
+    Milliseconds,
     Text,
     Version,
 )
@@ -253,6 +255,17 @@ KVD_OPTIONS: Final = (
         Text("FILE", path=True),
         "where to write the audit log, which has one line for each write or denied "
         "request: stdout, stderr or a file path; empty disables it",
+    ),
+    kvd_option(
+        "backup-url",
+        ArchiveUrl(),
+        "where the leader continuously backs up all data: s3://BUCKET/PREFIX, or "
+        "file:///PATH for a directory that all members share; empty disables it",
+    ),
+    kvd_option(
+        "backup-retention",
+        Milliseconds(minimum_minutes=10),
+        "how far into the past the backup at backup-url can be restored",
     ),
     kvd_option(
         "bump-revision",

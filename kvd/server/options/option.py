@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 
 import attrs
@@ -99,5 +100,6 @@ def format_problem(
 
 def quote_for_log(text: str) -> str:
     """Quote and truncate text for a log message, and escape its control characters."""
+    text = re.sub(r"(?<=s3://).*@", "...@", text)  # misplaced credentials
     cut = text if len(text) <= _LOGGED_CHARS_MAX else text[:_LOGGED_CHARS_MAX] + "..."
     return '"' + "".join(c if c.isprintable() else ascii(c)[1:-1] for c in cut) + '"'

@@ -20,6 +20,7 @@ from kvd.base.process.logs import ETCD_LEVELS
 from kvd.config import TokenSigning
 from kvd.net.listeners.unix import PATH_BYTES_MAX, PREFIX, socket_path
 from kvd.net.tls.ciphers import INSECURE_SUITES, SUITES, SUITES_1_3
+from kvd.replica.archive.stores import ArchiveError, open_store
 
 _DIGITS = re.compile(r"-?[0-9]{1,18}", re.ASCII)
 _TRUE = frozenset({"1", "t", "true", "y", "yes", "on"})
@@ -221,15 +222,33 @@ class Choice(ValueType):
         return text
 
 
+class ArchiveUrl(ValueType):
+    """Parses the URL of a backup archive, which may be empty."""
+
+    metavar = "URL"
+
+    def read(self, text: str) -> str:
+        try:
+            if text:
+                open_store(Text().read(text))
+        except ArchiveError as error:
+            raise ValueError(error) from None
+        return text
+
+
+@attrs.frozen
 class Milliseconds(ValueType):
     """
     Parses a Go duration, such as ``5s``, ``2h45m`` or ``100ms``, into milliseconds.
     """
 
+    minimum_minutes: int = 0
     metavar = "DURATION"
 
     def read(self, text: str) -> int:
         seconds = _parse_duration(text)
+        if 0 <= seconds < 60 * self.minimum_minutes:
+            raise ValueError(f"expected at least {self.minimum_minutes}m")
         if seconds < 0:
             raise ValueError("expected a non-negative duration")
         return max(round(seconds * 1000), int(seconds > 0))  # 0 can mean "never"

@@ -323,6 +323,15 @@ def test_snapshot_restores_all_state_machines(machines):
     assert isinstance(rejected.value, RejectedChange)
 
 
+def test_applier_checksum_covers_the_state_at_the_time_of_the_call(machines):
+    machines.set("/k", "1")
+    copy, captured = machines.restarted(), machines.applier.checksum()
+    machines.set("/k", "2")
+    expected = run_to_completion(copy.applier.checksum())
+    assert run_to_completion(captured) == expected
+    assert run_to_completion(machines.applier.checksum()) != expected
+
+
 def test_snapshot_without_auth_section_restores_with_auth_disabled(machines):
     machines.set("/k", "1")
     before = Applier([machines.v2], machines.cluster)

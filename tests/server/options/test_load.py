@@ -779,6 +779,8 @@ def test_every_option_can_be_set_by_each_source(option):
         "metrics": "extensive",
         "auth-token": "jwt,sign-method=RS256,pub-key=some.pem,ttl=1h",
         "cipher-suites": "TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256",
+        "backup-url": "file:///backups",
+        "backup-retention": "24h",
     }.get(option.name)
     if text is None and "urls" in option.name:
         text = "http://127.0.0.1:7"

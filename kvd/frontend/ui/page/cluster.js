@@ -389,6 +389,8 @@ function Aside({ cluster: { verdict, findings, happened, cluster } }) {
     ["Keys", format.number(cluster.keys)],
     ["v2 index", format.number(cluster.index)],
     ["v3 revision", format.number(cluster.revision)],
+    ["Last backup", cluster.backup && (cluster.backup.last ? format.when(cluster.backup.last) : "none yet")],
+    ["Backup lag", cluster.backup && `${Math.round(cluster.backup.lag / 1000)} s`],
     ["Version", `kvd ${cluster.version}, etcd ${cluster.etcd_version}`],
   ];
   const fact = ([name, value]) => value && [html`<dt>${name}</dt>`, html`<dd>${value}</dd>`];

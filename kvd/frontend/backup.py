@@ -1,0 +1,89 @@
+"""
+Streams a member's complete state, or its checksum, for ``kvctl backup``.
+
+A response consists of lines: a JSON header, the data in base64, and ``end``.
+"""
+
+from __future__ import annotations
+
+import json
+from base64 import b64encode
+from collections.abc import Iterator
+from functools import partial
+from typing import Final
+from weakref import WeakSet
+
+from twisted.internet.defer import Deferred
+
+from kvd.errors import Unavailable
+from kvd.frontend.client_port import ClientPort
+from kvd.net.http.common_responses import plain_error
+from kvd.net.http.exchange import AnyResponse, Request, StreamedResponse
+from kvd.net.http.long_responses import BodyWriter
+from kvd.replica.archive.uploader import BackupSource
+from kvd.store.state_machine import ChecksumSteps
+
+# A stream keeps compacted history in memory, so both of these are limited.
+STREAMS_MAX: Final = 4
+SECONDS_MAX: Final = 3600.0
+_HELD_BYTES: Final = 1 << 20
+_HEADERS: Final = b"Cache-Control: no-store\r\nContent-Type: text/plain\r\n"
+
+
+class BackupApi:
+    """Serves ``/backup/snapshot`` and ``/backup/checksum`` to root users."""
+
+    def __init__(self, port: ClientPort, source: BackupSource) -> None:
+        self._port = port
+        self._source = source
+        self._streams: WeakSet[Iterator[bytes]] = WeakSet()
+
+    async def handle(self, request: Request, *, is_checksum: bool) -> AnyResponse:
+        """Capture a state that includes every acknowledged write, and stream it."""
+        source = self._source
+        try:
+            # Catch up first, in case authentication has just been enabled.
+            await source.node.read_index()
+            if not await self._is_permitted(request):
+                return plain_error(401, "a backup needs a user with the root role")
+            point = await source.current_point()
+        except Unavailable as error:
+            return plain_error(503, str(error))
+        if len(self._streams) >= STREAMS_MAX:
+            return plain_error(429, "too many backups are in progress")
+        applier = source.applier
+        lines = self._lines(
+            {"cluster_id": source.node.cluster_id, "point": point._asdict()},
+            _checksum_chunks(applier.checksum()) if is_checksum else applier.snapshot(),
+        )
+        self._streams.add(lines)
+        writer = partial(BodyWriter, self._port.scheduler, lines, _HELD_BYTES)
+        return StreamedResponse(200, _HEADERS, writer, cors=False)
+
+    async def _is_permitted(self, request: Request) -> bool:
+        if not self._port.needs_user:
+            return True
+        found = self._port.roots.authenticate_root(
+            request.headers.authorization, request.client
+        )
+        return (await found if isinstance(found, Deferred) else found) is not None
+
+    def _lines(self, header: object, chunks: Iterator[bytes]) -> Iterator[bytes]:
+        clock = self._source.clock
+        deadline = clock.seconds() + SECONDS_MAX
+        yield json.dumps(header).encode() + b"\n"
+        for chunk in chunks:
+            if clock.seconds() > deadline:
+                return
+            yield b64encode(chunk) + b"\n"
+        yield b"end\n"
+
+
+def _checksum_chunks(steps: ChecksumSteps) -> Iterator[bytes]:
+    """Yield an empty chunk for each step, and then the checksum."""
+    try:
+        while True:
+            next(steps)
+            yield b""
+    except StopIteration as done:
+        yield done.value

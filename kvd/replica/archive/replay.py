@@ -1,0 +1,213 @@
+"""Chooses the timeline for a recovery target, and replays it into state machines."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from itertools import permutations, product
+from typing import Final
+
+import attrs
+
+from kvd.errors import KvdError, RequestError
+from kvd.raft.codec import decode_change
+from kvd.raft.messages import Entry, EntryKind
+from kvd.replica.apply.applier import Applier
+from kvd.replica.apply.request import decode_request, untag_change
+from kvd.replica.archive.stores import ArchiveError, ObjectStore
+from kvd.replica.archive.timelines import (
+    Point,
+    Timeline,
+    format_time,
+    prefetch,
+    read_base,
+    read_segment,
+)
+from kvd.store.membership.machine import ClusterMachine
+from kvd.store.mvcc.machine import V3
+from kvd.store.state_machine import IncrementalApply, run_to_completion
+from kvd.store.v2.auth import Auth
+from kvd.store.v2.machine import V2
+
+_CLOCK_SKEW_NS: Final = 2 * 10**9
+_GARBAGE_STEP: Final = 10_000
+
+
+class State:
+    """All state machines of a member, without the member."""
+
+    def __init__(self) -> None:
+        auth = Auth()
+        self.cluster = ClusterMachine()
+        self.v2 = V2(auth=auth)
+        self.v3 = V3()
+        self.applier = Applier([auth, self.v2, self.v3], self.cluster)
+
+    def load(self, chunks: Iterable[bytes]) -> None:
+        """
+        Replace the state with a snapshot.
+
+        :raises KvdError: the snapshot is corrupt, or needs a newer release.
+        """
+        run_to_completion(self.applier.prepare_restore(chunks))()
+
+    def apply(self, entry: Entry) -> None:
+        """Apply the next committed entry, as a member does."""
+        if entry.kind is EntryKind.CHANGE:
+            _, change = untag_change(decode_change(entry.data))
+            self.applier.apply_change(entry, change)
+        elif type(result := self.applier.apply(entry).value) is IncrementalApply:
+            run_to_completion(result.steps)
+
+    def free_memory(self) -> None:
+        """Drop pending watch events and compacted history."""
+        while self.applier.publish():
+            pass
+        while self.v3.has_garbage:
+            self.v3.collect_garbage(_GARBAGE_STEP)
+
+
+@attrs.frozen
+class Target:
+    """
+    The state to recover: the latest one, or the one at which a ``Point`` field has a
+    given value.
+
+    :ivar field: ``time_ns``, ``revision``, ``log_index``, or empty for the latest.
+    """
+
+    field: str = ""
+    value: int = 0
+
+    def of(self, point: Point) -> int:
+        """Return the field of a point that this target is about."""
+        return int(getattr(point, self.field))
+
+    def __str__(self) -> str:
+        if self.field == "time_ns":
+            return format_time(self.value)
+        return f"{self.field.replace('_', ' ')} {self.value}"
+
+
+LATEST: Final = Target()
+
+
+def choose_timeline(timelines: Sequence[Timeline], target: Target) -> Timeline:
+    """
+    Return the timeline from which to recover a target.
+
+    :param timelines: at least one.
+    :raises ArchiveError: no timeline has the target, or it is ambiguous.
+    """
+    if target == LATEST:
+        # If the furthest timeline has a gap, replaying it reports the gap. Choosing an
+        # intact one instead would silently lose writes.
+        best = max(timelines, key=lambda it: (it.end[:2], it.is_intact, it.end))
+        rivals = [it for it in timelines if it.end.time_ns >= best.start.time_ns]
+    else:
+        rivals = [
+            it
+            for it in timelines
+            if it.chain and target.of(it.start) <= target.value <= target.of(it.end)
+        ]
+        if not rivals:
+            ends = [it.chain[-1].point for it in timelines if it.chain]
+            earlier = [end for end in ends if target.of(end) < target.value]
+            last = max(earlier, key=target.of, default=None)
+            raise ArchiveError(
+                f"the archive does not cover {target}; "
+                + (f"the last point before it is {last}" if last else "it starts later")
+            )
+        best = max(rivals, key=lambda it: (target.of(it.chain[-1].point), it.start))
+    for one, other in permutations(rivals, 2):
+        if _are_different_histories(one, other):
+            raise ArchiveError(
+                f"timelines {one.name} and {other.name} hold different histories; "
+                "choose one with --timeline (see kvctl backup list)"
+            )
+    return best
+
+
+def _are_different_histories(one: Timeline, other: Timeline) -> bool:
+    """
+    Return whether the clusters differ, or ``other`` is behind at a later time.
+
+    A cluster that is bootstrapped again from the same configuration has the same ID.
+    """
+    return one.cluster_id != other.cluster_id or any(
+        later.time_ns > earlier.time_ns + _CLOCK_SKEW_NS and later < earlier
+        for earlier, later in product((one.start, one.end), (other.start, other.end))
+    )
+
+
+def replay(
+    store: ObjectStore,
+    timeline: Timeline,
+    target: Target,
+    progress: Callable[[int], object] = lambda _: None,
+) -> State:
+    """
+    Replay a timeline that :func:`choose_timeline` returned for the target.
+
+    :param progress: called with the number of links that have been replayed.
+    :raises ArchiveError: the target cannot be reached. The message names the last point
+        that can.
+    """
+    state, reached = State(), None
+    try:
+        state.load(read_base(store, timeline))
+        segments = prefetch(
+            partial(read_segment, store, timeline.name), timeline.chain[1:]
+        )
+        for done, (point, _, _) in enumerate(timeline.chain):
+            for entry in next(segments) if done else ():
+                if _stops_before(entry, state, point, target):
+                    return state
+                state.apply(entry)
+            state.free_memory()
+            progress(done + 1)
+            if not point.time_ns:
+                continue
+            if (state.v3.revision, state.applier.applied_index) != point[:2]:
+                raise ArchiveError(f"replaying it does not lead to {point}")
+            reached = point
+            if target != LATEST and _is_at(point, target):
+                return state
+        if not timeline.is_intact:
+            raise ArchiveError(
+                f"the segment after {timeline.chain[-1].name} is missing"
+            )
+    except KvdError as error:
+        advice = "choose an earlier timeline with --timeline (see kvctl backup list)"
+        if reached is not None:
+            advice = f"the last point that can be restored from it is {reached}"
+        raise ArchiveError(f"timeline {timeline.name}: {error}; {advice}") from None
+    return state
+
+
+def _is_at(point: Point, target: Target) -> bool:
+    """
+    Return whether replay ends at a point.
+
+    :raises ArchiveError: the cluster skipped the target revision, as an import does.
+    """
+    if target.field == "revision" and point.revision > target.value:
+        raise ArchiveError(f"the cluster never had {target}")
+    return target.of(point) >= target.value
+
+
+def _stops_before(entry: Entry, state: State, end: Point, target: Target) -> bool:
+    """:param end: the point that the entry's segment leads to."""
+    if target.field == "revision":
+        return state.v3.revision == target.value
+    if target.field == "log_index":
+        return entry.index > target.value
+    # The leader's clock shows that a whole segment precedes the target. The clocks of
+    # the proposing members, which may be wrong, matter only in the last segment.
+    if target == LATEST or 0 < end.time_ns <= target.value:
+        return False
+    try:
+        is_request = entry.kind is EntryKind.NORMAL
+        return is_request and decode_request(entry.data).time_ns > target.value
+    except RequestError:
+        return False  # the applier ignores it too

@@ -1,0 +1,198 @@
+"""The places that hold an archive: a directory, or a prefix in an S3 bucket."""
+
+from __future__ import annotations
+
+import configparser
+import os
+import re
+import tempfile
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from datetime import timedelta
+from functools import cached_property
+from importlib.util import find_spec
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, Protocol
+
+from kvd.errors import KvdError
+from kvd.replica.storage.disk import RealDisk
+
+if TYPE_CHECKING:
+    from obstore.store import S3Config, S3Store
+
+_URL: Final = re.compile(r"file://(/.+)|s3://([a-z0-9][-a-z0-9._]+)((?:/[-\w.=]+)*)/?")
+
+
+class ArchiveError(KvdError):
+    """An archive is unreachable, is corrupt, or lacks the requested point."""
+
+
+class ObjectStore(Protocol):
+    """
+    Immutable objects, one level of directories deep.
+
+    All methods block, are thread-safe, and raise :class:`ArchiveError`.
+    """
+
+    def directories(self) -> list[str]:
+        """Return the names of all directories."""
+
+    def names(self, directory: str) -> list[str]:
+        """Return the names of a directory's objects."""
+
+    def get(self, directory: str, name: str) -> bytes:
+        """Return an object's content."""
+
+    def put(self, directory: str, name: str, data: bytes) -> None:
+        """Store an object atomically and durably."""
+
+    def delete(self, directory: str, names: Sequence[str]) -> None:
+        """Delete objects. Missing ones are ignored."""
+
+
+def open_store(url: str, environ: Mapping[str, str] = os.environ) -> ObjectStore:
+    """
+    Return the store for a URL, without accessing it.
+
+    :raises ArchiveError: the URL is invalid, or the S3 library is not installed.
+    """
+    match = _URL.fullmatch(url)
+    if match is None:
+        raise ArchiveError("expected s3://BUCKET/PREFIX or file:///ABSOLUTE/PATH")
+    path, bucket, prefix = match.groups()
+    if path:
+        return DirectoryStore(Path(path))
+    if find_spec("obstore") is None:
+        raise ArchiveError("s3:// needs the s3 extra: pip install 'txkvd[s3]'")
+    return BucketStore(bucket, prefix.strip("/"), environ)
+
+
+@contextmanager
+def _file_errors() -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        raise ArchiveError(str(error)) from None
+
+
+def write_atomically(path: Path, chunks: Iterator[bytes]) -> None:
+    """
+    Durably write a file that only its owner can read. A failure leaves no file.
+
+    :raises OSError: the file cannot be written.
+    """
+    descriptor, temporary = tempfile.mkstemp(".tmp", dir=path.parent)
+    try:
+        with open(descriptor, "wb") as file:
+            file.writelines(chunks)
+            file.flush()
+            os.fsync(descriptor)
+        os.rename(temporary, path)
+    except BaseException:
+        os.unlink(temporary)
+        raise
+    RealDisk().sync_directory(str(path.parent))
+
+
+class DirectoryStore:
+    """An :class:`ObjectStore` in a directory, which is created on the first write."""
+
+    def __init__(self, root: Path) -> None:
+        self._root = root
+
+    def directories(self) -> list[str]:
+        return self.names("")
+
+    def names(self, directory: str) -> list[str]:
+        with _file_errors(), suppress(FileNotFoundError):
+            return os.listdir(self._root / directory)
+        return []
+
+    def get(self, directory: str, name: str) -> bytes:
+        with _file_errors():
+            return (self._root / directory / name).read_bytes()
+
+    def put(self, directory: str, name: str, data: bytes) -> None:
+        with _file_errors():
+            if not (self._root / directory).exists():
+                RealDisk().make_directory(str(self._root / directory))
+            write_atomically(self._root / directory / name, iter([data]))
+
+    def delete(self, directory: str, names: Sequence[str]) -> None:
+        with _file_errors():
+            for name in names:
+                (self._root / directory / name).unlink(missing_ok=True)
+        with suppress(OSError):  # not empty yet
+            (self._root / directory).rmdir()
+
+
+class BucketStore:
+    """An :class:`ObjectStore` in an S3 bucket, configured by the AWS variables."""
+
+    def __init__(self, bucket: str, prefix: str, environ: Mapping[str, str]) -> None:
+        self._bucket = bucket
+        self._prefix = prefix
+        self._environ = environ
+
+    @cached_property
+    def _client(self) -> S3Store:
+        from obstore.store import S3Store  # noqa: PLC0415 -- optional
+
+        return S3Store(
+            self._bucket,
+            prefix=self._prefix or None,
+            config=self._credentials_from_file(),
+            client_options={"allow_http": True},
+            retry_config={"max_retries": 2, "retry_timeout": timedelta(seconds=10)},
+        )
+
+    def _credentials_from_file(self) -> S3Config:
+        """Read the shared credentials file, the one source that obstore lacks."""
+        environ, parser = self._environ, configparser.RawConfigParser()
+        if "AWS_ACCESS_KEY_ID" in environ:
+            return {}
+        path = environ.get("AWS_SHARED_CREDENTIALS_FILE", "~/.aws/credentials")
+        profile = environ.get("AWS_PROFILE", "default")
+        try:
+            parser.read(os.path.expanduser(path))
+        except configparser.Error:  # its message would quote the file
+            raise ValueError(f"{path} is not a valid AWS credentials file") from None
+        keys = ("aws_access_key_id", "aws_secret_access_key", "aws_session_token")
+        return {  # type: ignore[return-value]  # obstore also accepts these names
+            key: parser.get(profile, key)
+            for key in keys
+            if parser.has_option(profile, key)
+        }
+
+    @contextmanager
+    def _connected(self) -> Iterator[S3Store]:
+        try:
+            yield self._client
+        except Exception as error:  # noqa: BLE001 -- obstore raises many types
+            # Start over next time, in case the credentials file has been replaced.
+            vars(self).pop("_client", None)
+            # The body of an error response can quote the request's credentials.
+            summary = re.split("[<{\n]", str(error))[0].rstrip(": ")
+            codes = re.findall(r"<Code>(\w+)</Code>", str(error))
+            raise ArchiveError(": ".join([summary, *codes[:1]])) from None
+
+    def directories(self) -> list[str]:
+        with self._connected() as client:
+            return list(client.list_with_delimiter()["common_prefixes"])
+
+    def names(self, directory: str) -> list[str]:
+        with self._connected() as client:
+            found = client.list(directory).collect()
+        return [item["path"].removeprefix(f"{directory}/") for item in found]
+
+    def get(self, directory: str, name: str) -> bytes:
+        with self._connected() as client:
+            return bytes(client.get(f"{directory}/{name}").bytes())
+
+    def put(self, directory: str, name: str, data: bytes) -> None:
+        with self._connected() as client:
+            client.put(f"{directory}/{name}", data, use_multipart=False)
+
+    def delete(self, directory: str, names: Sequence[str]) -> None:
+        with self._connected() as client:
+            client.delete([f"{directory}/{name}" for name in names])

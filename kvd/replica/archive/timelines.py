@@ -1,0 +1,289 @@
+"""
+The format of an archive: timelines, each a base snapshot and a hash chain of segments.
+
+::
+
+    20261226T140000Z-CLUSTER-RANDOM/              a timeline
+        00000000.part ...                         the base snapshot
+        INDEX-TIME-REVISION-0-DIGEST.base         the snapshot's checksum, written last
+        INDEX-TIME-REVISION-PARENT-DIGEST.log     the entries that follow PARENT
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+import time
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
+from typing import Final, NamedTuple, TypeVar, cast
+
+import attrs
+
+from kvd.raft.codec import decode_message, encode_message
+from kvd.raft.messages import ENTRIES_MAX, AppendEntries, Entry
+from kvd.replica.archive.stores import ArchiveError, ObjectStore
+
+T = TypeVar("T")
+U = TypeVar("U")
+
+OBJECT_BYTES: Final = 4 << 20
+"""The size at which a base snapshot or a run of entries is split."""
+
+_DOWNLOADS_MAX: Final = 16
+_NO_PARENT: Final = "0"
+_TIMELINE: Final = re.compile(r"[0-9]{8}T[0-9]{6}Z-[0-9a-f]+-[0-9a-f]{8}")
+_LINK: Final = re.compile(r"(\d+)-(\d+)-(\d+)-(\w+)-(\w{32})\.(?:base|log)")
+
+
+class Point(NamedTuple):
+    """
+    A state of the cluster. The points of one history sort in the order they occurred.
+
+    :ivar revision: the v3 revision.
+    :ivar log_index: the Raft index of the last applied entry.
+    :ivar time_ns: a time at which this state was current, in ns since the epoch.
+    """
+
+    revision: int
+    log_index: int
+    time_ns: int
+
+    def __str__(self) -> str:
+        return f"{format_time(self.time_ns)} (revision {self.revision})"
+
+
+def format_time(time_ns: int) -> str:
+    """Format a time as in RFC 3339, rounded down to milliseconds."""
+    seconds, milliseconds = divmod(time_ns // 10**6, 1000)
+    return time.strftime(f"%Y-%m-%dT%H:%M:%S.{milliseconds:03}Z", time.gmtime(seconds))
+
+
+class Link(NamedTuple):
+    """
+    The name of a base or a segment.
+
+    :ivar point: the state that it leads to. The time and the revision are 0 if the
+        segment is not the last one of its upload.
+    :ivar parent: the digest of the preceding link.
+    """
+
+    point: Point
+    parent: str
+    digest: str
+
+    @classmethod
+    def make(cls, timeline: str, point: Point, parent: str, data: bytes) -> Link:
+        """Return the link whose digest covers all arguments."""
+        digest = hashlib.sha256(f"{timeline} {tuple(point)} {parent}\n".encode())
+        digest.update(data)
+        return cls(point, parent, digest.hexdigest()[:32])
+
+    @property
+    def name(self) -> str:
+        revision, index, time_ns = self.point
+        kind = "base" if self.parent == _NO_PARENT else "log"
+        return f"{index:020}-{time_ns}-{revision}-{self.parent}-{self.digest}.{kind}"
+
+
+@attrs.frozen
+class Timeline:
+    """
+    A timeline, as far as the names of its objects describe it.
+
+    :ivar chain: the base, then the segments that continue it without a gap. Empty if
+        the base is missing.
+    :ivar end: the furthest point that any object leads to, even after a gap.
+    """
+
+    name: str
+    chain: tuple[Link, ...]
+    end: Point
+
+    @property
+    def cluster_id(self) -> int:
+        return int(self.name.split("-")[1], 16)
+
+    @property
+    def start(self) -> Point:
+        return self.chain[0].point if self.chain else self.end
+
+    @property
+    def is_intact(self) -> bool:
+        """Whether no base or segment is missing before the end."""
+        return bool(self.chain) and self.chain[-1].point == self.end
+
+
+def timeline_names(store: ObjectStore) -> list[str]:
+    """List the timelines, oldest first. Other directories are ignored."""
+    return sorted(filter(_TIMELINE.fullmatch, store.directories()))
+
+
+def read_timeline(store: ObjectStore, name: str) -> Timeline:
+    """List a timeline's objects, and find the chain that leads furthest."""
+    links = [
+        Link(Point(int(match[3]), int(match[1]), int(match[2])), match[4], match[5])
+        for match in map(_LINK.fullmatch, store.names(name))
+        if match
+    ]
+    children: dict[str, list[Link]] = {}
+    for link in links:
+        children.setdefault(link.parent, []).append(link)
+    reachable = children.pop(_NO_PARENT, [])
+    for link in reachable:  # grows during the loop
+        reachable += children.pop(link.digest, [])
+    by_digest = {link.digest: link for link in reachable}
+    chain, digest = [], max(reachable).digest if reachable else _NO_PARENT
+    while digest in by_digest:
+        chain.append(by_digest.pop(digest))
+        digest = chain[-1].parent
+    end = max((link.point for link in links), default=Point(0, 0, 0))
+    return Timeline(name, tuple(reversed(chain)), end)
+
+
+def read_timelines(store: ObjectStore) -> list[Timeline]:
+    """Read all timelines that have a base or a segment, oldest first."""
+    found = prefetch(lambda name: read_timeline(store, name), timeline_names(store))
+    return [timeline for timeline in found if timeline.end.time_ns]
+
+
+def prefetch(fetch: Callable[[T], U], items: Iterable[T]) -> Iterator[U]:
+    """Like ``map``, but run a bounded number of calls ahead in threads."""
+    pending: deque[Future[U]] = deque()
+    with ThreadPoolExecutor(_DOWNLOADS_MAX) as pool:
+        for item in items:
+            pending.append(pool.submit(fetch, item))
+            if len(pending) == _DOWNLOADS_MAX:
+                yield pending.popleft().result()
+        while pending:
+            yield pending.popleft().result()
+
+
+class BaseWriter:
+    """
+    Starts a timeline by uploading its base snapshot. The methods block.
+
+    :param nonce: 32 random bits.
+    :ivar link: the base, which segments can name as their parent before it is complete.
+    """
+
+    def __init__(
+        self, store: ObjectStore, point: Point, *, cluster_id: int, nonce: int
+    ) -> None:
+        self.timeline = f"{_name_prefix(point.time_ns)}-{cluster_id:x}-{nonce:08x}"
+        self.link = Link.make(self.timeline, point, _NO_PARENT, b"")
+        self.size = 0
+        self._store = store
+        self._parts = 0
+        self._checksum = hashlib.sha256(self.link.name.encode())
+
+    def write(self, chunks: Sequence[bytes]) -> None:
+        """Upload the next part of the snapshot."""
+        part = b"".join(chunks)
+        self._store.put(self.timeline, f"{self._parts:08}.part", part)
+        self._checksum.update(part)
+        self._parts += 1
+        self.size += len(part)
+
+    def finish(self) -> None:
+        """Mark the snapshot as complete."""
+        manifest = f"kvd-base 1 {self._parts} {self._checksum.hexdigest()}\n"
+        self._store.put(self.timeline, self.link.name, manifest.encode())
+
+
+def _name_prefix(time_ns: int) -> str:
+    return time.strftime("%Y%m%dT%H%M%SZ", time.gmtime(time_ns // 10**9))
+
+
+def read_base(store: ObjectStore, timeline: Timeline) -> Iterator[bytes]:
+    """
+    Yield the parts of a base snapshot.
+
+    :raises ArchiveError: the base is missing, or, after the last part, is corrupt.
+    """
+    if not timeline.chain:
+        raise ArchiveError("its base snapshot is missing")
+    name = timeline.chain[0].name
+    manifest = re.fullmatch(
+        rb"kvd-base 1 (\d+) (\w+)\n", store.get(timeline.name, name)
+    )
+    if manifest is None:
+        raise ArchiveError(f"{name} is corrupt, or from a newer kvd release")
+    checksum = hashlib.sha256(name.encode())
+    for part in prefetch(
+        lambda number: store.get(timeline.name, f"{number:08}.part"),
+        range(int(manifest[1])),
+    ):
+        checksum.update(part)
+        yield part
+    if checksum.hexdigest().encode() != manifest[2]:
+        raise ArchiveError("its base snapshot does not match its checksum")
+
+
+def append_entries(
+    store: ObjectStore,
+    timeline: str,
+    parent: Link,
+    entries: Sequence[Entry],
+    point: Point,
+) -> Link:
+    """
+    Upload the entries that lead from ``parent`` to ``point``, and return the last link.
+
+    Without entries, this records that the state was still current at a later time.
+    """
+    start = size = 0
+    for end, entry in enumerate(entries, 1):
+        size += len(entry.data)
+        if (size >= OBJECT_BYTES or end - start == ENTRIES_MAX) and end < len(entries):
+            partial = Point(0, entry.index, 0)
+            parent = _put_segment(store, timeline, parent, entries[start:end], partial)
+            start, size = end, 0
+    return _put_segment(store, timeline, parent, entries[start:], point)
+
+
+def _put_segment(
+    store: ObjectStore,
+    timeline: str,
+    parent: Link,
+    entries: Sequence[Entry],
+    point: Point,
+) -> Link:
+    term, after = entries[-1].term if entries else 0, parent.point.log_index
+    data = encode_message(AppendEntries(0, 0, term, after, 0, tuple(entries), 0))
+    link = Link.make(timeline, point, parent.digest, data)
+    store.put(timeline, link.name, data)
+    return link
+
+
+def read_segment(store: ObjectStore, timeline: str, link: Link) -> tuple[Entry, ...]:
+    """
+    Download and verify the entries of a segment.
+
+    :raises ArchiveError: the segment is missing, truncated or corrupt.
+    """
+    data = store.get(timeline, link.name)
+    if Link.make(timeline, link.point, link.parent, data) != link:
+        raise ArchiveError(f"{link.name} is truncated or corrupt")
+    return cast(AppendEntries, decode_message(data)).entries
+
+
+def delete_expired(store: ObjectStore, cluster_id: int, cutoff_ns: int) -> None:
+    """
+    Delete a cluster's timelines that no restore to ``cutoff_ns`` or later needs.
+
+    A timeline is deleted only if it ended before the cutoff, and a later one with a
+    base had started by then. The last backup before an outage therefore survives.
+    """
+    has_successor = False
+    for name in reversed(timeline_names(store)):
+        if name >= _name_prefix(cutoff_ns) or f"-{cluster_id:x}-" not in name:
+            continue
+        timeline = read_timeline(store, name)
+        if has_successor and timeline.end.time_ns < cutoff_ns:
+            # The base goes first, so that an interrupted deletion leaves no timeline
+            # that looks restorable.
+            store.delete(name, [link.name for link in timeline.chain[:1]])
+            store.delete(name, store.names(name))
+        has_successor |= timeline.is_intact

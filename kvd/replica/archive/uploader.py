@@ -1,0 +1,347 @@
+"""Uploads base snapshots and committed entries while this member is the leader."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterator
+from functools import partial
+from itertools import pairwise
+from typing import Final
+
+import attrs
+from twisted.internet.defer import Deferred, DeferredLock
+from twisted.internet.interfaces import IReactorTime
+from twisted.internet.task import deferLater
+from twisted.logger import Logger
+
+from kvd.base.timers import Timers
+from kvd.errors import KvdError, Unavailable
+from kvd.raft.log import Log
+from kvd.raft.messages import Entry, EntryKind
+from kvd.replica.apply.applier import Applier
+from kvd.replica.archive import timelines
+from kvd.replica.archive.stores import ArchiveError, ObjectStore
+from kvd.replica.archive.timelines import OBJECT_BYTES, BaseWriter, Link, Point
+from kvd.replica.node.node import Node
+from kvd.replica.storage.worker import Worker
+from kvd.store.mvcc.machine import V3
+
+UPLOAD_SECONDS: Final = 1.0
+HEARTBEAT_SECONDS: Final = 60.0
+"""How often an idle cluster uploads an empty segment."""
+RETRY_SECONDS: Final = 5.0
+"""The pause after a failed base snapshot, or after repeated failures of a segment."""
+MAINTENANCE_SECONDS: Final = 600.0
+STOP_SECONDS: Final = 2.0
+# A timeline is replaced at any of these limits, which bound the time of a restore.
+TIMELINE_SECONDS_MAX: Final = 86_400.0
+TIMELINE_LINKS_MAX: Final = 10_000
+TIMELINE_LOG_BYTES_MAX: Final = 256 << 20  # in addition to the size of the base
+
+_RESUME_TIMELINES_MAX: Final = 3
+_log: Final = Logger()
+
+
+@attrs.frozen(kw_only=True)
+class BackupSource:
+    """The live state of a member, from which backups are taken."""
+
+    node: Node
+    log: Log
+    applier: Applier
+    v3: V3
+    clock: IReactorTime
+    wall_time_ns: Callable[[], int]
+
+    async def current_point(self) -> Point:
+        """
+        Wait until the state has every acknowledged write and no partly applied entry.
+
+        The caller must capture what it needs before it awaits anything else.
+
+        :raises Unavailable: there is no quorum.
+        """
+        await self.node.read_index()
+        while self.node.driver.is_changing_state:
+            await deferLater(self.clock, 0.001)
+        # Whole milliseconds, so that a printed time can be used as a target.
+        time_ns = self.wall_time_ns() // 10**6 * 10**6
+        return Point(self.v3.revision, self.node.applied_index, time_ns)
+
+
+@attrs.define(eq=False)
+class _Cursor:
+    """
+    A timeline that this member appends to.
+
+    :ivar bytes_left: the size of the entries after which the timeline is replaced.
+    """
+
+    timeline: str
+    start: Point
+    tip: Link
+    links: int = 1
+    bytes_left: int = TIMELINE_LOG_BYTES_MAX
+    has_base: bool = False
+
+
+@attrs.define(kw_only=True, eq=False, slots=False)
+class Uploader:
+    """
+    Keeps an archive up to date, without ever delaying a write.
+
+    One task uploads the newly applied entries every second. Another resumes or starts
+    timelines and deletes expired ones. Each has its own thread, so a large base
+    snapshot does not delay the entries. While a base is being uploaded, entries go to
+    both the old timeline and the new one.
+
+    :ivar failures: the number of failed attempts.
+    :ivar last_success_ns: the time of the last point that this member has archived.
+    """
+
+    _source: BackupSource
+    _store: ObjectStore
+    _retention_seconds: float
+    _log_worker: Worker
+    _base_worker: Worker
+    _randbelow: Callable[[int], int]
+
+    def __attrs_post_init__(self) -> None:
+        self._node, self._clock = self._source.node, self._source.clock
+        self._timers = Timers(self._clock, partial(_log.failure, "backup has stopped"))
+        self._uploading = DeferredLock()
+        self._cursors: list[_Cursor] = []  # oldest first
+        self._term = 0  # in which this member leads, or 0
+        self._may_resume = False
+        self._synced_at = self._upload_at = self._manage_at = self._maintain_at = 0.0
+        self._is_failing = False
+        self.failures = self.last_success_ns = 0
+
+    def start(self) -> None:
+        """Start the periodic tasks."""
+        self._node.on_leader_changed(lambda _: self._check_leadership())
+        self._timers.every(UPLOAD_SECONDS, self._flush)
+        self._timers.every(UPLOAD_SECONDS / 4, partial(self._attempt, self._manage))
+
+    async def stop(self) -> None:
+        """Upload the last entries, waiting at most ``STOP_SECONDS``, and stop."""
+        self._timers.stop()
+        if self._term and not self._is_failing:
+            flushed: Deferred[None] = Deferred()
+            self._flush().chainDeferred(flushed)
+            await flushed.addTimeout(STOP_SECONDS, self._clock, lambda *_: None)
+        self._term, self._cursors = 0, []
+        self._log_worker.stop()
+        self._base_worker.stop()
+
+    @property
+    def lag_seconds(self) -> float:
+        """On the leader, the time since the archive was last known to be complete."""
+        return self._clock.seconds() - self._synced_at if self._term else 0.0
+
+    def _check_leadership(self) -> None:
+        term = self._node.term if self._node.is_leader else 0
+        if term != self._term:
+            self._term, self._may_resume = term, True
+            self._synced_at = self._clock.seconds()
+            self._set_cursors([])
+
+    def _set_cursors(self, cursors: list[_Cursor]) -> None:
+        self._cursors = cursors
+        indexes = [cursor.tip.point.log_index for cursor in cursors]
+        self._node.driver.archived_index = min(indexes, default=None)
+
+    def _flush(self) -> Deferred[None]:
+        return self._uploading.run(self._attempt, self._upload_entries)
+
+    def _attempt(self, task: Callable[[], Awaitable[None]]) -> Deferred[None]:
+        async def run() -> None:
+            try:
+                if self._term:
+                    await task()
+            except Unavailable:
+                pass  # There is no quorum, which is reported elsewhere.
+            except KvdError as error:
+                self.failures += 1
+                if self._term and not self._is_failing:
+                    _log.error("continuous backup failed: {error}", error=error)
+                self._is_failing = True
+
+        return Deferred.fromCoroutine(run())
+
+    async def _upload_entries(self) -> None:
+        if self._is_idle():
+            self._synced_at = self._clock.seconds()
+            return
+        if not self._cursors or self._clock.seconds() < self._upload_at:
+            return
+        point = await self._source.current_point()
+        now, log = self._clock.seconds(), self._source.log
+        kept = [it for it in self._cursors if it.tip.point.log_index >= log.offset]
+        if kept != self._cursors:
+            _log.warn("the backup fell too far behind; its timeline ends here")
+        self._set_cursors(kept)
+        # Take all entries now, since the log may be compacted during an upload.
+        batches = []
+        for cursor in kept:
+            after, last = cursor.tip.point.log_index, point.log_index
+            size = log.bytes_between(after, last)
+            batches.append((cursor, log.slice(after + 1, last), size))
+        if self._is_failing:
+            self._upload_at = now + RETRY_SECONDS
+        for cursor, entries, size in batches:
+            if cursor not in self._cursors:
+                continue
+            upload = partial(timelines.append_entries, self._store, cursor.timeline)
+            cursor.tip = await self._log_worker.call(
+                partial(upload, cursor.tip, entries, point)
+            )
+            cursor.links += 1
+            cursor.bytes_left -= size
+            if cursor.has_base:
+                self._succeeded(point, now)
+
+    def _is_idle(self) -> bool:
+        """Return whether the archive is complete and needs no heartbeat."""
+        if len(self._cursors) != 1 or not self._cursors[0].has_base:
+            return False
+        tip = self._cursors[0].tip.point
+        return (
+            tip.log_index == self._node.applied_index
+            and self._age_seconds(tip) < HEARTBEAT_SECONDS
+            and not self._is_failing
+        )
+
+    def _age_seconds(self, point: Point) -> float:
+        # A point from the future counts as old, because a clock has been set back.
+        return abs(self._source.wall_time_ns() - point.time_ns) / 1e9
+
+    def _succeeded(self, point: Point, at_seconds: float) -> None:
+        self._synced_at, self.last_success_ns = at_seconds, point.time_ns
+        if self._is_failing:
+            self._is_failing, self._upload_at = False, 0.0
+            _log.info("continuous backup has recovered")
+
+    async def _manage(self) -> None:
+        if self._clock.seconds() < self._manage_at:
+            return
+        try:
+            if self._may_resume:
+                await self._resume()
+            elif not self._cursors or self._is_full(self._cursors[0]):
+                await self._start_timeline()
+            elif self._clock.seconds() >= self._maintain_at:
+                self._maintain_at = self._clock.seconds() + MAINTENANCE_SECONDS
+                await self._maintain(self._cursors[0])
+        except ArchiveError:
+            self._manage_at = self._clock.seconds() + RETRY_SECONDS
+            raise
+
+    def _is_full(self, cursor: _Cursor) -> bool:
+        seconds_max = min(TIMELINE_SECONDS_MAX, self._retention_seconds / 2)
+        return (
+            cursor.links >= TIMELINE_LINKS_MAX
+            or cursor.bytes_left < 0
+            or self._age_seconds(cursor.start) >= seconds_max
+        )
+
+    async def _resume(self) -> None:
+        """Continue a recent timeline, if it provably holds this cluster's history."""
+        term, store, call = self._term, self._store, self._base_worker.call
+        await self._source.current_point()
+        names = await call(partial(timelines.timeline_names, store))
+        own = [name for name in names if f"-{self._node.cluster_id:x}-" in name]
+        for name in reversed(own[-_RESUME_TIMELINES_MAX:]):
+            timeline = await call(partial(timelines.read_timeline, store, name))
+            is_own = timeline.is_intact and await self._is_own_history(timeline)
+            if term != self._term:
+                return
+            if is_own:
+                _log.info("continuing backup timeline {name}", name=name)
+                tip, links = timeline.chain[-1], len(timeline.chain)
+                cursor = _Cursor(name, timeline.start, tip, links, has_base=True)
+                self._set_cursors([cursor])
+                break
+        self._may_resume = term != self._term
+
+    async def _is_own_history(self, timeline: timelines.Timeline) -> bool:
+        """
+        Compare the end of a timeline with the Raft log, back to its last request.
+
+        Equal cluster IDs, indexes and terms prove nothing, because a cluster that is
+        bootstrapped again repeats them. A request has a random ID and a timestamp.
+        """
+        read = partial(timelines.read_segment, self._store, timeline.name)
+        for parent, link in reversed(list(pairwise(timeline.chain))):
+            if parent.point.log_index == link.point.log_index:
+                continue
+            try:
+                entries = await self._base_worker.call(partial(read, link))
+            except KvdError:
+                return False
+            for entry in reversed(entries):
+                if not self._has_applied(entry):
+                    return False
+                if entry.kind is EntryKind.NORMAL:
+                    return True
+        return False
+
+    def _has_applied(self, entry: Entry) -> bool:
+        log, index = self._source.log, entry.index
+        is_in_log = log.offset < index <= self._node.applied_index
+        return is_in_log and log.slice(index, index) == (entry,)
+
+    async def _start_timeline(self) -> None:
+        term, point = self._term, await self._source.current_point()
+        if term != self._term:
+            return
+        now, nonce = self._clock.seconds(), self._randbelow(1 << 32)
+        base = BaseWriter(
+            self._store, point, cluster_id=self._node.cluster_id, nonce=nonce
+        )
+        cursor = _Cursor(base.timeline, point, base.link)
+        self._set_cursors([*self._cursors, cursor])
+        try:
+            await self._upload_base(base, self._source.applier.snapshot(), cursor)
+        finally:
+            # Bring the old timeline up to the new one, so that no time is left out.
+            if cursor.has_base and len(self._cursors) > 1:
+                await self._flush()
+            self._set_cursors([it for it in self._cursors if it.has_base][-1:])
+        if cursor.has_base:
+            _log.info("started backup timeline {name}", name=base.timeline)
+            self._succeeded(cursor.tip.point, max(now, self._synced_at))
+
+    async def _upload_base(
+        self, base: BaseWriter, chunks: Iterator[bytes], cursor: _Cursor
+    ) -> None:
+        """Encode one chunk per reactor iteration, unless the cursor is dropped."""
+        part, size = [], 0
+        for chunk in chunks:
+            part.append(chunk)
+            size += len(chunk)
+            if size >= OBJECT_BYTES:
+                await self._base_worker.call(partial(base.write, part))
+                part, size = [], 0
+            await deferLater(self._clock, 0)
+            if cursor not in self._cursors:
+                return
+        for step in (partial(base.write, part), base.finish):
+            if cursor not in self._cursors:
+                return
+            await self._base_worker.call(step)
+        cursor.has_base = True
+        cursor.bytes_left += base.size
+
+    async def _maintain(self, cursor: _Cursor) -> None:
+        """Check that the current timeline still exists, and delete expired ones."""
+        store, tip, call = self._store, cursor.tip, self._base_worker.call
+        timeline = await call(partial(timelines.read_timeline, store, cursor.timeline))
+        if cursor not in self._cursors:
+            return
+        if not timeline.chain or timeline.chain[-1].point < tip.point:
+            _log.error("backup timeline {name} has lost objects", name=timeline.name)
+            self._set_cursors([])
+            return
+        cutoff_ns = self._source.wall_time_ns() - int(self._retention_seconds * 1e9)
+        cluster_id = self._node.cluster_id
+        await call(partial(timelines.delete_expired, store, cluster_id, cutoff_ns))

@@ -1,0 +1,31 @@
+"""The finding about continuous backup in ``kvctl check`` and the web UI."""
+
+import pytest
+
+from kvd.frontend.checks.backup import check_backup
+from kvd.frontend.checks.findings import Level
+from kvd.frontend.checks.member import Member
+from kvd.frontend.checks.observations import Observation
+
+
+def observed(state, lag):
+    metrics = {("kvd_watches", ()): 0}
+    if lag is not None:
+        metrics["kvd_backup_lag_seconds", ()] = lag
+    return Observation(member=Member("1"), at_seconds=0, state=state, metrics=metrics)
+
+
+@pytest.mark.parametrize(
+    ("leader", "follower", "levels"),
+    [
+        (None, None, []),
+        (1, 0, [Level.OK]),
+        (11, 0, [Level.WARNING]),
+        (61, 0, [Level.PROBLEM]),
+        (1, None, [Level.OK, Level.WARNING]),
+        (None, 0, [Level.WARNING]),
+    ],
+)
+def test_backup_check_rates_lag_and_missing_configuration(leader, follower, levels):
+    members = [observed("leader", leader), observed("follower", follower)]
+    assert [finding.level for finding in check_backup(members)] == levels

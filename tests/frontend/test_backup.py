@@ -1,0 +1,64 @@
+"""Who may download a backup, and how many at a time."""
+
+import pytest
+
+from kvd.frontend import backup
+from kvd.testing import InMemoryMember
+
+
+@pytest.fixture
+def member():
+    with InMemoryMember() as member:
+        yield member
+
+
+def download(member, what="snapshot", user=None):
+    auth = user and tuple(user.split(":"))
+    response = member.result_of(
+        member.http.get(f"{member.url}/backup/{what}", auth=auth)
+    )
+    return response.code, member.result_of(response.content())
+
+
+def enable_v2_auth(member):
+    auth = member.client().auth
+    member.result_of(auth.create_user("root", "v2"))
+    member.result_of(auth.create_user("ann", "v2"))
+    member.result_of(auth.enable())
+
+
+def enable_v3_auth(member):
+    client = member.v3_client()
+    for method, message in (
+        ("user/add", {"name": "root", "password": "v3"}),
+        ("user/add", {"name": "ann", "password": "v3"}),
+        ("user/grant", {"user": "root", "role": "root"}),
+        ("enable", {}),
+    ):
+        member.result_of(client.call(f"auth/{method}", message))
+
+
+@pytest.mark.parametrize("what", ["snapshot", "checksum"])
+@pytest.mark.parametrize(
+    ("enable", "root"), [(enable_v2_auth, "root:v2"), (enable_v3_auth, "root:v3")]
+)
+def test_only_root_downloads_a_backup_if_either_api_has_auth(
+    member, what, enable, root
+):
+    assert download(member, what)[0] == 200
+    enable(member)
+    users = (None, "ann:v2", "ann:v3", "root:v2", "root:v3")
+    assert [user for user in users if download(member, what, user)[0] != 401] == [root]
+    assert download(member, what, root)[1].endswith(b"\nend\n")
+
+
+def test_finished_backup_streams_do_not_count_toward_the_limit(member, monkeypatch):
+    monkeypatch.setattr(backup, "STREAMS_MAX", 1)
+    assert [download(member)[0] for _ in range(3)] == [200] * 3
+    monkeypatch.setattr(backup, "STREAMS_MAX", 0)
+    assert download(member)[0] == 429
+
+
+def test_backup_stream_that_times_out_lacks_its_last_line(member, monkeypatch):
+    monkeypatch.setattr(backup, "SECONDS_MAX", -1)
+    assert not download(member)[1].endswith(b"end\n")

@@ -1,0 +1,175 @@
+"""A restore reaches exactly its target, or fails and names the last good point."""
+
+import re
+from datetime import datetime
+
+import pytest
+
+from kvd.client.v3 import prefix
+from kvd.replica.archive.replay import LATEST, Target, choose_timeline
+from kvd.replica.archive.stores import ArchiveError
+from kvd.replica.archive.timelines import (
+    BaseWriter,
+    Link,
+    Point,
+    Timeline,
+    append_entries,
+    delete_expired,
+    read_timelines,
+    timeline_names,
+)
+from tests.replica.archive.conftest import checksum
+
+SECOND = 10**9
+
+
+def test_restore_stops_just_before_a_mass_delete_in_the_same_segment(start, store):
+    live = start()
+    live.write(5)
+    revision = live.run(live.v3.put("last", "write"))
+    before, expected = live.now(), checksum(live.leader)
+    live.run(live.v3.delete(prefix("key")))
+    live.advance(1.2)
+    assert len(read_timelines(store)[0].chain) == 2
+    for target in (Target("time_ns", before), Target("revision", revision)):
+        assert checksum(store.recover(target)) == expected
+
+
+def test_member_with_a_fast_clock_does_not_end_a_restore_early(start, store):
+    live = start(3)
+    follower = next(it for it in live.cluster.members if not it.is_leader)
+    node = follower._host.parts.node
+    node._wall_time_ns = lambda: (
+        live.cluster.leader._host.clock.wall_time_ns() + 3600 * SECOND
+    )
+    live.run(live.cluster.v3_client(follower).put("from", "the future"))
+    live.advance(2)
+    target, expected = Target("time_ns", live.now()), checksum(live.leader)
+    live.write()
+    live.advance(1.2)
+    assert checksum(store.recover(target)) == expected
+
+
+def test_revision_that_an_import_skipped_cannot_be_restored(start, store):
+    live = start()
+    kv = {"key": b"k", "create_revision": 90, "mod_revision": 90, "version": 1}
+    live.run(live.v3.call("kvd/import", {"kvs": [kv]}))
+    live.advance(1.2)
+    assert checksum(store.recover()) == checksum(live.leader)
+    with pytest.raises(ArchiveError, match="never had revision 50"):
+        store.recover(Target("revision", 50))
+
+
+DAMAGE = {
+    "missing": lambda data: None,
+    "truncated": lambda data: data[:-2],
+    "flipped": lambda data: data[:-2] + bytes([data[-2] ^ 1]) + data[-1:],
+    "extended": lambda data: data + b"\0",
+}
+
+
+@pytest.mark.parametrize("damage", DAMAGE)
+def test_damage_to_any_object_is_reported_with_a_point_that_works(start, store, damage):
+    live = start()
+    states = [checksum(live.leader)]
+    for number in range(4):
+        live.write(1, str(number))
+        live.advance(1)
+        states.append(checksum(live.leader))
+    intact = dict(store.objects)
+    segments = sorted(key for key in intact if key[1].endswith(".log"))
+    assert len(segments) == 4
+    for key, data in intact.items():
+        if (damage, key) == ("missing", segments[-1]):
+            continue  # indistinguishable from an earlier end
+        store.objects = intact | {key: DAMAGE[damage](data)}
+        if damage == "missing":
+            del store.objects[key]
+        with pytest.raises(ArchiveError) as caught:
+            store.recover()
+        advice = re.search(r"restored from it is (\S+)", str(caught.value))
+        assert bool(advice) == (key in segments)
+        if advice:
+            time_ns = (
+                round(datetime.fromisoformat(advice[1]).timestamp() * 1000) * 10**6
+            )
+            state = store.recover(Target("time_ns", time_ns))
+            assert checksum(state) == states[segments.index(key)]
+
+
+def test_replay_that_diverges_from_the_recorded_revision_fails(start, store):
+    start()
+    (timeline,) = read_timelines(store)
+    wrong = timeline.end._replace(revision=9)
+    append_entries(store, timeline.name, timeline.chain[-1], (), wrong)
+    with pytest.raises(ArchiveError, match="does not lead to"):
+        store.recover()
+
+
+def timeline(cluster, times, revisions, *, has_base=True):
+    points = [Point(r, r, t * SECOND) for r, t in zip(revisions, times, strict=True)]
+    chain = tuple(Link(point, "", "") for point in points if has_base)
+    return Timeline(f"{times[0]}-{cluster}-0", chain, points[-1])
+
+
+PRODUCTION = timeline("a", (0, 100), (1, 50))
+RESTORED = timeline("b", (200, 300), (9000, 9050))
+
+
+@pytest.mark.parametrize(
+    ("other", "target", "is_chosen"),
+    [
+        (RESTORED, LATEST, True),
+        (RESTORED, Target("time_ns", 50 * SECOND), False),
+        (RESTORED, Target("revision", 20), False),
+        (timeline("a", (90, 100), (45, 50), has_base=False), LATEST, False),
+        (timeline("a", (90, 110), (45, 60), has_base=False), LATEST, True),
+        (timeline("a", (90, 110), (45, 60)), LATEST, True),
+    ],
+)
+def test_choice_among_successive_timelines(other, target, is_chosen):
+    chosen = choose_timeline([PRODUCTION, other], target)
+    assert chosen is (other if is_chosen else PRODUCTION)
+
+
+@pytest.mark.parametrize(
+    ("other", "target"),
+    [
+        (timeline("a", (200, 300), (1, 2)), LATEST),  # bootstrapped again
+        (timeline("a", (200, 300), (1, 80)), Target("revision", 20)),
+        (timeline("b", (200, 300), (1, 2)), LATEST),
+        (timeline("b", (40, 60), (9000, 9001)), LATEST),  # a test restore
+        (timeline("b", (40, 60), (9000, 9001)), Target("time_ns", 50 * SECOND)),
+    ],
+)
+def test_unrelated_histories_in_one_archive_are_never_chosen_silently(other, target):
+    with pytest.raises(ArchiveError, match="different histories"):
+        choose_timeline([PRODUCTION, other], target)
+
+
+def stored(store, start, end, *, cluster=1, has_base=True):
+    base = BaseWriter(store, Point(1, 1, start * SECOND), cluster_id=cluster, nonce=0)
+    base.write([b"snapshot"])
+    if has_base:
+        base.finish()
+    append_entries(store, base.timeline, base.link, (), Point(1, 1, end * SECOND))
+    return base.timeline
+
+
+@pytest.mark.parametrize(
+    ("old_end", "successor", "is_deleted"),
+    [
+        (20, {"start": 30, "end": 200}, True),
+        (150, {"start": 30, "end": 40}, False),
+        (20, {"start": 110, "end": 200}, False),
+        (20, {"start": 30, "end": 200, "has_base": False}, False),
+        (20, {"start": 30, "end": 200, "cluster": 2}, False),
+    ],
+)
+def test_expired_timeline_is_deleted_only_after_an_intact_successor(
+    store, old_end, successor, is_deleted
+):
+    foreign = stored(store, 1, 2, cluster=3)
+    old, new = stored(store, 10, old_end), stored(store, **successor)
+    delete_expired(store, 1, cutoff_ns=100 * SECOND)
+    assert timeline_names(store) == [foreign, *[old] * (not is_deleted), new]

@@ -1,0 +1,56 @@
+"""Archive URLs, the directory store, and the handling of S3 credentials."""
+
+import pytest
+
+from kvd.replica.archive.stores import ArchiveError, open_store, write_atomically
+from kvd.server.options.option import quote_for_log
+
+
+def check_store_contract(store):
+    assert store.directories() == store.names("a") == []
+    for directory, name in (("a", "1"), ("a", "2"), ("ab", "3")):
+        store.put(directory, name, name.encode())
+    assert sorted(store.directories()) == ["a", "ab"]
+    assert sorted(store.names("a")) == ["1", "2"]
+    assert store.get("a", "2") == b"2"
+    store.delete("a", [])
+    store.delete("a", ["1", "2", "missing"])
+    assert store.names("a") == []
+    assert store.names("ab") == ["3"]
+    with pytest.raises(ArchiveError):
+        store.get("a", "2")
+
+
+def test_directory_store_keeps_objects_private(tmp_path):
+    check_store_contract(open_store(f"file://{tmp_path}/new/archive"))
+    assert not any(path.stat().st_mode & 0o077 for path in tmp_path.rglob("*"))
+
+
+def test_interrupted_atomic_write_keeps_the_old_file(tmp_path):
+    def chunks():
+        yield b"new"
+        raise KeyboardInterrupt
+
+    (tmp_path / "file").write_bytes(b"old")
+    with pytest.raises(KeyboardInterrupt):
+        write_atomically(tmp_path / "file", chunks())
+    assert [path.read_bytes() for path in tmp_path.iterdir()] == [b"old"]
+
+
+@pytest.mark.parametrize(
+    "url", ["/path", "file://relative", "s3://", "gs://bucket", "s3://id:secret@bucket"]
+)
+def test_invalid_archive_url_is_rejected(url):
+    with pytest.raises(ArchiveError, match="expected s3://BUCKET/PREFIX"):
+        open_store(url)
+
+
+def test_credentials_in_an_s3_url_are_not_logged():
+    assert quote_for_log("s3://id:se/cret@bucket/a") == '"s3://...@bucket/a"'
+
+
+def test_malformed_credentials_file_is_not_quoted(tmp_path):
+    (tmp_path / "file").write_text("aws_secret_access_key = hunter2\n")
+    environ = {"AWS_SHARED_CREDENTIALS_FILE": str(tmp_path / "file")}
+    with pytest.raises(ArchiveError, match=r"not a valid AWS credentials file$"):
+        open_store("s3://bucket", environ).directories()

@@ -1,0 +1,243 @@
+"""The archive follows the cluster through failovers, outages and new timelines."""
+
+from random import Random
+
+import pytest
+
+from kvd.client.v3 import prefix
+from kvd.replica.archive import timelines, uploader
+from kvd.replica.archive.replay import Target, replay
+from kvd.replica.archive.stores import ArchiveError
+from kvd.replica.archive.timelines import read_timelines
+from kvd.replica.node import driver
+from kvd.store.mvcc.intervals import EVERYTHING
+from kvd.store.mvcc.messages import KeyValue
+from kvd.store.mvcc.ranges import record_batches
+from tests.replica.archive.conftest import checksum
+
+
+def test_archive_reproduces_both_apis_leases_users_expiry_and_membership(start, store):
+    live = start(3)
+    live.write(3)
+    live.run(live.v2.set("/short", "lived", ttl=1))
+    for lease, ttl in ((7, 2), (8, 600)):
+        live.run(live.v3.call("lease/grant", {"ID": lease, "TTL": ttl}))
+        live.run(live.v3.call("kv/put", {"key": b"%d" % lease, "lease": lease}))
+    live.run(live.v3.call("auth/user/add", {"name": "ann", "password": "p"}))
+    live.run(live.v2.auth.create_user("bob", "p"))
+    live.run(live.v3.compact(3))
+    live.advance(6)
+    member = {"peerURLs": ["http://10.9.9.9:2380"], "isLearner": True}
+    live.run(live.v3.call("cluster/member/add", member))
+    live.advance(1.2)
+    state = store.recover()
+    assert checksum(state) == checksum(live.leader)
+    assert (list(state.v3.leases), len(state.cluster.members())) == ([8], 4)
+
+
+def test_new_leader_continues_the_timeline_without_a_new_base(start, store):
+    live = start(3)
+    for _ in range(3):
+        live.write()
+        live.advance(1.2)
+        live.write(2)  # not uploaded by this leader
+        old = live.cluster.drop_leader()
+        live.advance(5)
+        assert checksum(store.recover()) == checksum(live.leader)
+        old.restart()
+    assert len(read_timelines(store)) == 1
+
+
+def test_late_upload_of_a_deposed_leader_is_harmless(start, store, latency):
+    live = start(3)
+    latency["kvd-backup-log"] = 0.5
+    live.write()
+    live.advance(2)
+    latency["kvd-backup-log"] = 20
+    live.write(2)
+    live.advance(1.2)
+    latency["kvd-backup-log"] = 0.01
+    live.cluster.leader.isolate()
+    live.advance(5)
+    live.run(live.cluster.v3_client(live.cluster.leader).put("after", "the failover"))
+    live.advance(20)
+    parents = [name.split("-")[3] for _, name in store.objects if name.endswith("log")]
+    assert len(set(parents)) < len(parents), "the chain must have a side branch"
+    assert checksum(store.recover()) == checksum(live.leader)
+
+
+def test_cluster_with_the_same_id_and_indexes_does_not_continue_a_timeline(
+    start, store
+):
+    first = start(seed=1)
+    first.write(2, "first")
+    first.advance(1.2)
+    store.fault = "down"
+    second = start(seed=2)
+    second.write(3, "second")
+    store.fault = ""
+    second.advance(7)
+    found = read_timelines(store)
+    assert found[0].cluster_id == found[1].cluster_id
+    assert {checksum(replay(store, it, Target())) for it in found} == {
+        checksum(first.leader),
+        checksum(second.leader),
+    }
+
+
+@pytest.mark.parametrize("fault", ["down", "timeout"])
+def test_short_outage_is_bridged_although_the_log_is_compacted(start, store, fault):
+    live = start(snapshot_count=5)
+    store.fault = fault
+    live.write(10)
+    live.advance(8)
+    backup = live.leader.uploader
+    assert backup.lag_seconds > 7
+    assert backup.failures > 1
+    store.fault = ""
+    live.advance(7)
+    assert backup.lag_seconds < 1.1
+    assert len(read_timelines(store)) == 1
+    assert checksum(store.recover()) == checksum(live.leader)
+
+
+def test_long_outage_frees_the_log_and_leaves_a_reported_gap(start, store, monkeypatch):
+    monkeypatch.setattr(driver, "UNARCHIVED_BYTES_MAX", 500)
+    live = start(snapshot_count=5)
+    store.fault = "down"
+    live.write(20)
+    live.advance(2)
+    during = live.now()
+    assert len(live.leader.raft.log.entries) < 10
+    store.fault = ""
+    live.advance(12)
+    assert checksum(store.recover()) == checksum(live.leader)
+    with pytest.raises(ArchiveError, match=r"does not cover.*last point before it"):
+        store.recover(Target("time_ns", during))
+
+
+def test_writes_are_archived_while_a_slow_base_is_uploaded(
+    start, store, latency, monkeypatch
+):
+    live = start()
+    monkeypatch.setattr(uploader, "TIMELINE_LINKS_MAX", 3)
+    latency["kvd-backup-base"] = 3
+    moments = []
+    for number in range(20):
+        live.write(1, str(number))
+        live.advance(1.1)
+        moments.append((live.now(), checksum(live.leader)))
+        assert checksum(store.recover()) == moments[-1][1]
+    assert len(read_timelines(store)) > 2
+    for time_ns, expected in moments[:-1]:
+        assert checksum(store.recover(Target("time_ns", time_ns))) == expected
+
+
+def test_large_uploads_are_split_and_count_only_when_complete(
+    start, store, monkeypatch
+):
+    monkeypatch.setattr(timelines, "OBJECT_BYTES", 100)
+    monkeypatch.setattr(uploader, "OBJECT_BYTES", 100)
+    live = start()
+    before = checksum(live.leader)
+    store.fault = "down"
+    live.write(5)
+    store.fault = ""
+    live.advance(1.2)
+    (timeline,) = read_timelines(store)
+    assert checksum(store.recover()) == checksum(live.leader)
+    store.delete(timeline.name, [timeline.chain[-1].name])
+    assert any(name.split("-")[1:2] == ["0"] for _, name in store.objects)
+    assert checksum(store.recover()) == before
+
+
+def test_base_is_not_captured_in_the_middle_of_an_entry(start, store, monkeypatch):
+    monkeypatch.setattr(driver.Driver, "is_changing_state", True)
+    live = start()
+    live.advance(1)
+    assert store.objects == {}
+    monkeypatch.setattr(driver.Driver, "is_changing_state", False)
+    live.advance(1)
+    assert checksum(store.recover()) == checksum(live.leader)
+
+
+def test_clean_shutdown_uploads_the_last_writes(start, store):
+    live = start()
+    live.write()
+    expected = checksum(live.leader)
+    live.cluster.leader.stop()
+    assert checksum(store.recover()) == expected
+
+
+def test_hung_archive_delays_neither_writes_nor_shutdown(start, latency):
+    live = start()
+    latency["kvd-backup-log"] = 1e6
+    for _ in range(3):
+        live.run(live.v3.put("key", "value"), seconds=0.1)
+        live.advance(2)
+    assert live.leader.uploader.lag_seconds > 5
+    live.cluster.leader.stop(seconds=3)
+
+
+def test_leader_starts_over_if_its_timeline_is_deleted(start, store, monkeypatch):
+    monkeypatch.setattr(uploader, "MAINTENANCE_SECONDS", 2)
+    live = start()
+    store.objects.clear()
+    live.write()
+    live.advance(4)
+    assert checksum(store.recover()) == checksum(live.leader)
+
+
+def test_retention_keeps_exactly_the_timelines_of_its_period(start, store, monkeypatch):
+    monkeypatch.setattr(uploader, "MAINTENANCE_SECONDS", 1)
+    monkeypatch.setattr(uploader, "HEARTBEAT_SECONDS", 1)
+    live = start(backup_retention=8_000)
+    moments = []
+    for number in range(30):
+        live.write(1, str(number))
+        moments.append((live.now() + 10**8, checksum(live.leader)))
+        live.advance(1)
+        time_ns, expected = moments[max(number - 6, 0)]
+        if number:
+            assert checksum(store.recover(Target("time_ns", time_ns))) == expected
+    assert len(read_timelines(store)) <= 4
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_random_faults_never_restore_a_state_that_the_cluster_did_not_have(
+    start, store, latency, monkeypatch, seed
+):
+    random = Random(seed)
+    monkeypatch.setattr(uploader, "TIMELINE_LINKS_MAX", 6)
+    live = start(3, seed=seed, snapshot_count=8, snapshot_catchup_entries=12)
+    history = {}
+    for step in range(20):
+        store.fault = random.choice([*[""] * 8, "down", "timeout"])
+        latency[random.choice(list(latency))] = random.choice([0.01, 0.01, 0.3, 1])
+        revision = live.run(live.v3.put(f"key{step % 5}", str(step)))
+        listing = live.run(live.v3.range(prefix("key")))
+        history[revision] = [(kv.key, kv.value) for kv in listing.kvs]
+        live.advance(random.random() * 2)
+        if random.random() < 0.2:
+            old = live.cluster.drop_leader()
+            live.advance(4)
+            old.restart()
+    store.fault = ""
+    latency.update(dict.fromkeys(latency, 0.01))
+    live.advance(15)
+    assert checksum(store.recover()) == checksum(live.leader)
+    restored, covered = {}, []
+    for revision, keys in history.items():
+        try:
+            restored[revision] = keys_of(store.recover(Target("revision", revision)))
+            covered.append(revision)
+        except ArchiveError as error:
+            restored[revision] = "does not cover" in str(error) and keys
+    assert restored == history
+    assert len(covered) > len(history) // 4
+
+
+def keys_of(state):
+    batches = record_batches(state.v3._store, state.v3.revision, EVERYTHING)
+    kvs = [KeyValue.FromString(record) for batch in batches for record in batch]
+    return [(kv.key, kv.value) for kv in kvs]
