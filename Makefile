@@ -32,7 +32,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help run compiled native quick test tools format lint types imports unit simulation conformance \
 	integration browser on-native fresh docs deb release picture tables proto news bench bench-check \
-	soak fuzz fuzz-planted spelling constraints clean
+	soak s3 fuzz fuzz-planted spelling constraints clean
 
 help: ## show this list of targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
@@ -138,7 +138,7 @@ unit: $(TESTS) ## run unit tests; the core packages need 100 % branch coverage
 	@$(PYTEST) -n $(WORKERS) -m slow $(COMPLETE:%=tests/%)
 	@$(PYTEST) -n $(WORKERS) $(COMPLETE:%=--ignore=tests/%) \
 		--ignore=tests/simulation --ignore=tests/conformance --ignore=tests/integration \
-		--ignore=tests/browser --ignore=tests/fresh
+		--ignore=tests/browser --ignore=tests/fresh --ignore=tests/s3
 
 simulation: $(TESTS) ## run whole clusters on a simulated clock, network and disk
 	@$(PYTEST) -n $(WORKERS) tests/simulation $(ELSEWHERE)
@@ -169,6 +169,10 @@ on-native: compiled ## test the native build; choose tests with ON_NATIVE="tests
 # the network.
 fresh: $(TESTS) ## follow the installation and recovery guides on a clean Debian 12 and 13
 	@$(PYTEST) -x tests/fresh
+
+# Not part of make test, because Debian has no S3 server. conda-forge has seaweedfs.
+s3: $(TESTS) ## test continuous backup against SeaweedFS; needs weed in PATH
+	@$(PYTEST) tests/s3
 
 docs: $(TESTS) ## build the manual in docs/_build/html
 	@$(PYTEST) -q tests/test_documents.py

@@ -38,6 +38,7 @@ def main(arguments: Sequence[str], streams: Streams | None = None) -> int:
     command = next(
         subcommand for subcommand in PROGRAM.subcommands if subcommand.name == "backup"
     )
+    command = command._replace(help="back up the data of a kvd member", subcommands=())
     return run_standalone(command, arguments, streams)
 
 

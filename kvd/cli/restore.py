@@ -1,4 +1,4 @@
-"""``kvd restore``: creates a data directory from an etcd v3 snapshot."""
+"""``kvd restore``: creates a data directory from a backup or an etcd v3 snapshot."""
 
 from __future__ import annotations
 
@@ -6,19 +6,23 @@ import fcntl
 import hashlib
 import mmap
 import os
+import re
 import secrets
 import shlex
 import sys
 from collections.abc import Sequence
+from datetime import UTC, datetime, timedelta
 from typing import Final
 
+from kvd.cli.kvctl.backup import recover
 from kvd.cli.kvctl.command import Context, parse_commands
 from kvd.cli.kvctl.errors import CommandError
 from kvd.cli.kvctl.program import run_standalone
 from kvd.cli.kvctl.streams import Streams
-from kvd.errors import StorageError
+from kvd.errors import KvdError, StorageError
 from kvd.raft.messages import Configuration, SnapshotMeta
 from kvd.replica.apply.applier import Applier
+from kvd.replica.archive.replay import LATEST, State, Target
 from kvd.replica.storage.backup import create_data_dir_from_snapshot
 from kvd.replica.storage.data_dir import Identity, StorageSettings
 from kvd.replica.storage.disk import RealDisk
@@ -38,7 +42,11 @@ from kvd.store.v2.machine import V2
 _CHUNK_BYTES: Final = 1 << 20
 _SECTOR_BYTES: Final = 512  # a database is whole sectors, plus an optional checksum
 _COMMAND: Final = """
-restore <snapshot>            create a data directory from an etcd v3 snapshot
+restore [snapshot]            create a data directory from a backup or an etcd snapshot
+    --from url                a backup-url, or a file or URL from kvctl backup save
+    --to-time time            restore the state at this time: 2026-12-26T14:02:59Z
+    --to-revision revision    restore the state at this v3 revision
+    --timeline name           use this timeline from kvctl backup list
     --data-dir directory      an empty or new directory that is not a mount point
     --bump-revision number    add this to the revision and compact earlier revisions
     --skip-hash-check         accept a snapshot whose checksum does not match
@@ -50,7 +58,9 @@ restore <snapshot>            create a data directory from an etcd v3 snapshot
     --initial-memory-map-size number    ignored
     --mark-compacted          accepted for etcdutl compatibility; always in effect
 
-    The data directory gets the v3 keys with their history, leases, users and roles.
+    With --from, the data directory gets all data, by default in its latest state.
+
+    From an etcd snapshot, it gets the v3 keys and history, leases, users and roles.
     The snapshot is a file from etcdctl snapshot save, or member/snap/db of an etcd
     that was shut down cleanly. (If etcd was killed, its last writes are only in its
     WAL.) Start the restored member with --force-new-cluster, then add the other
@@ -66,9 +76,11 @@ def main(arguments: Sequence[str], streams: Streams | None = None) -> int:
 
 
 def run(context: Context) -> None:
-    """Create a data directory from the snapshot file given as the argument."""
-    (file,) = context.arguments(
-        1, "kvd: expected exactly one snapshot file (see kvd restore --help)"
+    """Create a data directory from ``--from``, or from the given snapshot file."""
+    source, target = context.text("from"), _recovery_target(context)
+    files = context.arguments(
+        0 if source else 1,
+        "kvd: expected exactly one snapshot file, or --from (see kvd restore --help)",
     )
     data_dir, bump = context.text("data-dir"), context.number("bump-revision")
     if not data_dir:
@@ -87,9 +99,15 @@ def run(context: Context) -> None:
     _check_single_member(context.text("initial-cluster"))
     wal_dir = context.text("wal-dir") and os.path.abspath(context.text("wal-dir"))
     try:
-        v3 = _read_snapshot(file, bump, skip_checksum=context.is_set("skip-hash-check"))
-        _create_data_dir(StorageSettings(data_dir=data_dir, wal_dir=wal_dir), v3)
-    except StorageError as error:
+        if source:
+            state = recover(context, source, target, context.text("timeline"))
+        else:
+            skip_checksum = context.is_set("skip-hash-check")
+            state = _etcd_state(
+                _read_snapshot(files[0], bump, skip_checksum=skip_checksum)
+            )
+        _create_data_dir(StorageSettings(data_dir=data_dir, wal_dir=wal_dir), state)
+    except KvdError as error:
         raise CommandError(f"kvd: {error}") from None
     except OSError as error:
         raise CommandError(f"kvd: {error.filename}: {error.strerror}") from None
@@ -97,6 +115,7 @@ def run(context: Context) -> None:
         raise CommandError(
             "kvd: interrupted; the partial data directory was removed"
         ) from None
+    v3 = state.v3
     start = ["kvd", "--force-new-cluster", "--data-dir", data_dir]
     if wal_dir:
         start += "--wal-dir", wal_dir
@@ -109,6 +128,33 @@ def run(context: Context) -> None:
         f"{len(v3.accounts.users)} users\n"
         f"start it with: {shlex.join(start)}"
     )
+
+
+def _recovery_target(context: Context) -> Target:
+    """:raises CommandError: the flags for point-in-time recovery are invalid."""
+    text, revision = context.text("to-time"), context.text("to-revision")
+    if not context.text("from"):
+        if text or revision or context.text("timeline"):
+            raise CommandError("kvd: to-time, to-revision and timeline need --from")
+    elif context.number("bump-revision"):
+        raise CommandError("kvd: bump-revision: pass it with --force-new-cluster")
+    if text and revision:
+        raise CommandError("kvd: to-time: cannot be combined with to-revision")
+    if revision:
+        if not re.fullmatch(r"[0-9]{1,19}", revision):
+            raise CommandError("kvd: to-revision: expected a positive number")
+        return Target("revision", int(revision))
+    if not text:
+        return LATEST
+    try:
+        # A time without a zone raises TypeError. Guessing one could be hours off.
+        elapsed = datetime.fromisoformat(text) - datetime.fromtimestamp(0, UTC)
+    except (ValueError, TypeError):
+        raise CommandError(
+            "kvd: to-time: expected a time with its zone, such as 2026-12-26T14:02:59Z "
+            "or 2026-12-26T15:02:59+01:00"
+        ) from None
+    return Target("time_ns", elapsed // timedelta(microseconds=1) * 1000)
 
 
 def _check_single_member(initial_cluster: str) -> None:
@@ -128,27 +174,34 @@ def _check_single_member(initial_cluster: str) -> None:
         )
 
 
-def _create_data_dir(settings: StorageSettings, v3: V3) -> None:
+def _etcd_state(v3: V3) -> State:
+    """Return a state that contains only the given v3 store."""
+    auth = Auth()
+    applier = Applier([auth, V2(auth=auth), v3], _cluster_without_members())
+    applier.applied_index = 1
+    # Copying it also makes sure that a member will be able to read the data.
+    state = State()
+    state.load(applier.snapshot())
+    return state
+
+
+def _create_data_dir(settings: StorageSettings, state: State) -> None:
     """
-    Write a new data directory that contains the restored v3 store.
+    Write a new data directory that contains a restored state.
 
     :raises StorageError: if the directory is not empty.
     """
-    # Make sure that a member will be able to read the data.
-    section = v3.snapshot()
-    run_to_completion(
-        V3().prepare_restore(version=section.version, chunks=section.chunks)
-    )()
-    cluster = _cluster_without_members()
-    auth = Auth()
-    applier = Applier([auth, V2(auth=auth), v3], cluster)
-    applier.applied_index = 1
+    applier, members = state.applier, state.cluster.members()
+    configuration = Configuration(
+        voters=frozenset(it.member_id for it in members if not it.learner),
+        learners=frozenset(it.member_id for it in members if it.learner),
+    )
     # Use new random IDs. --force-new-cluster later makes this the only member.
     identity = Identity(1 + secrets.randbelow(1 << 63), 1 + secrets.randbelow(1 << 63))
     create_data_dir_from_snapshot(
         RealDisk(),
         settings,
-        meta=SnapshotMeta(1, 1, Configuration()),
+        meta=SnapshotMeta(applier.applied_index, 1, configuration),
         chunks=applier.snapshot(),
         identity=identity,
         random_bytes=secrets.token_bytes,

@@ -422,7 +422,7 @@ def test_kvd_command_dispatches_to_restore(monkeypatch, capsys):
     with pytest.raises(SystemExit) as ended:
         command.main()
     assert ended.value.code == 0
-    assert "kvd restore [flags] <snapshot>" in capsys.readouterr().out
+    assert "kvd restore [flags] [snapshot]" in capsys.readouterr().out
 
 
 def test_restore_module_runs_with_python_m():
@@ -431,7 +431,7 @@ def test_restore_module_runs_with_python_m():
         capture_output=True,
         check=True,
     )
-    assert b"kvd restore [flags] <snapshot>" in done.stdout
+    assert b"kvd restore [flags] [snapshot]" in done.stdout
 
 
 def test_restore_accepts_etcdutl_flags_for_a_single_member(shell):

@@ -37,6 +37,7 @@ FOLLOWED = (
     ("docs/clusters.rst", "Starting a new cluster"),
     ("docs/high-availability.rst", ""),
     ("docs/upgrades.rst", ""),
+    ("docs/disaster-recovery.rst", ""),
     ("docs/authentication.rst", ""),
     ("docs/tls.rst", ""),
     ("docs/kvctl.rst", ""),

@@ -155,7 +155,7 @@ def _run(argv: Sequence[str], environ: Mapping[str, str], streams: Streams) -> i
                 f"kvctl version: {__version__}\nAPI version: {values['api']}\n"
             )
             return 0
-        if not command.subcommands:
+        if not command.subcommands or (command.run and not words):
             break
         choice = (*command.subcommands, *(() if len(path) == 1 else (HELP,)))
         found = [

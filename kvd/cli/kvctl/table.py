@@ -44,13 +44,19 @@ _PERMISSION: Final = """\
     --write                   permission to write
     --readwrite, --rw         permission to read and write"""
 _COMMANDS: Final = f"""
-backup                        back up the data of a kvd member
+backup                        copy the data directory of a member, or save, list and verify backups
     --data-dir directory      the member's data directory; the member may be running
     --wal-dir directory       the member's WAL directory, if it is separate
     --backup-dir directory    where to write the backup; must be empty or not exist
     --backup-wal-dir directory  a separate directory for the backup's WAL
     --keep number             write a timestamped backup in --backup-dir and keep only this many of the newest
     --with-v3                 ignored, for compatibility with etcdctl; a backup always includes v2 and v3 keys
+backup save <file>|<url>      save all data over the network, to a file or an archive
+    The backup has the keys of both APIs, leases, users and roles. It needs the root role.
+    A URL is s3://BUCKET/PREFIX or file:///PATH. Restore it with kvd restore --from.
+backup list <url>             show the times and revisions that an archive can restore
+backup verify <url>           replay an archive, and compare its checksum with the cluster's
+    --offline                 only replay the archive; do not contact a cluster
 cluster-health                check the health of the members and of the cluster
     --forever, -f             check again every 10 seconds, until interrupted
 mk <key> <value>              create a key; fail if it exists
@@ -194,16 +200,17 @@ certificates [directory]      generate a CA and TLS certificates for members and
 """  # noqa: E501, S608 -- help text has one line per flag, and is not SQL
 
 
-def lazy_handler(module: str) -> CommandHandler:
+def lazy_handler(module: str, function: str = "run") -> CommandHandler:
     """
-    Return a handler that imports a module on demand and calls its ``run`` function.
+    Return a handler that imports a module on demand and calls one of its functions.
 
     :param module: a name relative to ``kvd.cli.kvctl``, or to ``kvd.cli`` if it starts
         with a dot.
     """
 
     def run(context: Context) -> int:
-        status: int = import_module(f".{module}", __package__).run(context)
+        handler = getattr(import_module(f".{module}", __package__), function)
+        status: int = handler(context)
         return status
 
     return run
@@ -218,6 +225,9 @@ PROGRAM: Final = Command(
             _COMMANDS,
             {
                 "backup": lazy_handler(".backup"),
+                "backup save": lazy_handler("backup", "save"),
+                "backup list": lazy_handler("backup", "list_timelines"),
+                "backup verify": lazy_handler("backup", "verify"),
                 "certificates": certificates.run,
                 **keys.HANDLERS,
                 **watch_commands.HANDLERS,

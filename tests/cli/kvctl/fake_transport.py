@@ -76,7 +76,7 @@ def _connect(context, _sync):
 def make_context(line: str, *responses, stdin: bytes = b"") -> Context:
     """Build the context for a command line whose flags follow the command name."""
     path, words = [PROGRAM], shlex.split(line)
-    while path[-1].subcommands:
+    while path[-1].subcommands and not words[0].startswith("-"):
         word = words.pop(0)
         path.extend(item for item in path[-1].subcommands if item.is_named(word))
     values = {flag.name: flag.default_value for flag in GLOBAL_FLAGS} | {"api": "2"}

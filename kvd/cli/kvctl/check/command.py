@@ -23,6 +23,7 @@ from kvd.cli.kvctl.member_survey import (
 )
 from kvd.cli.kvctl.tree import printable
 from kvd.frontend.checks import certificate_expiry, clocks, disk, host_names, quorum
+from kvd.frontend.checks.backup import check_backup
 from kvd.frontend.checks.findings import Finding, Level, problem
 
 if TYPE_CHECKING:
@@ -76,6 +77,7 @@ def _check_cluster(context: Context, jobs: JobPool) -> Iterator[Finding]:
     seen = survey.observe(found)
     yield from quorum.check_quorum(seen)
     yield from disk.check_members_disks(seen)
+    yield from check_backup(seen)
     yield from clocks.check_clocks(_date_samples(found, cluster, jobs))
     hosts = host_names.advertised_hosts(found.members)
     resolved = {host: jobs.submit(_resolve_host, host) for host in hosts}

@@ -1,0 +1,231 @@
+"""``kvctl backup save``, ``list`` and ``verify``, and recovery from their output."""
+
+from __future__ import annotations
+
+import json
+import secrets
+import time
+from base64 import b64decode
+from collections.abc import Iterator
+from contextlib import contextmanager
+from itertools import takewhile
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from kvd.cli.kvctl.command import Context, align_columns
+from kvd.cli.kvctl.errors import CommandError
+from kvd.cli.kvctl.progress import progress_bar
+from kvd.cli.kvctl.transport import Request
+from kvd.errors import KvdError
+from kvd.replica.apply.sections import SectionReader
+from kvd.replica.archive.replay import (
+    LATEST,
+    State,
+    Target,
+    choose_timeline,
+    replay,
+)
+from kvd.replica.archive.stores import (
+    ArchiveError,
+    ObjectStore,
+    open_store,
+    write_atomically,
+)
+from kvd.replica.archive.timelines import (
+    OBJECT_BYTES,
+    BaseWriter,
+    Point,
+    Timeline,
+    read_timelines,
+)
+from kvd.store.state_machine import run_to_completion
+
+CATCH_UP_SECONDS: Final = 15
+"""How long ``verify`` waits for the archive to reach the cluster's state."""
+
+
+class _Download(NamedTuple):
+    cluster_id: int
+    point: Point
+    chunks: Iterator[bytes]
+
+
+def _download(context: Context, what: str) -> _Download:
+    """Request ``/backup/WHAT``; see :mod:`kvd.frontend.backup`."""
+    request = Request("GET", f"/backup/{what}", long_poll=True, streamed=True)
+    response = context.connect(sync=False).send(request)
+    if response.status != 200:
+        advice = {401: "; pass --user", 404: "; this needs kvd 1.1 or later"}
+        reason = response.body.decode(errors="replace").strip()
+        raise CommandError(f"Error: {reason}{advice.get(response.status, '')}")
+    # The transport raises an error if the stream ends before its last line.
+    lines = takewhile(b"end\n".__ne__, response.lines)
+    header = json.loads(next(lines))
+    return _Download(
+        header["cluster_id"], Point(**header["point"]), map(b64decode, lines)
+    )
+
+
+@contextmanager
+def _reporting_errors() -> Iterator[None]:
+    try:
+        yield
+    except KvdError as error:
+        raise CommandError(f"Error: {error}") from None
+
+
+def save(context: Context) -> None:
+    """Save the cluster's complete state to a file or an archive."""
+    (where,) = context.arguments(1, "Error: expected one file name or URL")
+    with _reporting_errors(), progress_bar(context, "saving", None) as progress:
+        store = open_store(where) if "://" in where else None
+        cluster_id, point, received = _download(context, "snapshot")
+
+        def parts() -> Iterator[bytes]:
+            part, size = bytearray(), 0
+            for chunk in _verified(received):
+                part += chunk
+                size += len(chunk)
+                progress(size, None, f"saved {size >> 20} MiB")
+                if len(part) >= OBJECT_BYTES:
+                    yield bytes(part)
+                    part.clear()
+            yield bytes(part)
+
+        if store is None:
+            try:
+                write_atomically(Path(where), parts())
+            except OSError as error:
+                raise CommandError(f"Error: {where}: {error.strerror}") from None
+        else:
+            nonce = secrets.randbits(32)
+            base = BaseWriter(store, point, cluster_id=cluster_id, nonce=nonce)
+            for part in parts():
+                base.write([part])
+            base.finish()
+    context.print_lines(f"saved the state of {point} to {where}")
+
+
+def _verified(chunks: Iterator[bytes]) -> Iterator[bytes]:
+    """Pass a snapshot through, raising ``StorageError`` unless its CRCs match."""
+    read: list[bytes] = []
+
+    def recorded() -> Iterator[bytes]:
+        for chunk in chunks:
+            read.append(chunk)
+            yield chunk
+
+    for section in SectionReader(recorded()).sections():
+        for _ in section.chunks:
+            yield from read
+            read.clear()
+    yield from read
+
+
+def list_timelines(context: Context) -> None:
+    """Show the range that each timeline of an archive can restore."""
+    (url,) = context.arguments(1, "Error: expected the URL of one archive")
+    with _reporting_errors():
+        timelines = _read_timelines(open_store(url))
+    rows = [("TIMELINE", "FROM", "TO", "STATE")]
+    for timeline in timelines:
+        if timeline.chain:
+            state = "ok" if timeline.is_intact else "a later segment is missing"
+            end = timeline.chain[-1].point
+            rows.append((timeline.name, str(timeline.start), str(end), state))
+        else:
+            rows.append((timeline.name, "-", "-", "no base snapshot"))
+    context.print_lines(*align_columns(rows))
+
+
+def _read_timelines(store: ObjectStore, name: str = "") -> list[Timeline]:
+    """Read all timelines, or only the named one. There is at least one."""
+    found = [it for it in read_timelines(store) if name in {"", it.name}]
+    if not found:
+        raise ArchiveError(f"the archive has no timeline {name}".strip())
+    return found
+
+
+def verify(context: Context) -> int:
+    """Replay every timeline of an archive, and compare it with the cluster."""
+    (url,) = context.arguments(1, "Error: expected the URL of one archive")
+    with _reporting_errors():
+        store, status = open_store(url), 0
+        if not context.is_set("offline"):
+            try:
+                _compare_with_cluster(context, store)
+            except ArchiveError as error:
+                context.warn(f"Error: {error}")
+                status = 1
+        timelines = _read_timelines(store)
+        newest = max(timelines, key=lambda it: (it.end[:2], it.is_intact))
+        for timeline in timelines:
+            # A failover leaves such a timeline behind if it interrupts an upload.
+            if not timeline.chain and timeline is not newest:
+                context.print_lines(f"timeline {timeline.name} has no base snapshot")
+                continue
+            try:
+                _replay(context, store, timeline, LATEST)
+            except ArchiveError as error:
+                context.warn(f"Error: {error}")
+                status = 1
+            else:
+                context.print_lines(f"timeline {timeline.name} is intact")
+    return status
+
+
+def _compare_with_cluster(context: Context, store: ObjectStore) -> None:
+    cluster_id, point, chunks = _download(context, "checksum")
+    expected = b"".join(chunks)
+    for _ in range(CATCH_UP_SECONDS):
+        covering = [
+            it
+            for it in read_timelines(store)
+            if it.cluster_id == cluster_id
+            and it.chain
+            and it.start.log_index <= point.log_index <= it.end.log_index
+        ]
+        if covering:
+            break
+        time.sleep(1)
+    else:
+        raise ArchiveError(
+            f"the archive does not reach the state of cluster {cluster_id:x} at {point}"
+            "; check its backup-url, or pass --offline to skip the comparison"
+        )
+    timeline = max(covering, key=lambda it: it.end.time_ns)
+    state = _replay(context, store, timeline, Target("log_index", point.log_index))
+    if run_to_completion(state.applier.checksum()) != expected:
+        raise ArchiveError(f"{timeline.name} differs from the cluster at {point}")
+    context.print_lines(f"the archive matches the cluster at {point}: {expected.hex()}")
+
+
+def _replay(
+    context: Context, store: ObjectStore, timeline: Timeline, target: Target
+) -> State:
+    with progress_bar(context, timeline.name, len(timeline.chain)) as progress:
+        return replay(store, timeline, target, progress)
+
+
+def recover(context: Context, source: str, target: Target, timeline: str) -> State:
+    """
+    Load the state that ``kvd restore --from`` asks for.
+
+    :param source: the URL of an archive, or a file from ``kvctl backup save``.
+    :param timeline: the name of the timeline to use, or empty to choose one.
+    :raises KvdError: the state cannot be recovered.
+    :raises OSError: the file cannot be read.
+    """
+    if "://" in source:
+        store = open_store(source)
+        chosen = choose_timeline(_read_timelines(store, timeline), target)
+        state = _replay(context, store, chosen, target)
+        reached = chosen.end if target == LATEST else target
+        context.print_lines(f"restored timeline {chosen.name} to {reached}")
+        return state
+    if target != LATEST or timeline or Path(source).is_dir():
+        raise ArchiveError("from: expected s3://BUCKET/PREFIX or file:///ABSOLUTE/PATH")
+    state = State()
+    with open(source, "rb") as file:
+        state.load(iter(lambda: file.read(OBJECT_BYTES), b""))
+    return state

@@ -1,0 +1,113 @@
+"""``kvctl backup`` and ``kvd restore --from``, with an in-memory cluster."""
+
+import io
+from types import SimpleNamespace
+
+import pytest
+
+from kvd.cli import restore
+from kvd.cli.kvctl import backup, program
+from kvd.cli.kvctl.command import Context
+from kvd.cli.kvctl.streams import Streams
+from kvd.replica.archive.timelines import read_timelines
+from tests.replica.archive.conftest import checksum
+
+URL = "file:///archive"
+
+
+def capture(main):
+    out = io.StringIO()
+    return main(Streams(io.StringIO(), out, out)), out.getvalue()
+
+
+def kvctl(*words):
+    return capture(lambda streams: program.run(["backup", *words], {}, streams))
+
+
+@pytest.fixture
+def live(start, store, monkeypatch):
+    """A cluster for kvctl. Its ``edit`` function changes the lines of a response."""
+    live = start()
+    live.write(3)
+    live.advance(1.2)
+    live.edit = lambda lines: lines
+
+    def send(request):
+        url = live.cluster.endpoints[0] + request.target
+        body = live.run(live.run(live.cluster.http.get(url)).content())
+        lines = live.edit(body.splitlines(keepends=True))
+        return SimpleNamespace(status=200, lines=iter(lines))
+
+    monkeypatch.setattr(Context, "connect", lambda *_, **__: SimpleNamespace(send=send))
+    monkeypatch.setattr(backup, "open_store", lambda _: store)
+    monkeypatch.setattr(backup, "time", SimpleNamespace(sleep=live.advance))
+    return live
+
+
+def test_verify_waits_for_the_archive_to_catch_up(live):
+    live.write()
+    status, output = kvctl("verify", URL)
+    assert status == 0
+    assert checksum(live.leader).hex() in output
+
+
+def test_verify_fails_if_the_cluster_has_other_data(live):
+    live.leader.v2._store.index += 1
+    status, output = kvctl("verify", URL)
+    assert (status, "differs from the cluster" in output) == (1, True)
+
+
+def test_verify_fails_if_the_archive_lacks_recent_writes(live, store):
+    live.write()
+    store.put = lambda *_: None
+    status, output = kvctl("verify", URL)
+    assert (status, "does not reach" in output) == (1, True)
+    assert kvctl("verify", "--offline", URL)[0] == 0
+
+
+def test_list_and_verify_report_a_missing_segment(live, store):
+    live.write()
+    live.advance(1.2)
+    (timeline,) = read_timelines(store)
+    store.delete(timeline.name, [timeline.chain[1].name])
+    assert "a later segment is missing" in kvctl("list", URL)[1]
+    assert kvctl("verify", "--offline", URL)[0] == 1
+
+
+def test_save_to_an_archive_can_be_restored(live, store):
+    store.objects.clear()
+    assert kvctl("save", URL)[0] == 0
+    assert checksum(store.recover()) == checksum(live.leader)
+
+
+@pytest.mark.parametrize("dropped", [3, -2])
+def test_incomplete_download_is_not_saved(live, store, tmp_path, dropped):
+    store.objects.clear()
+    live.edit = lambda lines: lines[:dropped] + lines[dropped + 1 :]
+    assert kvctl("save", str(tmp_path / "file"))[0] == kvctl("save", URL)[0] == 1
+    assert (list(tmp_path.iterdir()), read_timelines(store)) == ([], [])
+
+
+@pytest.mark.parametrize(
+    ("words", "message"),
+    [
+        (f"--from {URL} --to-time 2026-12-26T14:03:00", "with its zone"),
+        (f"--from {URL} --to-time 14:03", "with its zone"),
+        (f"--from {URL} --to-time 2100-01-01T00:00Z", "the last point before it is"),
+        (f"--from {URL} --to-time 2001-01-01T00:00Z", "it starts later"),
+        (f"--from {URL} --to-revision 0", "does not cover revision 0"),
+        (f"--from {URL} --to-revision x", "expected a positive number"),
+        (f"--from {URL} --to-revision 2 --to-time x", "cannot be combined"),
+        (f"--from {URL} --timeline x", "has no timeline x"),
+        (f"--from {URL} --bump-revision 5", "with --force-new-cluster"),
+        (f"--from {URL} snapshot.db", "expected exactly one"),
+        ("snapshot.db --to-revision 2", "need --from"),
+        ("--from /", "file:///ABSOLUTE/PATH"),
+        (f"--from {__file__}", "snapshot"),
+    ],
+)
+def test_restore_explains_a_mistake_and_creates_nothing(live, tmp_path, words, message):
+    arguments = [*words.split(), "--data-dir", str(tmp_path / "data")]
+    status, output = capture(lambda streams: restore.main(arguments, streams))
+    assert (status, list(tmp_path.iterdir())) == (1, [])
+    assert message in output
