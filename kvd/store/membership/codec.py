@@ -8,7 +8,8 @@ These are rare, and JSON is easy to read when debugging. A member record::
 
 ``folder`` (the data directory ID) is present once it is known, and ``level`` (the
 feature level) if it is at least 2. ``"staysLearner": true`` marks a learner that is not
-promoted automatically.
+promoted automatically. A member that runs autopilot has ``clusterSize``, and
+``"stopping": true`` once it has announced a shutdown.
 
 A request is ``{"publish": record}`` (peer URLs are ignored), ``{"version": "3.4.0"}``
 or ``{"level": 2}``.
@@ -36,6 +37,10 @@ def record_as_json(record: MemberRecord) -> dict[str, object]:
         document["folder"] = f"{record.directory_id:x}"
     if record.stays_learner:
         document["staysLearner"] = True
+    if record.cluster_size:
+        document["clusterSize"] = record.cluster_size
+    if record.is_stopping:
+        document["stopping"] = True
     return document | level_as_json(record.feature_level)
 
 
@@ -70,6 +75,7 @@ def record_from_json(document: object) -> MemberRecord:
             isinstance(url, str) for url in [*peer_urls, *client_urls]
         ):
             folder_id = others.get("folder")
+            cluster_size = others.get("clusterSize")
             return MemberRecord(
                 int(member_id, 16),
                 name,
@@ -81,6 +87,8 @@ def record_from_json(document: object) -> MemberRecord:
                 else 0,
                 level_from_json(others.get("level")),
                 others.get("staysLearner") is True,
+                cluster_size=cluster_size if type(cluster_size) is int else 0,
+                is_stopping=others.get("stopping") is True,
             )
     raise RequestError(ErrorCode.RAFT_INTERNAL_ERROR, "cannot decode a member record")
 
@@ -157,12 +165,15 @@ def encode_publish(
     client_urls: tuple[str, ...],
     folder_id: int = 0,
     feature_level: int = FIRST,
+    *,
+    cluster_size: int = 0,
+    is_stopping: bool = False,
 ) -> bytes:
     """
     Encode a member's request to publish its own attributes.
 
     These are its name, client URLs, data directory ID and highest supported feature
-    level.
+    level, and the attributes that autopilot uses.
     """
     record = MemberRecord(
         member_id,
@@ -171,6 +182,8 @@ def encode_publish(
         tuple(client_urls),
         directory_id=folder_id,
         feature_level=feature_level,
+        cluster_size=cluster_size,
+        is_stopping=is_stopping,
     )
     return dump({"publish": record_as_json(record)})
 

@@ -9,7 +9,7 @@ level  features added
 3      learners that are not promoted automatically
 4      v3 users and roles
 5      key imports with revisions; lease owners; revision bumps after restore;
-       ``max-learners``
+       ``max-learners``; autopilot's member attributes and demotions
 =====  ======================================================================
 
 A cluster uses the highest level that all of its members support
@@ -34,6 +34,8 @@ LEASE_OWNERS: Final = 5
 REVISION_BUMP: Final = 5
 
 LEARNER_LIMIT: Final = 5
+
+AUTOPILOT: Final = 5
 
 NEWEST: Final = IMPORTS
 """The highest feature level that this release supports."""

@@ -10,7 +10,7 @@ import attrs
 from kvd.errors import RequestError, StorageError, UpgradeRequired
 from kvd.raft.messages import ChangeKind, ConfigChange
 from kvd.store.membership import codec
-from kvd.store.membership.feature_level import FIRST, NEWEST
+from kvd.store.membership.feature_level import AUTOPILOT, FIRST, NEWEST
 from kvd.store.membership.members import MemberRecord, RejectedChange, RejectionReason
 from kvd.store.state_machine import (
     InternalWrite,
@@ -97,6 +97,8 @@ class ClusterMachine(InternalWriterMachine):
         """
         Apply a membership change.
 
+        ``ADD_LEARNER`` without a member record demotes a voter.
+
         :returns: the updated record, the last record of a removed member, or the reason
             for rejecting the change.
         """
@@ -115,6 +117,9 @@ class ClusterMachine(InternalWriterMachine):
             promoted = attrs.evolve(old, learner=False, stays_learner=False)
             self._members[id_] = promoted
             return promoted
+        is_demotion = change.kind is ChangeKind.ADD_LEARNER and not change.context
+        if old is not None and is_demotion and self.feature_level >= AUTOPILOT:
+            return self._demote(old)
         try:
             record = codec.decode_record(change.context)
         except RequestError:
@@ -150,12 +155,22 @@ class ClusterMachine(InternalWriterMachine):
         self._writes.append(InternalWrite(action, key, json.dumps(attributes)))
         return record
 
+    def _is_last_voter(self, member_id: int) -> bool:
+        voters = {id_ for id_, other in self._members.items() if not other.learner}
+        return voters == {member_id}
+
+    def _demote(self, old: MemberRecord) -> MemberRecord | RejectedChange:
+        if self._is_last_voter(old.member_id):
+            return RejectedChange(RejectionReason.LAST_VOTER, old.member_id)
+        demoted = attrs.evolve(old, learner=True)
+        self._members[old.member_id] = demoted
+        return demoted
+
     def _remove(self, member_id: int) -> MemberRecord | RejectedChange:
         old = self._members.get(member_id)
         if old is None:
             return RejectedChange(RejectionReason.NOT_FOUND, member_id)
-        voters = {id_ for id_, other in self._members.items() if not other.learner}
-        if voters == {member_id}:
+        if self._is_last_voter(member_id):
             return RejectedChange(RejectionReason.LAST_VOTER, member_id)
         del self._members[member_id]
         self.removed |= {member_id}
@@ -204,6 +219,12 @@ class ClusterMachine(InternalWriterMachine):
             directory_id=published.directory_id,
             feature_level=published.feature_level,
         )
+        if self.feature_level >= AUTOPILOT:
+            record = attrs.evolve(
+                record,
+                cluster_size=published.cluster_size,
+                is_stopping=published.is_stopping,
+            )
         self._members[id_] = record
         attributes = {"name": record.name, "clientURLs": list(record.client_urls)}
         self._writes.append(

@@ -24,6 +24,8 @@ class MemberRecord:
     :ivar directory_id: the ID of its data directory, or 0 until it is published. See
         :class:`kvd.store.membership.directory_ids.DirectoryIds`.
     :ivar feature_level: the highest feature level that it supported at its last start.
+    :ivar cluster_size: its ``cluster-size`` option, or 0 if it does not run autopilot.
+    :ivar is_stopping: True if it has announced a shutdown, and has not started since.
     """
 
     member_id: int
@@ -34,6 +36,8 @@ class MemberRecord:
     directory_id: int = 0
     feature_level: int = FIRST
     stays_learner: bool = False
+    cluster_size: int = 0
+    is_stopping: bool = False
 
 
 class RejectionReason(Enum):

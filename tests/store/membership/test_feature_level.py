@@ -16,7 +16,7 @@ from kvd.store.membership.codec import (
     level_from_json,
 )
 from kvd.store.membership.machine import ClusterMachine
-from kvd.store.membership.members import MemberRecord
+from kvd.store.membership.members import MemberRecord, RejectionReason
 from kvd.store.state_machine import run_to_completion
 
 
@@ -140,3 +140,25 @@ def test_cluster_info_includes_the_feature_level():
     for level in (1, 4):
         facts = ClusterInfo(1, "3.4.0", (), 7, level)
         assert decode_cluster_info(encode_cluster_info(facts)) == facts
+
+
+@pytest.mark.parametrize(("level", "stored"), [(4, (0, False)), (5, (3, True))])
+def test_autopilot_attributes_are_stored_only_at_level_5(level, stored):
+    cluster = cluster_of(5)
+    raise_level(cluster, level)
+    body = encode_publish(1, "", ("http://c",), cluster_size=3, is_stopping=True)
+    cluster.apply(index=1, time_ns=0, body=body)
+    record = restored(content(cluster)).member(1)
+    assert (record.cluster_size, record.is_stopping) == stored
+
+
+def test_a_voter_can_be_demoted_only_at_level_5_and_unless_it_is_the_last():
+    def demote(member_id):
+        return cluster.change(ConfigChange(ChangeKind.ADD_LEARNER, member_id))
+
+    cluster = cluster_of(5, 5)
+    assert demote(2).reason is RejectionReason.UNDECODABLE
+    raise_level(cluster, 5)
+    assert demote(3).reason is RejectionReason.UNDECODABLE
+    assert demote(2).learner
+    assert demote(1).reason is RejectionReason.LAST_VOTER
