@@ -143,6 +143,10 @@ class CorruptionError(StorageError):
     """A file that the member requires is missing or corrupt."""
 
 
+class Quarantined(StorageError):
+    """The data directory is marked as unsafe to use."""
+
+
 class InsufficientDiskSpace(KvdError):
     """
     A snapshot does not fit on the disk. It is deleted, and the member keeps running.

@@ -10,6 +10,7 @@ The layout, lock and identity file of a member's data directory.
     <data-dir>/member/quarantine                    why the data must not be used
     <data-dir>/member/snap/<index>-<term>.snap      snapshots
     <data-dir>/member/wal/<sequence>-<index>.wal    WAL segments, unless wal-dir is set
+    <data-dir>/set-aside/<number>/                  a former ``member`` (autopilot)
 
 Files whose names end in ``.tmp`` are incomplete and are ignored.
 """
@@ -20,7 +21,7 @@ from zlib import crc32
 
 import attrs
 
-from kvd.errors import CorruptionError, StorageError, invariant
+from kvd.errors import CorruptionError, Quarantined, StorageError, invariant
 from kvd.replica.storage.directory_identity import (
     DIRECTORY_IDENTITY_BYTES_MAX,
     DirectoryIdentity,
@@ -215,7 +216,7 @@ class DataDir:
         path = self.quarantine_path
         if self._disk.exists(path):
             data = self._disk.read(path, 0, _IDENTITY_BYTES_MAX)
-            raise StorageError(
+            raise Quarantined(
                 f"{data.decode('utf-8', 'replace').strip()}; the other members have "
                 "all data, so move data-dir aside and replace this member",
                 path=path,

@@ -46,7 +46,8 @@ from kvd.replica.storage.tail import (
 
 WAL_SUFFIX = ".wal"
 # Other names allowed in the WAL directory, which may be the root of a file system.
-IGNORED_NAMES = frozenset({"lock", "lost+found"})
+SET_ASIDE: Final = "set-aside"
+IGNORED_NAMES = frozenset({"lock", "lost+found", SET_ASIDE})
 _WINDOW_BYTES = 1 << 20
 _SALT_SEARCH_BYTES: Final = 16 << 20
 # Limits false repairs. At this size, 1 in 8,192 corruptions looks like a flipped bit.

@@ -1,0 +1,78 @@
+"""Moves a member's unusable data out of the way, without deleting any of it."""
+
+from __future__ import annotations
+
+from itertools import count
+from typing import Final
+
+from kvd.errors import StorageError
+from kvd.replica.storage.data_dir import (
+    TEMPORARY,
+    DataDir,
+    StorageSettings,
+    storage_error_from,
+    take_lock,
+)
+from kvd.replica.storage.disk import Disk
+from kvd.replica.storage.segments import SET_ASIDE, WAL_SUFFIX
+
+COPIES_MAX: Final = 3
+"""The most copies to keep. A failing disk would otherwise fill up with them."""
+
+
+def set_aside_copies(disk: Disk, directory: str) -> list[str]:
+    """Return the names of the copies that were set aside in a directory."""
+    path = f"{directory}/{SET_ASIDE}"
+    return disk.list(path) if disk.exists(path) else []
+
+
+def set_aside(disk: Disk, settings: StorageSettings, why: str) -> str:
+    """
+    Move a member's data to ``set-aside/<number>``, and return that directory.
+
+    The files in a separate WAL directory move to its own ``set-aside/<number>``. After
+    a crash, the member's data is either gone or quarantined. This function blocks.
+
+    :raises StorageError: the disk failed, another process uses the data, or there are
+        already ``COPIES_MAX`` copies.
+    """
+    directories = [*filter(None, (settings.data_dir, settings.wal_dir))]
+    locks = []
+    try:
+        for directory in directories:
+            locks.append(take_lock(disk, directory))  # noqa: PERF401 -- may raise
+        if len(set_aside_copies(disk, settings.data_dir)) >= COPIES_MAX:
+            raise StorageError(
+                f"cannot set unusable data aside ({why}), because that has happened "
+                f"{COPIES_MAX} times already; check the disk, and move or delete the "
+                "earlier copies",
+                path=f"{settings.data_dir}/{SET_ASIDE}",
+            )
+        used = {name for path in directories for name in set_aside_copies(disk, path)}
+        number = next(name for name in map(str, count(1)) if name not in used)
+        return _move(disk, settings, number, why)
+    except OSError as error:
+        raise storage_error_from(error) from error
+    finally:
+        for lock in locks:
+            lock.release()
+
+
+def _move(disk: Disk, settings: StorageSettings, number: str, why: str) -> str:
+    data = DataDir(disk, settings)
+    # A WAL that has lost its last segments can look intact, so mark the data first.
+    data.quarantine(why)
+    if settings.wal_dir:
+        target = f"{settings.wal_dir}/{SET_ASIDE}/{number}"
+        disk.make_directory(target)
+        for name in disk.list(settings.wal_dir):
+            if name.endswith((WAL_SUFFIX, TEMPORARY)):
+                disk.rename(f"{settings.wal_dir}/{name}", f"{target}/{name}")
+        disk.sync_directory(target)
+        disk.sync_directory(settings.wal_dir)
+    parent = f"{settings.data_dir}/{SET_ASIDE}"
+    disk.make_directory(parent)
+    disk.rename(data.member_dir, f"{parent}/{number}")
+    disk.sync_directory(parent)
+    disk.sync_directory(settings.data_dir)
+    return f"{parent}/{number}"

@@ -1,0 +1,58 @@
+"""Setting data aside keeps every file, and never leaves usable leftovers."""
+
+from itertools import count
+from random import Random
+
+import pytest
+
+from kvd.errors import Quarantined, StorageError
+from kvd.replica.storage.data_dir import DataDir, Identity, StorageSettings
+from kvd.replica.storage.set_aside import COPIES_MAX, set_aside
+from kvd.testing.clock import SimulatedCrash
+from kvd.testing.disk import SimulatedDisk
+
+SETTINGS = StorageSettings(data_dir="/data", wal_dir="/wal")
+
+
+def add_member(disk):
+    data = DataDir(disk, SETTINGS)
+    data.open()
+    data.write_identity(Identity(1, 2))
+    data.release()
+    for name in ("1.wal", "2.wal"):
+        disk.create(f"/wal/{name}").sync()
+    disk.sync_directory("/wal")
+    return disk
+
+
+def test_data_is_quarantined_if_the_power_fails_while_it_is_set_aside():
+    for operations in count():
+        disk = add_member(SimulatedDisk(Random(operations)))
+        disk.crash_after = operations
+        try:
+            set_aside(disk, SETTINGS, "corrupt")
+            break
+        except SimulatedCrash:
+            disk.power_cut()
+        if disk.exists("/data/member") and not disk.exists("/wal/1.wal"):
+            with pytest.raises(Quarantined):
+                DataDir(disk, SETTINGS).open()
+    assert operations > 5
+    assert disk.list("/wal/set-aside/1") == ["1.wal", "2.wal"]
+    assert "identity" in disk.list("/data/set-aside/1")
+
+
+def test_data_is_not_set_aside_once_there_are_too_many_copies():
+    disk = SimulatedDisk(Random(0))
+    paths = [set_aside(add_member(disk), SETTINGS, "") for _ in range(COPIES_MAX)]
+    assert len(set(paths)) == COPIES_MAX
+    with pytest.raises(StorageError, match="check the disk"):
+        set_aside(add_member(disk), SETTINGS, "")
+    assert DataDir(disk, SETTINGS).open() == Identity(1, 2)
+
+
+def test_data_that_another_process_uses_is_not_set_aside():
+    disk = add_member(SimulatedDisk(Random(0)))
+    DataDir(disk, SETTINGS).open()
+    with pytest.raises(StorageError, match="in use"):
+        set_aside(disk, SETTINGS, "")
