@@ -467,6 +467,27 @@ reported-etcd-version: 3.5.33
 # default they join as learners and are promoted once they have caught up
 join-as-voter: false
 
+# let the cluster manage its own membership: members bootstrap, join, and
+# replace lost or corrupt data without operator action
+autopilot: false
+
+# number of voting members that autopilot maintains; 0 means the number of
+# members in initial-cluster
+cluster-size: 0
+
+# peer URLs at which autopilot looks for members, instead of initial-cluster
+# or discovery-srv; the host name of an http URL stands for all of its
+# addresses
+autopilot-peers: ""
+
+# file with a secret of at least 16 bytes that all members share; autopilot
+# requires it unless peers authenticate with certificates
+autopilot-secret-file: ""
+
+# how long a non-voting member may be unreachable before autopilot removes it,
+# in milliseconds; 0 disables the removal
+dead-member-timeout: 3600000
+
 # how long the event loop may be blocked, serving neither clients nor peers,
 # before the process exits, in milliseconds; 0 disables the timeout
 hang-timeout: 60000

@@ -217,6 +217,11 @@ class Config:
     # authentication for the member list and the status.
     reported_etcd_version: str = "3.5.33"
     join_as_voter: bool = False  # False: new members start as learners
+    autopilot: bool = False
+    cluster_size: int = 0  # voters, 0: the number of members in initial_cluster
+    autopilot_peers: tuple[str, ...] = ()
+    autopilot_secret_file: str = ""
+    dead_member_timeout: int = 3_600_000  # ms, 0: never remove dead members
     hang_timeout: int = 60_000  # ms the reactor may be blocked, 0: no limit
 
     @property
@@ -231,6 +236,11 @@ class Config:
         """All URLs on which to listen for clients, without duplicates."""
         urls = (*self.listen_client_urls, *self.listen_client_http_urls)
         return tuple(dict.fromkeys(urls))
+
+    @property
+    def intended_voters(self) -> int:
+        """The number of voters that autopilot maintains, or 0 if it is disabled."""
+        return (self.cluster_size or len(self.initial_cluster)) if self.autopilot else 0
 
     @property
     def watch_progress_seconds(self) -> float:

@@ -5,9 +5,9 @@ from __future__ import annotations
 import secrets
 import time
 from collections.abc import Callable, Sequence
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
-from twisted.internet.defer import CancelledError
+from twisted.internet.defer import CancelledError, Deferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
@@ -24,6 +24,7 @@ from kvd.errors import (
     CorruptionError,
     DataLost,
     EntriesLost,
+    Quarantined,
     StateDiverged,
     StorageError,
     UpgradeRequired,
@@ -46,6 +47,9 @@ from kvd.server.components import Components, Environment
 from kvd.server.discovery.failures import ClusterIsFull
 from kvd.server.options.schemes import unauthenticated_peer_urls
 from kvd.store.v2.expiry import EARLIEST_NS, SECOND_NS
+
+if TYPE_CHECKING:
+    from kvd.server.autopilot.autopilot import Autopilot
 
 _DRAIN_SECONDS: Final = 5.0  # How long shutdown waits for in-flight responses.
 _CORRUPTION_ADVICE: Final = (
@@ -102,6 +106,7 @@ class KvdService(PortService):
         self._opened: OpenedStorage | None = None
         self._audit_log: AuditLog | None = None
         self._components: Components | None = None
+        self._autopilot: Autopilot | None = None
         tls = self._tls
         # The client ports, the WAL and the peer ports share one scheduler, because
         # every write passes through all three.
@@ -150,34 +155,22 @@ class KvdService(PortService):
         ]
         if problems:
             raise ConfigError(problems)
-        worker = self._worker or ThreadWorker(self.reactor, self._after_reading)
-        settings = storage_settings(self.config)
-        started = self.reactor.seconds()
-        self._opened = await open_storage(
-            disk=self._disk,
-            worker=worker,
-            settings=settings,
-            random_bytes=secrets.token_bytes,
-            progress=self._log_progress,
-        )
-        seconds = self.reactor.seconds() - started
-        identity, log = await self._bootstrap.run(self._opened, read_seconds=seconds)
-        components = await self._create_components(
-            self._opened.persistence, identity, log
-        )
+        components = await self._create_components(*await self._recover_or_join())
         components.create_all()
         self._components = components
         self._log.info(
             "starting member {name} (ID {member_id:x}) of cluster {cluster_id:x}",
             name=self.config.name,
-            member_id=identity.member_id,
-            cluster_id=identity.cluster_id,
+            member_id=components.identity.member_id,
+            cluster_id=components.identity.cluster_id,
         )
         if capacity is not None:
             components.site.limit_connections(capacity.clients)
         if self._stopping:
             return
         components.threads.start()
+        if self._autopilot is not None:
+            self._autopilot.start(components)
         components.transport.start()
         self._peer_ports.accept(components.transport.factory)
         self._bootstrap.finish()
@@ -198,6 +191,48 @@ class KvdService(PortService):
         )
         ready.addErrback(
             lambda failure: self._on_fatal_error(failure.value or RuntimeError())
+        )
+
+    async def _recover_or_join(self) -> tuple[Storage, Identity, InitialLog]:
+        """Open the storage, and determine this member's identity and Raft log."""
+        if self.config.autopilot:
+            self._autopilot = self._create_autopilot()
+        autopilot = self._autopilot
+        started = self.reactor.seconds()
+        self._opened = opened = await (
+            autopilot.open_storage(self._open_storage)
+            if autopilot is not None
+            else self._open_storage()
+        )
+        seconds = self.reactor.seconds() - started
+        if autopilot is not None and autopilot.is_new(opened):
+            identity, log = await autopilot.bootstrap_or_join(opened)
+        else:
+            identity, log = await self._bootstrap.run(opened, read_seconds=seconds)
+        return opened.persistence, identity, log
+
+    def _create_autopilot(self) -> Autopilot:
+        from kvd.server.autopilot.autopilot import Autopilot  # noqa: PLC0415 -- lazy
+
+        return Autopilot(
+            config=self.config,
+            environment=self._environment(),
+            disk=self._disk,
+            create_worker=self._create_worker,
+            peer_ports=self._peer_ports,
+            on_waiting=self._process.waiting,
+        )
+
+    def _create_worker(self) -> Worker:
+        return self._worker or ThreadWorker(self.reactor, self._after_reading)
+
+    def _open_storage(self) -> Deferred[OpenedStorage]:
+        return open_storage(
+            disk=self._disk,
+            worker=self._create_worker(),
+            settings=storage_settings(self.config),
+            random_bytes=secrets.token_bytes,
+            progress=self._log_progress,
         )
 
     def _open_audit_log(self) -> Sequence[str]:
@@ -337,11 +372,14 @@ class KvdService(PortService):
             "{kind}: {error}; stopping this member{way_out}",
             kind=type(error).__name__,
             error=error,
-            way_out=_recovery_advice(error),
+            way_out=_recovery_advice(error, has_autopilot=self.config.autopilot),
         )
         self._end()
 
     def _on_removed(self, reason: str) -> None:
+        if self._autopilot is not None:
+            self._autopilot.on_removed()
+            return
         self._log.critical(
             "{reason}; stopping this member permanently. Move its data directory "
             "{data} aside before adding the member again, and keep it until you are "
@@ -362,6 +400,8 @@ class KvdService(PortService):
         """
         self._late_imports.stop()
         self._bootstrap.cancel()
+        if self._autopilot is not None:
+            await self._autopilot.stop(is_graceful=not self._failed)
         if self._starting is not None:
             await completion_of(self._starting)
         components = self._components
@@ -408,9 +448,11 @@ class KvdService(PortService):
             )
 
 
-def _recovery_advice(error: BaseException) -> str:
+def _recovery_advice(error: BaseException, *, has_autopilot: bool) -> str:
     """Return recovery advice to append to the log message for a fatal error."""
     match error:
+        case StateDiverged() | EntriesLost() | Quarantined() if has_autopilot:
+            return ". Restart it, and autopilot will replace its data"
         case StateDiverged():
             return (
                 ". No data is lost, because the other members have all of it. Move "

@@ -107,7 +107,11 @@ def handle_readyz(
     """
     status = member.node.status()
     differs = any(ALARMS.get(kind) == "CORRUPT" for _, kind in member.v3.alarms)
-    is_learner = member.node.member_id in status.raft.configuration.learners
+    # Autopilot keeps surplus members as learners, and they serve all requests.
+    is_learner = (
+        member.node.member_id in status.raft.configuration.learners
+        and not member.config.autopilot
+    )
     checks = {
         "leader": (not status.leader, _NO_LEADER),
         "published": (

@@ -33,6 +33,9 @@ class Incident(Enum):
     RECONNECTED = "back"  # the follower's lag in entries when it reconnected
     CAUGHT_UP = "caught-up"
     REMOVED = "removed"
+    ADDED = "added"  # this and the next two are recorded only with autopilot
+    PROMOTED = "promoted"
+    DEMOTED = "demoted"
 
 
 @attrs.frozen

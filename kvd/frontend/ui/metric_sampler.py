@@ -58,6 +58,7 @@ class MetricSampler:
         self._returning: set[int] = set()
         self._leaderless_seconds = 0
         self._members: frozenset[int] = frozenset()
+        self._voters: frozenset[int] = frozenset()
 
     def start(self) -> None:
         """Start sampling once a second, and subscribe to leader changes."""
@@ -107,7 +108,15 @@ class MetricSampler:
         if status.leader:
             for gone in self._members - others:
                 self._record_incident(Incident.REMOVED, about=gone)
-        self._members = others
+        if status.is_leader and self._members and self._member.config.autopilot:
+            for incident, member_ids in (
+                (Incident.ADDED, others - self._members),
+                (Incident.PROMOTED, configuration.voters - self._voters),
+                (Incident.DEMOTED, configuration.learners & self._voters),
+            ):
+                for member_id in member_ids:
+                    self._record_incident(incident, about=member_id)
+        self._members, self._voters = others, configuration.voters
         self.history.observe(
             self._member.now_ms,
             leader=status.leader,

@@ -141,6 +141,7 @@ class Housekeeping:
                 self._settings.client_urls,
                 self._settings.directory_id,
                 self._cluster.feature_level_max,
+                cluster_size=self._settings.cluster_size,
             )
             self._propose("cluster", body).addCallbacks(
                 lambda _: self._published(), self._publish_failed

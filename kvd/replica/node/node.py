@@ -186,7 +186,7 @@ class Node:
 
     def _make_periodic_tasks(self, context: NodeContext) -> None:
         """Create the components that do periodic background work."""
-        self._promotion = LearnerPromoter(context, self.reconfigure)
+        self.promotion = LearnerPromoter(context, self.reconfigure)
         self._housekeeping = Housekeeping(
             context,
             disk_space=self.disk_space,
@@ -774,4 +774,4 @@ class Node:
         self._membership.tick()
         self.comparison.tick()
         if self._settings.promote_learners:
-            self._promotion.tick()
+            self.promotion.tick()

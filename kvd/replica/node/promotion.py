@@ -13,6 +13,7 @@ from kvd.errors import ReconfigurationRejected, Unavailable
 from kvd.raft.messages import NOBODY, ChangeKind, ConfigChange
 from kvd.replica.node.context import NodeContext
 from kvd.replica.node.interfaces import AppliedResult
+from kvd.store.membership.members import MemberRecord
 
 _log: Final = Logger(__name__)
 
@@ -27,6 +28,9 @@ class LearnerPromoter:
 
     A rejected promotion is retried after an election timeout. The usual cause is
     another membership change in flight.
+
+    :ivar is_wanted: returns whether the cluster needs a learner as a voter. Autopilot
+        replaces the default, which wants all of them.
     """
 
     def __init__(
@@ -39,6 +43,7 @@ class LearnerPromoter:
         self._reconfigure = reconfigure
         self._clock = context.clock
         self._pause_seconds = context.settings.election_seconds
+        self.is_wanted: Callable[[MemberRecord], bool] = lambda _: True
         self._in_flight = False
         self._not_before = 0.0
         # The eligible learners, each with the commit index at which it became eligible.
@@ -57,6 +62,7 @@ class LearnerPromoter:
             if record.learner
             and not record.stays_learner
             and self._cluster.can_vote(record)
+            and self.is_wanted(record)
         }
         learner = self._raft.promotable(self._published)
         if learner == NOBODY:

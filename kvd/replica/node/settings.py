@@ -35,6 +35,8 @@ class NodeSettings:
     :ivar proposals_pending_max: the maximum number of requests awaiting a result.
     :ivar outbox_bytes_max: the size limit of the requests that are not yet proposed.
     :ivar promote_learners: whether the leader promotes learners that have caught up.
+    :ivar cluster_size: the intended number of voters that the member publishes, or 0
+        without autopilot.
     :ivar state_check_seconds: the interval between corruption checks; 0 disables them.
     :ivar disk_floor_bytes: the free disk space below which new data is rejected.
     """
@@ -57,6 +59,7 @@ class NodeSettings:
     outbox_bytes_max: int = 256 << 20
     request_bytes_max: int = 12 << 20
     promote_learners: bool = True
+    cluster_size: int = 0
     disk_floor_bytes: int = 64 << 20
     disk_check_seconds: float = 1.0
     expiry_seconds: float = 0.5

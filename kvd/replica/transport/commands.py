@@ -217,6 +217,17 @@ class Members(Rpc):
     ]
 
 
+class Survey(Rpc):
+    """
+    Requests a process's autopilot report. The sender uses this instead of Hello.
+
+    The bodies are encrypted and authenticated (``docs/design/autopilot.rst``).
+    """
+
+    arguments = [(b"newest", UInt64()), (b"oldest", UInt64()), (b"body", amp.String())]
+    response = [(b"body", amp.String())]
+
+
 class Batch(amp.Command):
     """A one-way command that carries a chunk of the stream of Raft messages."""
 

@@ -21,6 +21,7 @@ from kvd.replica.transport.commands import (
     AmpValues,
     Batch,
     ConnectionPurpose,
+    Declined,
     Hello,
     Members,
     Ping,
@@ -30,6 +31,7 @@ from kvd.replica.transport.commands import (
     SnapshotChunk,
     SnapshotEnd,
     SnapshotStart,
+    Survey,
     UInt64,
     Urgent,
     encode_initial_members,
@@ -94,6 +96,7 @@ class InboundConnection(MessageConnection):
            |
            +-- Members --> only further requests for the member list
            +-- HTTP GET --> one response (see http_queries)
+           +-- Survey --> one response
 
     Any protocol violation closes the connection.
 
@@ -104,7 +107,7 @@ class InboundConnection(MessageConnection):
     :ivar rejection_code: the code with which the Hello was rejected, or None.
     :ivar member_list: the encoded member list as of the peer's first request for it, or
         empty.
-    :ivar is_http_query: whether it was a valid HTTP request for the peer port.
+    :ivar is_single_query: whether it was a ``Survey`` or a valid HTTP request.
     """
 
     def __init__(
@@ -123,7 +126,7 @@ class InboundConnection(MessageConnection):
         self.directory_id = self.process_id = 0
         self.rejection_code: RejectionCode | None = None
         self.member_list = b""
-        self.is_http_query = False
+        self.is_single_query = False
         self._http_request = b""
 
     @property
@@ -166,14 +169,15 @@ class InboundConnection(MessageConnection):
             raise PeerError(NOT_FOR_CLIENTS)
         result = self._listener.http_response(self._http_request)
         if result is not None:
-            response, self.is_http_query = result
+            response, self.is_single_query = result
             self.transport.write(response)
             self.finish(NOT_FOR_CLIENTS)
 
     def command_received(self, name: bytes, box: amp.AmpBox) -> None:
         if not self.member_id:
             is_hello = name == Hello.commandName and not self.member_list
-            if amp.ASK not in box or not (is_hello or name == Members.commandName):
+            is_query = name in (Members.commandName, Survey.commandName)
+            if amp.ASK not in box or not (is_hello or is_query):
                 raise PeerError(
                     "expected a peer handshake (Hello), but received another command"
                 )
@@ -322,6 +326,14 @@ class InboundConnection(MessageConnection):
             "size": len(self.member_list),
             "piece": self.member_list[start : start + PAYLOAD_BYTES_MAX],
         }
+
+    @Survey.responder
+    def _survey_received(self, body: bytes, **_: int) -> AmpValues:
+        self.is_single_query = True
+        self.after_dispatch(partial(self.finish, "the request completed"))
+        if self._listener.handle_survey is None:
+            raise Declined("the peer does not run autopilot")
+        return {"body": self._listener.handle_survey(body)}
 
     # -- Raft messages and RPCs --------------------------------------------------------
 

@@ -79,6 +79,7 @@ class PeerListener:
     :param bootstrapped: called if this member knows no peers, and a dialer expects it
         to have a different data directory ID. With None, this is not checked.
     :param version: returns the body of ``/version``, or nothing if it is unknown.
+    :ivar handle_survey: serves ``Survey`` requests. With None, they are declined.
     """
 
     _log = Logger()
@@ -97,6 +98,7 @@ class PeerListener:
     _handle_rpc: Callable[[bytes, bytes], Deferred[bytes]] | None = None
     _bootstrapped: Callable[[str], None] | None = None
     _version: Callable[[], bytes] = bytes
+    handle_survey: Callable[[bytes], bytes] | None = None
 
     def __attrs_post_init__(self) -> None:
         self._running = False
@@ -385,7 +387,7 @@ class PeerListener:
         if not self._running or connection.purpose is ConnectionPurpose.BOOTSTRAP:
             return
         if was_awaiting_hello:
-            is_query = connection.member_list or connection.is_http_query
+            is_query = connection.member_list or connection.is_single_query
             if connection.bytes_received and not is_query:
                 self._log_rejection(connection, why)
             return

@@ -124,6 +124,10 @@ class AmpTransport:
         """
         self._events = events
 
+    def serve_surveys(self, handler: Callable[[bytes], bytes]) -> None:
+        """Set the function that serves autopilot's ``Survey`` requests."""
+        self._listener.handle_survey = handler
+
     def start(self) -> None:
         """Start connecting to peers and accepting their connections."""
         self._running = True

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from functools import partial
 from itertools import count
 from typing import Final, Protocol
@@ -36,6 +37,11 @@ class SrvTarget:
     host: str
     port: int
 
+    def url(self, scheme: str) -> str:
+        """Return the target's peer URL."""
+        host = f"[{self.host}]" if ":" in self.host else self.host
+        return f"{scheme}://{host}:{self.port}"
+
 
 class DnsLookup(Protocol):
     """Looks up DNS records."""
@@ -55,6 +61,24 @@ class DnsLookup(Protocol):
         :raises LookupFailed: the host has no address.
         :raises Unreachable: no name server responded.
         """
+
+
+async def peer_urls_in_dns(records: DnsLookup, domain: str, suffix: str) -> list[str]:
+    """
+    Return the peer URLs in a domain's SRV records, without resolving or retrying.
+
+    :param suffix: the ``discovery-srv-name`` option.
+    :raises DiscoveryFailed: there are no records, or more than ``TARGETS_MAX``.
+    :raises Unreachable: no name server responded.
+    """
+    urls = []
+    for scheme, service in _SERVICE_NAMES:
+        name = f"_{service}{f'-{suffix}' if suffix else ''}._tcp.{domain}"
+        with suppress(LookupFailed):
+            urls += [target.url(scheme) for target in await records.targets(name)]
+    if not 0 < len(urls) <= TARGETS_MAX:
+        raise DiscoveryFailed(f"the SRV records of {domain} list {len(urls)} members")
+    return urls
 
 
 @attrs.define(kw_only=True, eq=False)
@@ -168,8 +192,7 @@ class SrvDiscovery:
         not be up yet. Omitting it would bootstrap a different cluster than the peers
         do.
         """
-        host = f"[{target.host}]" if ":" in target.host else target.host
-        url = f"{scheme}://{host}:{target.port}"
+        url = target.url(scheme)
         try:
             addresses = await self._addresses(target.host)
         except LookupFailed as error:

@@ -27,6 +27,8 @@ _HEARTBEATS_MIN: Final = 5  # minimum heartbeats per election timeout, as in etc
 _NONE: Final[frozenset[str]] = frozenset()
 DISCOVERY_OPTIONS: Final = ("discovery", "discovery-srv", "discovery-endpoints")
 _BOOTSTRAP_OPTIONS: Final = ("initial-cluster", *DISCOVERY_OPTIONS)
+_AUTOPILOT_PEER_OPTIONS: Final = ("initial-cluster", "discovery-srv", "autopilot-peers")
+_AUTOPILOT_OPTIONS: Final = {"autopilot", "cluster-size", *_AUTOPILOT_PEER_OPTIONS}
 
 
 def cross_option_problems(
@@ -52,6 +54,8 @@ def cross_option_problems(
         )
     yield from _discovery_problems(config, given)
     yield from _pair_problems(given)
+    if not unreliable & _AUTOPILOT_OPTIONS:
+        yield from _autopilot_problems(config, given)
     yield from _timeout_problems(config, given, unreliable)
     yield from scheme_problems(config, given)
     if config.tls_min_version > (config.tls_max_version or "TLS1.3"):
@@ -99,6 +103,23 @@ def _pair_problems(given: Mapping[str, Setting]) -> Iterator[str]:
 
 def _is_set(given: Mapping[str, Setting], option: str) -> bool:
     return option in given and bool(given[option].text)
+
+
+def _autopilot_problems(config: Config, given: Mapping[str, Setting]) -> Iterator[str]:
+    if not config.autopilot:
+        if config.autopilot_peers:
+            yield format_problem(given, "autopilot-peers", "requires autopilot: true")
+        return
+    sources = [name for name in _AUTOPILOT_PEER_OPTIONS if _is_set(given, name)]
+    if len(sources) != 1 or config.discovery_service:
+        yield (
+            "autopilot: set exactly one of initial-cluster, discovery-srv and "
+            "autopilot-peers, so that this member can find its peers"
+        )
+    elif not config.intended_voters:
+        yield f"cluster-size: must be set when autopilot uses {sources[0]}"
+    if config.proxy != "off":
+        yield format_problem(given, "proxy", "a proxy cannot run autopilot")
 
 
 def _listen_conflict_problems(
@@ -177,6 +198,8 @@ def bootstrap_problems(
             "data directory or a backup, or omit force-new-cluster for a first start",
         )
         return
+    if config.autopilot or "autopilot" in unreliable:
+        return  # a member that initial-cluster does not list can still join
     if config.discovery_service and config.initial_cluster_state == "existing":
         yield format_problem(
             given,

@@ -14,6 +14,7 @@ from kvd.server.options.values import (
     Integer,
     Milliseconds,
     Text,
+    Urls,
     Version,
 )
 
@@ -285,6 +286,36 @@ KVD_OPTIONS: Final = (
         Boolean(),
         "make members added through this member voters immediately, as in etcd; by "
         "default they join as learners and are promoted once they have caught up",
+    ),
+    kvd_option(
+        "autopilot",
+        Boolean(),
+        "let the cluster manage its own membership: members bootstrap, join, and "
+        "replace lost or corrupt data without operator action",
+    ),
+    kvd_option(
+        "cluster-size",
+        Integer(0, 9),
+        "number of voting members that autopilot maintains; 0 means the number of "
+        "members in initial-cluster",
+    ),
+    kvd_option(
+        "autopilot-peers",
+        Urls(empty=True),
+        "peer URLs at which autopilot looks for members, instead of initial-cluster or "
+        "discovery-srv; the host name of an http URL stands for all of its addresses",
+    ),
+    kvd_option(
+        "autopilot-secret-file",
+        Text("FILE", path=True),
+        "file with a secret of at least 16 bytes that all members share; autopilot "
+        "requires it unless peers authenticate with certificates",
+    ),
+    kvd_option(
+        "dead-member-timeout",
+        in_milliseconds(0, 365 * 24 * _HOUR),
+        "how long a non-voting member may be unreachable before autopilot removes it, "
+        "in milliseconds; 0 disables the removal",
     ),
     kvd_option(
         "hang-timeout",

@@ -287,7 +287,8 @@ def _build_config(collector: _SettingsCollector) -> Config:
     urls: object = _DEFAULTS.initial_advertise_peer_urls
     if name != _DEFAULTS.name:  # as in etcd, setting only the name is valid
         urls = values.get("initial_advertise_peer_urls", urls)
-    discovered = any(values.get(BY_NAME[option].field) for option in DISCOVERY_OPTIONS)
+    sources = (*DISCOVERY_OPTIONS, "autopilot-peers")
+    discovered = any(values.get(BY_NAME[option].field) for option in sources)
     values.setdefault("initial_cluster", () if discovered else ((name, urls),))
     return Config(**values)  # type: ignore[arg-type]  # validated by each ValueType
 

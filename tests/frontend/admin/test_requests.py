@@ -201,6 +201,13 @@ def test_a_learner_is_not_ready(port):
     assert port.request("GET", "/readyz/non_learner").status == 503
 
 
+def test_a_standby_learner_is_ready_with_autopilot(make_port):
+    port = make_port(autopilot=True)
+    learners = Configuration(frozenset(), frozenset({port.member.member_id}))
+    port.member.raft = attrs.evolve(port.member.raft, configuration=learners)
+    assert port.request("GET", "/readyz/non_learner").status == 200
+
+
 @pytest.mark.parametrize(
     ("name", "value", "line"),
     [

@@ -28,6 +28,8 @@ class FakeSampledMember:
         self.disk_space = SimpleNamespace(free_bytes=9)
         self.snapshots = SimpleNamespace(newest=None, newest_bytes=14)
         self.learners = frozenset({3})
+        self.voters = frozenset({1, 2})
+        self.config = SimpleNamespace(autopilot=False)
         self.callbacks = []
         self.v2, self.v3 = self, SimpleNamespace(revision=0)
         self.sampler = MetricSampler(self, lambda: self.sync, self.lag)
@@ -62,7 +64,7 @@ class FakeSampledMember:
                 role=self.role,
                 term=7,
                 last_index=1000,
-                configuration=Configuration(frozenset({1, 2}), self.learners),
+                configuration=Configuration(self.voters, self.learners),
                 progress=progress,
             ),
         )
@@ -153,6 +155,14 @@ def test_member_removal_is_recorded_unless_it_is_replayed(sampled):
     sampled.leader, sampled.learners = 0, frozenset()  # log replay
     sampled.run()
     assert len(sampled.notes()) == 1
+
+
+def test_membership_changes_are_recorded_with_autopilot(sampled):
+    sampled.config.autopilot = True
+    sampled.run()
+    sampled.voters, sampled.learners = frozenset({1, 3}), frozenset({2, 4})
+    sampled.run(2)
+    assert sampled.notes() == [("added", 4, 0), ("promoted", 3, 0), ("demoted", 2, 0)]
 
 
 def test_each_snapshot_is_recorded_once(sampled):

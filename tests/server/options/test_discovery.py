@@ -202,7 +202,7 @@ discovery-config:
     assert not result.warnings
     assert config.discovery_service == "a:1,b:2 with token t"
     assert (config.discovery_cacert, config.discovery_password) == ("ca.pem", "secret")
-    assert "secret" not in repr(config)
+    assert "'secret'" not in repr(config)
 
 
 @pytest.mark.parametrize(

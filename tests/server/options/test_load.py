@@ -724,6 +724,7 @@ REQUIRED_SETTINGS = {
 OPTION_PAIRS = [
     {"discovery-endpoints": "a:1,https://b:2", "discovery-token": "t"},
     {"discovery-cert": "c", "discovery-key": "k"},
+    {"autopilot": "true", "autopilot-peers": "http://a:1", "cluster-size": "3"},
     {"peer-client-cert-file": "c", "peer-client-key-file": "k"},
 ]
 
@@ -771,6 +772,7 @@ def test_every_option_can_be_set_by_each_source(option):
         "discovery-endpoints": "a:1",
         "discovery-insecure-transport": "false",
         "log-format": "json",
+        "autopilot-peers": "http://kvd:2380",
         "discovery-srv": "example.com",
         "discovery-srv-name": "blue",
         "name-servers": "10.0.0.2,10.0.0.3:5353",

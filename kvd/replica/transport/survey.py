@@ -1,0 +1,114 @@
+"""Sends autopilot's ``Survey`` RPC, and serves it while a process is not a member."""
+
+# Twisted leaves amp and Failure without annotations:
+# mypy: allow-untyped-calls
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IAddress, IReactorTime
+from twisted.internet.protocol import Factory
+from twisted.protocols import amp
+from twisted.python.failure import Failure
+
+from kvd.errors import PeerError
+from kvd.replica.transport.box_connection import BoxConnection
+from kvd.replica.transport.commands import AmpValues, Survey
+from kvd.replica.transport.connector import Connect, dial
+from kvd.replica.transport.settings import (
+    OLDEST_VERSION,
+    PROTOCOL_VERSION,
+    PeerSettings,
+)
+
+_SETTINGS = PeerSettings()
+
+
+def send_survey(
+    connect: Connect, clock: IReactorTime, url: str, body: bytes
+) -> Deferred[bytes]:
+    """
+    Send one ``Survey`` request on a new connection, and fire with the response's body.
+
+    Fails with :class:`PeerError` if the peer declines it or does not respond in time.
+    """
+
+    def request(connection: _Connection) -> Deferred[bytes]:
+        response = connection.callRemote(
+            Survey, newest=PROTOCOL_VERSION, oldest=OLDEST_VERSION, body=body
+        )
+        result: Deferred[bytes] = Deferred(lambda _: connection.drop("canceled"))
+
+        def complete(outcome: bytes | Failure) -> None:
+            connection.drop("the request completed")
+            if not result.called:
+                result.callback(outcome)
+
+        response.addCallback(lambda values: values["body"]).addBoth(complete)
+        return result
+
+    return dial(
+        connect,
+        url,
+        new_connection=partial(_Connection, clock),
+        outcome=request,
+        clock=clock,
+        seconds=_SETTINGS.connect_seconds,
+    )
+
+
+class _Connection(BoxConnection):
+    """A connection that carries one ``Survey`` request, and nothing else."""
+
+    def __init__(self, clock: IReactorTime, port: SurveyPort | None = None) -> None:
+        super().__init__(clock=clock, settings=_SETTINGS)
+        self._port = port
+
+    def connectionMade(self) -> None:
+        self.start_ticks(_SETTINGS.hello_seconds, 0)
+
+    def command_received(self, name: bytes, box: amp.AmpBox) -> None:
+        if name != Survey.commandName:
+            raise PeerError("this process has not joined a cluster yet")
+        self.dispatch(box)
+
+    @Survey.responder
+    def _survey_received(self, body: bytes, **_: int) -> AmpValues:
+        if self._port is None:
+            raise PeerError("the peer sent a request instead of a response")
+        self.after_dispatch(partial(self.finish, "the request completed"))
+        return {"body": self._port.handler(body)}
+
+    def connection_closed(self, why: str) -> None:  # noqa: ARG002 -- required by the base class
+        if self._port is not None and self in self._port.connections:
+            self._port.connections.remove(self)
+
+
+class SurveyPort(Factory):
+    """
+    Serves the peer port of a process that has not joined a cluster yet.
+
+    :ivar handler: returns the response to a request, or raises ``Declined``.
+    :ivar connections: the open connections, oldest first.
+    """
+
+    noisy = False
+
+    def __init__(self, clock: IReactorTime, handler: Callable[[bytes], bytes]) -> None:
+        self._clock = clock
+        self.handler = handler
+        self.connections: list[_Connection] = []
+
+    def buildProtocol(self, addr: IAddress | None) -> _Connection:  # noqa: ARG002 -- Twisted's
+        if len(self.connections) >= _SETTINGS.pending_handshakes_max:
+            self.connections.pop(0).drop("too many connections")
+        self.connections.append(_Connection(self._clock, self))
+        return self.connections[-1]
+
+    def close(self) -> None:
+        """Close all open connections."""
+        for connection in tuple(self.connections):
+            connection.drop("this process no longer waits for a cluster")

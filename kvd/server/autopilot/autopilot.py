@@ -1,0 +1,261 @@
+"""Autopilot's entry points, from opening the storage to stopping the member."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Coroutine
+from functools import partial
+from typing import Any, Final, TypeVar
+
+import attrs
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.task import deferLater
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from kvd.config import Config
+from kvd.errors import CorruptionError, Quarantined
+from kvd.net.listeners.listeners import ListenerGroup
+from kvd.replica.storage.data_dir import Identity
+from kvd.replica.storage.disk import Disk
+from kvd.replica.storage.open import OpenedStorage
+from kvd.replica.storage.set_aside import set_aside, set_aside_copies
+from kvd.replica.storage.worker import Worker
+from kvd.replica.transport.survey import SurveyPort
+from kvd.server.autopilot.newcomer import Newcomer, describe_missing_leader
+from kvd.server.autopilot.pilot import Pilot
+from kvd.server.autopilot.survey import Report, Survey, Surveyor, find_peers, read_key
+from kvd.server.bootstrap.directories import storage_settings
+from kvd.server.bootstrap.identity import InitialLog
+from kvd.server.components import Components, Environment
+from kvd.store.membership.feature_level import NEWEST
+from kvd.store.membership.members import MemberRecord
+
+SURVEY_SECONDS: Final = 0.5
+"""The pause between two surveys."""
+
+LOG_INTERVAL_SECONDS: Final = 30.0
+"""The interval at which the same reason for waiting is logged again."""
+
+_QUORUM_ELECTIONS: Final = 3
+_MEMBER_IDS: Final = (1 << 64) - 1
+_T = TypeVar("_T")
+
+
+class Autopilot:
+    """
+    The autopilot of one process.
+
+    :param create_worker: returns a new storage worker.
+    :param on_waiting: called with a description of what the process is waiting for.
+    :raises ConfigError: peers cannot be authenticated with this configuration.
+    """
+
+    _log = Logger()
+
+    def __init__(
+        self,
+        *,
+        config: Config,
+        environment: Environment,
+        disk: Disk,
+        create_worker: Callable[[], Worker],
+        peer_ports: ListenerGroup,
+        on_waiting: Callable[[str], None],
+    ) -> None:
+        self._config = config
+        self._clock = environment.reactor
+        self._disk = disk
+        self._settings = storage_settings(config)
+        self._create_worker = create_worker
+        self._peer_ports = peer_ports
+        self._on_waiting = on_waiting
+        # A random ID is never one that has voted or acknowledged an entry (rule 3).
+        self._record = MemberRecord(
+            1 + environment.randbelow(_MEMBER_IDS),
+            config.name,
+            config.initial_advertise_peer_urls,
+            (),
+            feature_level=NEWEST,
+            cluster_size=config.intended_voters,
+        )
+        self._surveyor = Surveyor(
+            clock=environment.reactor,
+            connect=environment.connect,
+            key=read_key(config, disk),
+            requires_tls=not config.autopilot_secret_file,
+            find_peers=partial(find_peers, config, environment.reactor),
+            report=lambda _: Report(record=self._record, has_data=True),
+        )
+        self._port = SurveyPort(environment.reactor, self._surveyor.handle_request)
+        self._pilot: Pilot | None = None
+        self._tasks: list[Deferred[Any]] = []  # Any: they are only canceled
+        self._is_stopped = False
+        self._logged_at: dict[str, float] = {}
+
+    # -- Starting ----------------------------------------------------------------------
+
+    async def open_storage(
+        self, open_storage: Callable[[], Deferred[OpenedStorage]]
+    ) -> OpenedStorage:
+        """Open the storage, setting unusable data aside if that is safe (rule 6)."""
+        try:
+            return await _with_directory_id(await open_storage())
+        except (CorruptionError, Quarantined) as error:
+            if self._config.force_new_cluster:
+                raise
+            why = str(error)
+
+        await self._wait_for_quorum(why)
+        worker = self._create_worker()
+        moved = worker.call(partial(set_aside, self._disk, self._settings, why))
+        path = await moved.addBoth(
+            lambda result: worker.stop().addCallback(lambda _: result)
+        )
+        self._log.warn(
+            "autopilot: moved unusable data to {path} ({why}); this member will join "
+            "the cluster again under a new ID",
+            path=path,
+            why=why,
+        )
+        return await open_storage()
+
+    async def _wait_for_quorum(self, why: str) -> None:
+        """Wait until a leader has lasted longer than it could without a quorum."""
+        seconds = _QUORUM_ELECTIONS * self._config.election_timeout / 1000
+        leaderless_at = self._clock.seconds()
+
+        async def check(survey: Survey) -> Survey | str:
+            nonlocal leaderless_at
+            now = self._clock.seconds()
+            if not any(report.is_leader for report in survey.reports):
+                leaderless_at = now
+                missing = describe_missing_leader(survey)
+                return f"the data is unusable ({why}), and {missing}"
+            if now - leaderless_at < seconds:
+                return f"the data is unusable ({why}); checking for a quorum without it"
+            return survey
+
+        await self._survey_until(check)
+
+    def is_new(self, opened: OpenedStorage) -> bool:
+        """Return whether the process must bootstrap or join, rather than recover."""
+        has_log = opened.recovered.snapshot or opened.recovered.entries
+        return not has_log and not self._config.force_new_cluster
+
+    async def bootstrap_or_join(
+        self, opened: OpenedStorage
+    ) -> tuple[Identity, InitialLog]:
+        """Wait until this process is a member, and return its identity and log."""
+        storage, identity = opened.persistence, opened.recovered.identity
+        directory = await storage.directory_identity()
+        if identity is None and not directory.initial_members.directory_ids:
+            # No peer relies on the ID yet, and it may be part of a machine image.
+            directory = await storage.reset_directory_identity()
+        copies = await storage.run(
+            set_aside_copies, self._disk, self._settings.data_dir
+        )
+        newcomer = Newcomer(
+            config=self._config,
+            storage=storage,
+            report=Report(
+                record=attrs.evolve(self._record, directory_id=directory.directory_id),
+                cluster_id=0 if identity is None else identity.cluster_id,
+                has_data=identity is not None or bool(copies),
+                initial_members=directory.initial_members,
+            ),
+            identity=identity,
+            hard_state=opened.recovered.hard_state,
+        )
+        self._surveyor.report = lambda _: newcomer.report
+        return await self._survey_until(newcomer.step)
+
+    async def _survey_until(self, step: Callable[[Survey], Awaitable[_T | str]]) -> _T:
+        """Survey the peers until ``step`` returns a result, not a reason to wait."""
+
+        async def repeat() -> _T:
+            while isinstance(
+                result := await step(await self._surveyor.survey_all()), str
+            ):
+                self._on_waiting(f"autopilot: {result}")
+                self._log_waiting(result)
+                await deferLater(self._clock, SURVEY_SECONDS)
+            return result
+
+        if self._is_stopped:
+            raise CancelledError
+        self._peer_ports.accept(self._port)
+        return await self._start_task(repeat())
+
+    def _start_task(self, work: Coroutine[Any, Any, _T]) -> Deferred[_T]:
+        task = Deferred.fromCoroutine(work)
+        self._tasks.append(task)
+        return task
+
+    def _log_waiting(self, why: str) -> None:
+        now = self._clock.seconds()
+        self._logged_at = {
+            reason: time
+            for reason, time in self._logged_at.items()
+            if now - time < LOG_INTERVAL_SECONDS
+        }
+        if why not in self._logged_at:
+            self._logged_at[why] = now
+            self._log.warn("autopilot: waiting: {why}", why=why)
+
+    # -- Running -----------------------------------------------------------------------
+
+    def start(self, parts: Components) -> None:
+        """Start the periodic work of a member, before it accepts peer connections."""
+        self._pilot = pilot = Pilot(
+            parts=parts,
+            record=attrs.evolve(
+                self._record,
+                member_id=parts.identity.member_id,
+                directory_id=parts.directory.directory_id,
+            ),
+            surveyor=self._surveyor,
+            wait=self._log_waiting,
+        )
+        self._surveyor.report = pilot.report
+        parts.transport.serve_surveys(self._surveyor.handle_request)
+        parts.node.promotion.is_wanted = pilot.wants_voter
+
+        async def repeat(work: Callable[[], Awaitable[None]], seconds: float) -> None:
+            while True:
+                await deferLater(self._clock, seconds)
+                await work()
+
+        def on_failure(failure: Failure) -> None:
+            if not self._is_stopped:
+                parts.fatal(failure.value or RuntimeError())
+
+        for work, seconds in (
+            (pilot.survey, SURVEY_SECONDS),
+            (pilot.steer, parts.settings.tick_seconds),
+        ):
+            self._start_task(repeat(work, seconds)).addErrback(on_failure)
+
+    def on_removed(self) -> None:
+        """Handle the node's conclusion that it was removed from the cluster."""
+        if self._pilot is not None:
+            self._pilot.is_removed = True
+            self._log_waiting("a leader must confirm that this member was removed")
+
+    async def stop(self, *, is_graceful: bool) -> None:
+        """Stop all work. A graceful stop first offers this member's vote to others."""
+        if is_graceful and self._pilot is not None and not self._pilot.is_removed:
+            await self._pilot.hand_over_vote()
+        self._is_stopped = True
+        self._port.close()
+        for task in self._tasks:
+            task.cancel()
+
+
+async def _with_directory_id(opened: OpenedStorage) -> OpenedStorage:
+    """Check that the directory's ID is intact, and close the storage if it is not."""
+    try:
+        await opened.persistence.directory_identity()
+    except Exception:
+        await opened.persistence.close()
+        raise
+    return opened

@@ -1,0 +1,229 @@
+"""Decides whether a process without a Raft log bootstraps, joins or keeps waiting."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+import attrs
+from twisted.logger import Logger
+
+from kvd.config import Config
+from kvd.raft.messages import HardState
+from kvd.replica.storage.data_dir import Identity
+from kvd.replica.storage.persistence import Storage
+from kvd.server.autopilot.survey import Report, Survey
+from kvd.server.bootstrap.identity import InitialLog, bootstrap_log
+from kvd.store.membership.directory_ids import InitialMembers
+from kvd.store.membership.members import MemberRecord, cluster_id_of, member_id_of
+
+
+def describe_missing_leader(survey: Survey) -> str:
+    """Explain why a process cannot join, and what the operator can do about it."""
+    return (
+        f"no leader has responded ({'; '.join(survey.problems) or 'all peers have'}). "
+        "If the cluster has lost its quorum, start the missing members or follow "
+        "docs/recovery.rst, Majority failure"
+    )
+
+
+def _cluster_id(initial_members: InitialMembers) -> int:
+    """Derive a cluster ID that differs each time that a cluster is bootstrapped."""
+    ids = initial_members.directory_ids
+    return cluster_id_of([*ids, *ids.values()])
+
+
+@attrs.define(kw_only=True, eq=False)
+class Newcomer:
+    """
+    A process without a Raft log, which takes one step after each survey.
+
+    ::
+
+        empty --- all initial members are empty ---> bootstrap list stored
+          |                                            |            |
+          | a cluster exists <-------------------------+            | all have stored
+          v                                                         | it, or one has
+        applying --- the leader has added it ---> joined            v bootstrapped
+                                                               bootstrapped
+
+    :ivar report: what this process currently reports. A bootstrap list appears in it
+        only once it is on disk.
+    :param identity: the identity on disk, if an earlier start was interrupted.
+    :param hard_state: the term and vote on disk.
+    """
+
+    _log = Logger()
+
+    _config: Config
+    _storage: Storage
+    report: Report
+    _identity: Identity | None
+    _hard_state: HardState
+
+    async def step(self, survey: Survey) -> tuple[Identity, InitialLog] | str:
+        """
+        Act on a survey that was started after the previous step.
+
+        :returns: this member's identity and Raft log, or why it must keep waiting.
+        """
+        if self._identity is None and (agreed := self._agreed_list(survey)):
+            await self._store_list(agreed)
+            await self._initialize(Identity(self._initial_id, _cluster_id(agreed)))
+        if self._identity is not None:
+            return await self._start(self._identity, survey)
+        if any(report.has_data for report in survey.reports):  # rule 1
+            self.report = attrs.evolve(self.report, has_data=True)
+        if self.report.has_data or self._config.initial_cluster_state == "existing":
+            return await self._apply(survey)
+        return await self._propose_list(survey)
+
+    async def _store_list(self, initial_members: InitialMembers) -> None:
+        if initial_members != self.report.initial_members:
+            await self._storage.save_initial_members(initial_members)
+            self.report = attrs.evolve(self.report, initial_members=initial_members)
+
+    async def _initialize(self, identity: Identity) -> None:
+        await self._storage.initialize(identity)
+        self._identity = identity
+
+    # -- Joining -----------------------------------------------------------------------
+
+    async def _apply(self, survey: Survey) -> tuple[Identity, InitialLog] | str:
+        own = self.report.record
+        clusters = {report.cluster_id for report in survey.reports} - {0}
+        self.report = attrs.evolve(
+            self.report, applies_to=min(clusters) if len(clusters) == 1 else 0
+        )
+        if len(clusters) > 1:
+            return (
+                "the peers belong to different clusters: "
+                f"{', '.join(f'{cluster_id:x}' for cluster_id in sorted(clusters))} "
+                "(docs/recovery.rst, Split brain)"
+            )
+        for report in survey.reports:
+            if any(record.member_id == own.member_id for record in report.members):
+                await self._store_list(InitialMembers({}))
+                identity = Identity(own.member_id, report.cluster_id)
+                await self._initialize(identity)
+                return await self._start(identity, survey)
+        for report in survey.reports:
+            if report.is_leader:
+                return (
+                    f"the leader, {report.record.name}, has not added this member yet"
+                )
+        return describe_missing_leader(survey)
+
+    # -- Bootstrapping -----------------------------------------------------------------
+
+    def _id_of(self, record: MemberRecord) -> int:
+        """Return the member ID that a process has if it is an initial member."""
+        return member_id_of(record.peer_urls, self._config.initial_cluster_token)
+
+    @property
+    def _initial_id(self) -> int:
+        return self._id_of(self.report.record)
+
+    async def _propose_list(self, survey: Survey) -> str:
+        """Store the list of initial members, if all are present and have no data."""
+        config = self._config
+        if survey.problems:  # rule 1
+            return (
+                f"a new cluster needs all initial members: {'; '.join(survey.problems)}"
+            )
+        # Without a fixed list, each process that is found may be an initial member.
+        found = survey.configured if config.initial_cluster else survey.reports
+        records = [item.record for item in found if not item.record.stays_learner]
+        directory_ids = {self._id_of(record): record.directory_id for record in records}
+        names = {record.name for record in records}
+        expected = max(len(config.initial_cluster), config.intended_voters)
+        if not expected == len(records) == len(directory_ids) == len(names):  # rule 1
+            return (
+                f"a new cluster needs exactly {expected} members with distinct names "
+                f"and peer URLs, but found {', '.join(sorted(r.name for r in records))}"
+            )
+        if directory_ids.get(self._initial_id) != self.report.record.directory_id:
+            return "the initial members, which exclude this one, have not bootstrapped"
+        if not self._may_store(directory_ids):
+            return (
+                "this member has agreed to bootstrap a cluster with other members. "
+                "Start them, or delete the data directory if that cluster has never run"
+            )
+        level = min(record.feature_level for record in records)
+        await self._store_list(InitialMembers(directory_ids, level))
+        return "the initial members have not all agreed to bootstrap yet"
+
+    def _may_store(self, member_ids: Iterable[int]) -> bool:
+        """Return False if a list with other members is stored (rule 2)."""
+        stored = self.report.initial_members.directory_ids
+        return not stored or stored.keys() == set(member_ids)
+
+    def _agreed_list(self, survey: Survey) -> InitialMembers | None:
+        """Return the list with which this process may bootstrap, if any (rule 2)."""
+        own_id, stored = self._initial_id, self.report.initial_members
+        if own_id not in stored.directory_ids or self._has_run(survey.reports):
+            return None
+        for report in survey.reports:
+            listed = report.initial_members.directory_ids.get(own_id)
+            if report.cluster_id and listed == self.report.record.directory_id:
+                return report.initial_members
+        agreeing = {
+            self._id_of(report.record)
+            for report in survey.reports
+            if report.initial_members == stored and not report.has_data
+        }
+        return stored if agreeing == stored.directory_ids.keys() else None
+
+    def _has_run(self, reports: Sequence[Report]) -> bool:
+        """Return whether this initial member has run or has been removed."""
+        for report in reports:
+            own = [
+                item for item in report.members if item.member_id == self._initial_id
+            ]
+            if own[0].client_urls if own else report.is_leader:
+                return True
+        return False
+
+    async def _start(
+        self, identity: Identity, survey: Survey
+    ) -> tuple[Identity, InitialLog] | str:
+        """Write the first log entries of an initial member, or wait for a leader."""
+        self.report = attrs.evolve(
+            self.report, cluster_id=identity.cluster_id, has_data=True, applies_to=0
+        )
+        agreed = self.report.initial_members
+        urls = {
+            self._id_of(record): tuple(sorted(record.peer_urls))
+            for report in survey.reports
+            for record in (report.record, *report.members)
+        }
+        knows_all = agreed.directory_ids.keys() <= urls.keys()
+        # A member with a term has started without a log before, and may have voted.
+        if agreed.directory_ids and knows_all and not self._hard_state.term:
+            hard_state, entries = bootstrap_log(
+                [
+                    MemberRecord(
+                        member_id,
+                        "",
+                        urls[member_id],
+                        (),
+                        feature_level=agreed.feature_level,
+                        cluster_size=len(agreed.directory_ids),
+                    )
+                    for member_id in agreed.directory_ids
+                ]
+            )
+            await self._storage.save(hard_state, entries, None)
+            self._log.info("autopilot: bootstrapping a new cluster")
+            return identity, InitialLog(
+                hard_state=hard_state, snapshot=None, entries=entries
+            )
+        for report in survey.reports:
+            if report.is_leader and report.cluster_id == identity.cluster_id:
+                self._log.info("autopilot: joining the cluster")
+                return identity, InitialLog(
+                    hard_state=self._hard_state,
+                    snapshot=None,
+                    entries=(),
+                    remotes=report.members,
+                )
+        return describe_missing_leader(survey)

@@ -1,0 +1,217 @@
+"""Autopilot's periodic work in a running member."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Final
+
+import attrs
+from twisted.internet.task import deferLater
+from twisted.logger import Logger
+
+from kvd.errors import Quarantined, ReconfigurationRejected, Unavailable
+from kvd.server.autopilot.policy import ABSENT_ELECTIONS, Policy, describe, voters_min
+from kvd.server.autopilot.survey import Report, Survey, Surveyor
+from kvd.server.components import Components
+from kvd.store.membership.codec import encode_publish
+from kvd.store.membership.feature_level import AUTOPILOT
+from kvd.store.membership.members import MemberRecord
+
+HANDOVER_ELECTIONS: Final = 4
+"""The most election timeouts for which a stopping member waits to lose its vote."""
+
+
+@attrs.define(kw_only=True, eq=False)
+class Pilot:
+    """
+    Manages the membership as the leader, and notices this member's own removal.
+
+    :param record: this member's attributes, as configured.
+    :param wait: logs why autopilot cannot act.
+    :ivar is_removed: True once the node has concluded that it was removed.
+    """
+
+    _log = Logger()
+
+    _parts: Components
+    _record: MemberRecord
+    _surveyor: Surveyor
+    _wait: Callable[[str], None]
+    is_removed: bool = attrs.field(default=False, init=False)
+    _is_stopping: bool = attrs.field(default=False, init=False)
+    _applicants: Sequence[MemberRecord] = attrs.field(default=(), init=False)
+    # When each unresponsive member was first seen as such in _term, by ID.
+    _silent_since: dict[int, float] = attrs.field(factory=dict, init=False)
+    _term: int = attrs.field(default=0, init=False)
+    _leaderless_since: float | None = attrs.field(default=None, init=False)
+
+    def report(self, caller_id: int) -> Report:
+        """Return this member's report for the process with the given member ID."""
+        parts = self._parts
+        return Report(
+            record=self._record,
+            cluster_id=parts.identity.cluster_id,
+            has_data=True,
+            initial_members=parts.directory.initial_members,
+            members=tuple(
+                attrs.evolve(record, directory_id=0)
+                for record in parts.cluster.members()
+            ),
+            is_leader=self._is_leader and parts.raft.is_established,
+            has_removed_caller=caller_id in parts.cluster.removed,
+        )
+
+    @property
+    def _is_leader(self) -> bool:
+        """True if this member leads, and has applied all entries of earlier terms."""
+        node = self._parts.node
+        return node.is_leader and node.applied_term == node.term
+
+    # -- Surveys -----------------------------------------------------------------------
+
+    async def survey(self) -> None:
+        """
+        Look for applicants as the leader, or for a leader if there is none.
+
+        :raises Quarantined: this member was removed, and must restart to join again.
+        """
+        parts = self._parts
+        survey = (
+            await self._surveyor.survey_callers() if self._is_leader else Survey(())
+        )
+        self._applicants = [
+            report.record
+            for report in survey.reports
+            if report.applies_to == parts.identity.cluster_id
+        ]
+        now = parts.environment.reactor.seconds()
+        if parts.node.leader_id and not self.is_removed:
+            self._leaderless_since = None
+        elif self._leaderless_since is None:
+            self._leaderless_since = now
+        elif now - self._leaderless_since > parts.settings.election_seconds:
+            await self._look_for_leader(now - self._leaderless_since)
+
+    async def _look_for_leader(self, leaderless_seconds: float) -> None:
+        parts = self._parts
+        # After force-new-cluster, a leader may have removed members that still have a
+        # quorum of their own, so allow them time for an election.
+        patience = ABSENT_ELECTIONS * parts.settings.election_seconds
+        for report in (await self._surveyor.survey_all()).reports:
+            is_leaderless = leaderless_seconds > patience and not parts.node.leader_id
+            if not report.is_leader:
+                continue
+            if report.cluster_id != parts.identity.cluster_id:
+                self._wait(
+                    f"this member's data belongs to cluster "
+                    f"{parts.identity.cluster_id:x}, but {report.record.name} leads "
+                    f"cluster {report.cluster_id:x} (docs/recovery.rst, Split brain)"
+                )
+            elif report.has_removed_caller and (self.is_removed or is_leaderless):
+                why = "this member was removed from the cluster"  # rule 6
+                await parts.storage.quarantine(why)
+                raise Quarantined(why)
+
+    # -- Membership changes ------------------------------------------------------------
+
+    def _policy(self) -> Policy | None:
+        """Return the policy for the current state, or None unless this member leads."""
+        parts = self._parts
+        own = parts.cluster.member(self._record.member_id)
+        if not self._is_leader or own is None or own.learner or not own.cluster_size:
+            return None
+        now = parts.environment.reactor.seconds()
+        # Silence counts only while this member leads, and so expects responses.
+        before = self._silent_since if self._term == parts.node.term else {}
+        self._term = parts.node.term
+        self._silent_since = {
+            peer.member_id: before.get(peer.member_id, now)
+            for peer in parts.raft.status().progress
+            if not peer.recently_active and peer.member_id != own.member_id
+        }
+        return Policy(
+            members=parts.cluster.members(),
+            silent_seconds={id_: now - at for id_, at in self._silent_since.items()},
+            election_seconds=parts.settings.election_seconds,
+            dead_seconds=parts.config.dead_member_timeout / 1000,
+        )
+
+    def wants_voter(self, learner: MemberRecord) -> bool:
+        """Return whether the node should promote a learner that has caught up."""
+        if self._parts.cluster.feature_level < AUTOPILOT:
+            return True
+        policy = self._policy()
+        return policy is not None and policy.wants_voter(learner)
+
+    async def steer(self) -> None:
+        """Publish this member's attributes, and make at most one membership change."""
+        # A change that fails is decided again from the state at that time.
+        with suppress(Unavailable, ReconfigurationRejected):
+            await self._publish()
+            await self._change_membership()
+
+    async def _publish(self) -> None:
+        node, cluster, record = self._parts.node, self._parts.cluster, self._record
+        own = cluster.member(record.member_id)
+        if own is None or not node.leader_id:
+            return
+        if cluster.feature_level < AUTOPILOT:
+            self._wait(f"some members do not support feature level {AUTOPILOT}")
+        elif not own.cluster_size or own.is_stopping != self._is_stopping:
+            request = encode_publish(
+                record.member_id,
+                record.name,
+                self._parts.settings.client_urls,
+                record.directory_id,
+                record.feature_level,
+                cluster_size=record.cluster_size,
+                is_stopping=self._is_stopping,
+            )
+            await node.propose("cluster", request)
+
+    async def _change_membership(self) -> None:
+        cluster, policy = self._parts.cluster, self._policy()
+        if policy is None:
+            return
+        applicants = []
+        for record in self._applicants:
+            if record.feature_level < cluster.feature_level:
+                self._wait(f"{describe(record)} needs a newer kvd to join")
+            elif not (
+                cluster.member(record.member_id) or record.member_id in cluster.removed
+            ):
+                applicants.append(record)
+        for decision in policy.decisions(applicants):
+            if decision.change is not None:
+                await self._parts.node.reconfigure(decision.change)
+                self._log.info("autopilot: {reason}", reason=decision.reason)
+                return
+            self._wait(decision.reason)
+
+    async def hand_over_vote(self) -> None:
+        """Before a shutdown, let the leader demote this voter if it can be spared."""
+        parts = self._parts
+        clock, settings = parts.environment.reactor, parts.settings
+        deadline = clock.seconds() + HANDOVER_ELECTIONS * settings.election_seconds
+        # The old vote is needed until a majority has stored the demotion's commit.
+        while clock.seconds() < deadline and (
+            self._can_be_spared()
+            or (self._is_stopping and not parts.raft.is_established)
+        ):
+            self._is_stopping = True
+            await deferLater(clock, settings.tick_seconds)
+
+    def _can_be_spared(self) -> bool:
+        members = self._parts.cluster.members()
+        voters = {record.member_id for record in members if not record.learner}
+        has_standby = any(
+            record.learner and not record.stays_learner and not record.is_stopping
+            for record in members
+        )
+        size = max((record.cluster_size for record in members), default=0)
+        return (
+            size > 0
+            and self._record.member_id in voters
+            and (has_standby or len(voters) > voters_min(size))
+        )

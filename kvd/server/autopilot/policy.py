@@ -1,0 +1,150 @@
+"""The leader's choice of the next membership change. This module does no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Final
+
+import attrs
+
+from kvd.raft.messages import ChangeKind, ConfigChange
+from kvd.raft.quorum import majority
+from kvd.store.membership.codec import encode_record
+from kvd.store.membership.members import MemberRecord
+
+REPLACE_ELECTIONS: Final = 2
+"""Election timeouts of silence after which a new process may replace a member."""
+
+ABSENT_ELECTIONS: Final = 10
+"""Election timeouts of silence after which a voter may lose its vote."""
+
+VOTERS_MIN: Final = 3
+"""Absent voters keep their votes if fewer voters than this would remain."""
+
+
+@attrs.frozen
+class Decision:
+    """A membership change and the reason for it, or only a reason for waiting."""
+
+    reason: str
+    change: ConfigChange | None = None
+
+
+def describe(record: MemberRecord) -> str:
+    """Name a member for the server log."""
+    return f"{record.name or record.peer_urls[0]} ({record.member_id:x})"
+
+
+def voters_min(cluster_size: int) -> int:
+    """Return the number of voters down to which absent ones are demoted."""
+    return min(cluster_size, VOTERS_MIN)
+
+
+@attrs.frozen(kw_only=True)
+class Policy:
+    """
+    Decides on membership changes, given the leader's view of the cluster.
+
+    Only members that have published a ``cluster_size`` run autopilot. No other member
+    is demoted, or removed for being dead, because it might not recover by itself.
+
+    :ivar members: the members, including the leader, which must run autopilot.
+    :ivar silent_seconds: how long each unresponsive member has been so, by ID.
+    :ivar dead_seconds: the silence after which a learner is removed, or 0 for never.
+    """
+
+    members: Sequence[MemberRecord]
+    silent_seconds: Mapping[int, float]
+    election_seconds: float
+    dead_seconds: float
+
+    @property
+    def cluster_size(self) -> int:
+        """The intended number of voters: the most that any running member wants."""
+        return max(
+            record.cluster_size
+            for record in self.members
+            if not record.stays_learner
+            and not self._is_silent(record, ABSENT_ELECTIONS)
+        )
+
+    def wants_voter(self, learner: MemberRecord) -> bool:
+        """Return whether a learner should be promoted once it has caught up."""
+        present = [voter for voter in self._voters if not self._is_absent(voter)]
+        return len(present) < self.cluster_size and not learner.is_stopping
+
+    def decisions(self, applicants: Sequence[MemberRecord]) -> Iterator[Decision]:
+        """
+        Yield what should happen, most urgent first. Only one change may be carried out.
+
+        :param applicants: the processes that want to join, and are not members.
+        """
+        size, voters = self.cluster_size, self._voters
+        # A StatefulSet removes the pods with the highest numbers first.
+        managed = sorted(
+            (voter for voter in voters if voter.cluster_size),
+            key=lambda voter: (len(voter.name), voter.name),
+            reverse=True,
+        )
+        for voter in filter(self._is_absent, managed):
+            if len(voters) > voters_min(size):
+                why = "it is stopping" if voter.is_stopping else "it is unreachable"
+                yield self._take_vote(ChangeKind.ADD_LEARNER, voter, why)
+        for applicant in applicants:
+            yield self._admit(applicant)
+        is_steady = len(managed) == len(voters) and not any(
+            map(self._is_silent, voters)
+        )
+        if is_steady and len(voters) > size:
+            why = f"cluster-size is {size}"
+            yield self._take_vote(ChangeKind.ADD_LEARNER, managed[0], why)
+        for record in self.members:
+            silent_seconds = self.silent_seconds.get(record.member_id, 0)
+            is_dead = 0 < self.dead_seconds <= silent_seconds
+            if is_dead and record.learner and record.cluster_size:
+                why = "it has been unreachable for dead-member-timeout"
+                yield self._take_vote(ChangeKind.REMOVE, record, why)
+
+    def _admit(self, applicant: MemberRecord) -> Decision:
+        """Add an applicant as a learner, after removing the member that it replaces."""
+        for record in self.members:
+            if record.name == applicant.name or {*record.peer_urls} & {
+                *applicant.peer_urls
+            }:
+                if not self._may_replace(record):
+                    return Decision(
+                        f"{describe(applicant)} cannot join until {describe(record)}, "
+                        "which has the same name or peer URL, stops responding"
+                    )
+                why = f"{describe(applicant)} replaces it"
+                return self._take_vote(ChangeKind.REMOVE, record, why)
+        return Decision(
+            f"adding {describe(applicant)} as a learner",
+            ConfigChange(
+                ChangeKind.ADD_LEARNER, applicant.member_id, encode_record(applicant)
+            ),
+        )
+
+    def _may_replace(self, record: MemberRecord) -> bool:
+        """Return False if a member has responded recently (rule 4)."""
+        return self._is_silent(record, REPLACE_ELECTIONS)
+
+    def _take_vote(self, kind: ChangeKind, record: MemberRecord, why: str) -> Decision:
+        """Remove or demote a member, unless a quorum needs it (rule 5)."""
+        action = "removing" if kind is ChangeKind.REMOVE else "demoting"
+        reason = f"{action} {describe(record)} because {why}"
+        rest = [voter for voter in self._voters if voter is not record]
+        if sum(not self._is_silent(voter) for voter in rest) < majority(len(rest)):
+            return Decision(f"not {reason}: the other voters would have no quorum")
+        return Decision(reason, ConfigChange(kind, record.member_id))
+
+    @property
+    def _voters(self) -> list[MemberRecord]:
+        return [record for record in self.members if not record.learner]
+
+    def _is_silent(self, record: MemberRecord, elections: int = 0) -> bool:
+        seconds = self.silent_seconds.get(record.member_id)
+        return seconds is not None and seconds >= elections * self.election_seconds
+
+    def _is_absent(self, record: MemberRecord) -> bool:
+        return record.is_stopping or self._is_silent(record, ABSENT_ELECTIONS)

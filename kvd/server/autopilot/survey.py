@@ -1,0 +1,290 @@
+"""Finds the other processes of a cluster, and exchanges authenticated reports."""
+
+# Twisted leaves Failure without annotations:
+# mypy: allow-untyped-calls
+
+from __future__ import annotations
+
+import hashlib
+import hmac
+import os
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from typing import Any, Final
+from urllib.parse import urlsplit
+
+import attrs
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+from twisted.internet.defer import Deferred, FirstError, gatherResults
+from twisted.internet.interfaces import IReactorTime
+
+from kvd.base.gocompat.urls import normalize_ip
+from kvd.base.reactor import Reactor
+from kvd.config import Config
+from kvd.errors import ConfigError, PeerError, RequestError
+from kvd.net.tls.settings import tls_settings
+from kvd.replica.storage.disk import Disk
+from kvd.replica.transport.commands import Declined
+from kvd.replica.transport.connector import Connect
+from kvd.replica.transport.survey import send_survey
+from kvd.server.bootstrap.peer_url_check import resolve_host
+from kvd.server.discovery.failures import DiscoveryFailed, Unreachable
+from kvd.server.discovery.srv import peer_urls_in_dns
+from kvd.store.membership import codec
+from kvd.store.membership.directory_ids import InitialMembers
+from kvd.store.membership.members import MemberRecord
+
+SECRET_BYTES_MIN: Final = 16
+CALLER_SECONDS: Final = 10.0
+"""How long a process that has sent a request is included in this member's surveys."""
+
+_SECRET_BYTES_MAX: Final = 4096
+_NONCE_BYTES: Final = 12
+_REQUEST: Final = b"request"
+_MALFORMED: Final = (RequestError, LookupError, TypeError, ValueError)
+
+
+@attrs.frozen(kw_only=True)
+class Report:
+    """
+    What a process says about itself and its cluster.
+
+    :ivar record: its own attributes. Until it is a member, the member ID is random and
+        changes at each start.
+    :ivar cluster_id: the cluster that it is a member of, or 0.
+    :ivar has_data: False only if it holds no data, usable or not, and has seen none.
+    :ivar applies_to: the ID of the cluster that it wants to join, or 0.
+    :ivar initial_members: the bootstrap list on its disk, which may be empty.
+    :ivar members: its cluster's members, as far as it knows them.
+    :ivar is_leader: True if it leads, and no removed member's vote is still needed.
+    :ivar has_removed_caller: True if its cluster has removed the requesting member.
+    """
+
+    record: MemberRecord
+    cluster_id: int = 0
+    has_data: bool = False
+    applies_to: int = 0
+    initial_members: InitialMembers = attrs.field(factory=lambda: InitialMembers({}))
+    members: tuple[MemberRecord, ...] = ()
+    is_leader: bool = False
+    has_removed_caller: bool = False
+
+
+@attrs.frozen
+class Survey:
+    """
+    The result of one round of requests.
+
+    :ivar reports: one report for each process that responded, possibly this one too.
+    :ivar configured: those of the reports that came from the configured peers.
+    :ivar problems: why configured peers could not be found or did not respond.
+    """
+
+    reports: Sequence[Report]
+    configured: Sequence[Report] = ()
+    problems: Sequence[str] = ()
+
+
+def _encode_report(report: Report) -> bytes:
+    initial = report.initial_members
+    return codec.dump(
+        attrs.asdict(report, recurse=False)
+        | {
+            "record": codec.record_as_json(report.record),
+            "members": [codec.record_as_json(record) for record in report.members],
+            "initial_members": [
+                [*initial.directory_ids.items()],
+                initial.feature_level,
+            ],
+        }
+    )
+
+
+def _decode_report(data: bytes) -> Report:
+    # Any: only a process that has the key can have produced this JSON.
+    document: dict[str, Any] = codec.load(data)
+    directory_ids, feature_level = document["initial_members"]
+    document |= {
+        "record": codec.record_from_json(document["record"]),
+        "members": tuple(map(codec.record_from_json, document["members"])),
+        "initial_members": InitialMembers(dict(directory_ids), feature_level),
+    }
+    return Report(**{name: document[name] for name in attrs.fields_dict(Report)})
+
+
+def read_key(config: Config, disk: Disk) -> bytes:
+    """
+    Derive the 32-byte key for surveys from the shared secret and the cluster token.
+
+    :raises ConfigError: the secret is unreadable or too short, or there is none and
+        peers do not authenticate each other with certificates (rule 7).
+    """
+    secret, path = b"", config.autopilot_secret_file
+    _, tls = tls_settings(config)
+    if path:
+        try:
+            secret = disk.read(os.path.realpath(path), 0, _SECRET_BYTES_MAX).strip()
+        except OSError as error:
+            problem = f"{path}: {error.strerror or error}"
+            raise ConfigError(f"autopilot-secret-file: {problem}") from None
+        if len(secret) < SECRET_BYTES_MIN:
+            raise ConfigError(
+                f"autopilot-secret-file: {path} must contain at least "
+                f"{SECRET_BYTES_MIN} bytes; generate them with openssl rand -hex 32"
+            )
+    elif (
+        tls.auto_tls_dir
+        or not tls.asks_for_certificates
+        or not all(url.startswith("https:") for url in config.listen_peer_urls)
+    ):
+        raise ConfigError(
+            "autopilot-secret-file: must be set unless all peer URLs use https with "
+            "peer-client-cert-auth, because any host could otherwise join the cluster"
+        )
+    context = f"kvd autopilot {config.initial_cluster_token}".encode()
+    return hmac.digest(secret, context, hashlib.sha256)
+
+
+async def find_peers(config: Config, reactor: Reactor) -> list[str]:
+    """
+    Return the URLs of the configured peers, looking them up in DNS if necessary.
+
+    :raises PeerError: a DNS lookup failed.
+    """
+    if config.discovery_srv:
+        from kvd.server.discovery.dns_client import DnsRecords  # noqa: PLC0415 -- slow
+
+        records = DnsRecords(reactor, config.name_servers)
+        domain, suffix = config.discovery_srv, config.discovery_srv_name
+        try:
+            return await peer_urls_in_dns(records, domain, suffix)
+        except (DiscoveryFailed, Unreachable) as error:
+            raise PeerError(str(error)) from None
+    found = [urls[0] for _, urls in config.initial_cluster]
+    for url in config.autopilot_peers:
+        parts = urlsplit(url)
+        host = parts.hostname or ""
+        # A certificate names a host rather than its addresses.
+        if parts.scheme == "https" or normalize_ip(host):
+            found.append(url)
+            continue
+        addresses = await resolve_host(reactor, host)
+        if not addresses:
+            raise PeerError(f"cannot resolve {host}")
+        hosts = (f"[{ip}]" if ":" in ip else ip for ip in sorted(addresses))
+        found += [f"http://{ip}:{parts.port}" for ip in hosts]
+    return found
+
+
+@attrs.define(kw_only=True, eq=False)
+class Surveyor:
+    """
+    Requests the reports of other processes, and serves this one's.
+
+    A request changes nothing, except that the receiver surveys the sender in turn. A
+    response is bound to its request, so replaying either one has no effect (rule 7).
+
+    :param key: encrypts and authenticates requests and responses.
+    :param requires_tls: True if the key is no secret, so only TLS authenticates peers.
+    :param find_peers: returns the configured peers' URLs, or raises ``PeerError``.
+    :ivar report: returns this process's report, given the member ID of the caller.
+    """
+
+    _clock: IReactorTime
+    _connect: Connect
+    _key: bytes = attrs.field(repr=False)
+    _requires_tls: bool
+    _find_peers: Callable[[], Awaitable[Sequence[str]]]
+    report: Callable[[int], Report]
+    # The URLs of recent callers, and when each one expires.
+    _callers: dict[str, float] = attrs.field(factory=dict, init=False)
+    # The URLs of the voters in the last survey's reports, which include the leader's.
+    _voter_urls: Sequence[str] = attrs.field(default=(), init=False)
+
+    def handle_request(self, request: bytes) -> bytes:
+        """
+        Return this process's report in response to a request.
+
+        :raises Declined: the sender does not have the key.
+        """
+        try:
+            member_id, url = codec.load(self._decrypt(request, _REQUEST))
+        except (InvalidTag, *_MALFORMED):
+            raise Declined(
+                "the peer has a different autopilot-secret-file or "
+                "initial-cluster-token"
+            ) from None
+        report = self.report(member_id)
+        if member_id != report.record.member_id:
+            self._callers[url] = self._clock.seconds() + CALLER_SECONDS
+        return self._encrypt(_encode_report(report), request[:_NONCE_BYTES])
+
+    async def survey_callers(self) -> Survey:
+        """Request the reports of the processes that have recently requested ours."""
+        return Survey(_distinct((await self._query_all(self._caller_urls())).values()))
+
+    async def survey_all(self) -> Survey:
+        """Request the reports of the configured peers and of all other known ones."""
+        urls: Sequence[str] = ()
+        problems = []
+        try:
+            urls = await self._find_peers()
+        except PeerError as error:
+            problems.append(str(error))
+        results = await self._query_all(
+            [*urls, *self._caller_urls(), *self._voter_urls]
+        )
+        reports = _distinct(results.values())
+        self._voter_urls = [
+            record.peer_urls[0]
+            for report in reports
+            for record in report.members
+            if not record.learner
+        ]
+        problems += [
+            f"{url}: {results[url]}" for url in urls if isinstance(results[url], str)
+        ]
+        return Survey(reports, _distinct(results[url] for url in urls), problems)
+
+    def _caller_urls(self) -> list[str]:
+        now = self._clock.seconds()
+        self._callers = {url: end for url, end in self._callers.items() if end > now}
+        return list(self._callers)
+
+    async def _query_all(self, urls: Iterable[str]) -> Mapping[str, Report | str]:
+        """Query URLs in parallel. Return each one's report, or why there is none."""
+        queries = {
+            url: Deferred.fromCoroutine(self._query(url)) for url in dict.fromkeys(urls)
+        }
+        try:
+            results = await gatherResults(queries.values(), consumeErrors=True)
+        except FirstError as first:  # cancellation, or a bug
+            first.subFailure.raiseException()
+        return dict(zip(queries, results, strict=True))
+
+    async def _query(self, url: str) -> Report | str:
+        if self._requires_tls and not url.startswith("https:"):
+            return "an http URL requires autopilot-secret-file"
+        own = self.report(0).record
+        request = self._encrypt(codec.dump([own.member_id, own.peer_urls[0]]), _REQUEST)
+        try:
+            response = await send_survey(self._connect, self._clock, url, request)
+            return _decode_report(self._decrypt(response, request[:_NONCE_BYTES]))
+        except PeerError as error:
+            return str(error)
+        except (InvalidTag, *_MALFORMED):
+            return "the response is not authentic"
+
+    def _encrypt(self, data: bytes, context: bytes) -> bytes:
+        nonce = os.urandom(_NONCE_BYTES)
+        return nonce + AESGCM(self._key).encrypt(nonce, data, context)
+
+    def _decrypt(self, data: bytes, context: bytes) -> bytes:
+        nonce, ciphertext = data[:_NONCE_BYTES], data[_NONCE_BYTES:]
+        return AESGCM(self._key).decrypt(nonce, ciphertext, context)
+
+
+def _distinct(results: Iterable[Report | str]) -> list[Report]:
+    """Return one report for each process, which may have several URLs."""
+    reports = (result for result in results if isinstance(result, Report))
+    return list({report.record.member_id: report for report in reports}.values())

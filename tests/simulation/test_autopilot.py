@@ -1,0 +1,274 @@
+"""Scripted scenarios for autopilot, and a planted bug for each of its safety rules."""
+
+import pytest
+from twisted.logger import capturedLogs, formatEvent
+
+from kvd.store.membership.members import member_id_of
+from tests.simulator.autopilot.bugs import BUGS
+from tests.simulator.autopilot.cluster import AutopilotCluster
+from tests.simulator.autopilot.faults import Scenario
+from tests.simulator.invariants import Violated
+
+
+@pytest.fixture
+def waiting():
+    """A function that returns autopilot's reasons for waiting so far, as one text."""
+    with capturedLogs() as events:
+        yield lambda: "\n".join(
+            line for line in map(formatEvent, events) if "autopilot: waiting" in line
+        )
+
+
+def running_cluster(size=3, **options):
+    cluster = AutopilotCluster(size=size, **options)
+    cluster.start(size)
+    assert cluster.settle()
+    return cluster
+
+
+def lose_disk(machine):
+    volume = machine.disk
+    machine.attach(machine.new_volume())
+    return volume
+
+
+def switch_off(machine):
+    machine.is_enabled = False
+    machine.kill()
+
+
+# -- Each scenario passes, and breaks a rule if the bug is planted ---------------------
+
+
+def two_empty_members_are_cut_off_from_the_data(waiting):
+    cluster = running_cluster()
+    cluster.partition(cluster.machines[:1])
+    volumes = [lose_disk(machine) for machine in cluster.machines[1:3]]
+    cluster.run(9)
+    assert "a new cluster needs all initial members" in waiting()
+    cluster.partition(())
+    cluster.run(5)
+    assert "no leader has responded" in waiting()
+    assert cluster.leader() is None
+    cluster.machines[1].attach(volumes[0])
+    assert cluster.settle()
+    cluster.check_writes()
+
+
+def dns_offers_a_second_group_during_bootstrap(waiting):
+    cluster = AutopilotCluster(uses_dns=True)
+    first, shared, second = (
+        cluster.machines[:2],
+        cluster.machines[2],
+        cluster.machines[3:],
+    )
+    for machine in cluster.start(3):
+        machine.dns = cluster.machines[:3]
+
+    def has_stored_list():
+        path = "/data/member/folder"
+        return shared.disk.exists(path) and b"founder" in shared.disk.read(path, 0, 999)
+
+    # The shared member stores the list. Its next survey waits for unreachable hosts, so
+    # it never learns that the others have bootstrapped.
+    assert cluster.run_while(lambda: not has_stored_list(), 5)
+    shared.dns = cluster.machines
+    cluster.partition(second)
+    assert cluster.run_while(lambda: not all(m.parts for m in first), 5)
+    assert shared.parts is None
+    cluster.partition(first)
+    shared.kill()
+    for machine in (shared, *second):
+        machine.dns = [shared, *second]
+        machine.start()
+    cluster.run(5)
+    assert "has agreed to bootstrap a cluster with other members" in waiting()
+
+
+def a_member_loses_its_disk(waiting):
+    cluster = running_cluster()
+    machine = cluster.machines[2]
+    old_id = machine.parts.identity.member_id
+    assert old_id == member_id_of([machine.peer_url], "etcd-cluster")
+    lose_disk(machine)
+    assert cluster.settle()
+    assert old_id in cluster.newest.removed
+    cluster.check_writes()
+
+
+def a_second_host_has_the_name_of_a_running_member(waiting):
+    cluster = running_cluster()
+    cluster.run(9)
+    follower = next(m for m in cluster.machines[:3] if m is not cluster.leader())
+    cluster.outsider.options = {"name": follower.name}
+    cluster.outsider.start()
+    cluster.run(5)
+    assert "has the same name or peer URL" in waiting()
+    assert cluster.outsider.parts is None
+
+
+def a_member_stops_while_two_of_five_are_down(waiting):
+    cluster = running_cluster(5, strict_reconfig_check=False)
+    one, other, stopping, _ = (m for m in cluster.machines if m is not cluster.leader())
+    switch_off(one)
+    switch_off(other)
+    cluster.run(3)
+    stopping.stop()
+    cluster.run(2)
+    assert "the other voters would have no quorum" in waiting()
+    assert len(cluster.voters()) == 5
+
+
+def two_of_three_wals_are_corrupt(waiting):
+    cluster = running_cluster()
+    for machine in cluster.machines[:3]:
+        if machine is not cluster.leader():
+            machine.corrupt_wal()
+    cluster.run(8)
+    assert "the data is unusable" in waiting()
+    assert not cluster.counts["set_aside"]
+
+
+def one_wal_is_corrupt(waiting, wal_dir=""):
+    cluster = running_cluster(wal_dir=wal_dir)
+    cluster.machines[0].corrupt_wal()
+    assert cluster.settle()
+    assert cluster.machines[0].disk.copies() == ["/data/set-aside/1"]
+    cluster.check_writes()
+
+
+def a_host_without_the_secret_applies(waiting):
+    cluster = running_cluster()
+    switch_off(cluster.machines[2])
+    outsider = cluster.outsider
+    outsider.secret = b"not the secret of this cluster"
+    outsider.options = {"name": "m3"}
+    outsider.attach(outsider.new_volume())
+    outsider.start()
+    cluster.run(8)
+    assert "a different autopilot-secret-file" in waiting()
+    assert not cluster.newest.removed
+
+
+SCENARIOS = {
+    "bootstrap-without-all": (two_empty_members_are_cut_off_from_the_data, "rules 1"),
+    "agree-twice": (dns_offers_a_second_group_during_bootstrap, "rules 1 and 2"),
+    "reuse-id": (a_member_loses_its_disk, "rule 3"),
+    "replace-live-member": (a_second_host_has_the_name_of_a_running_member, "rule 4"),
+    "ignore-quorum": (a_member_stops_while_two_of_five_are_down, "rule 5"),
+    "set-aside-without-leader": (two_of_three_wals_are_corrupt, "rule 6"),
+    "delete-data": (one_wal_is_corrupt, "rule 6"),
+    "ignore-secret": (a_host_without_the_secret_applies, "rule 7"),
+}
+
+
+@pytest.mark.parametrize("bug", BUGS, ids=lambda bug: SCENARIOS[bug][0].__name__)
+def test_autopilot_is_safe_when(bug, waiting):
+    SCENARIOS[bug][0](waiting)
+
+
+@pytest.mark.parametrize("bug", BUGS)
+def test_the_autopilot_simulator_detects_the_planted_bug(bug, waiting):
+    scenario, rule = SCENARIOS[bug]
+    with BUGS[bug](), pytest.raises(Violated, match=rule):
+        scenario(waiting)
+
+
+# -- Healing and resizing --------------------------------------------------------------
+
+
+def test_autopilot_heals_a_corrupt_wal_in_a_separate_directory(waiting):
+    one_wal_is_corrupt(waiting, "/wal")
+
+
+def test_autopilot_sets_aside_the_volume_of_a_replaced_member_when_it_returns():
+    cluster = running_cluster(uses_dns=True)
+    machine = cluster.machines[1]
+    old_volume = lose_disk(machine)
+    assert cluster.settle()
+    machine.attach(old_volume)
+    assert cluster.settle()
+    assert old_volume.copies() == ["/data/set-aside/1"]
+    cluster.check_writes()
+
+
+def test_autopilot_keeps_a_quorum_when_scaling_in_during_a_rolling_restart():
+    cluster = running_cluster(dead_member_timeout=5000)
+    cluster.size = 5
+    cluster.start(5)
+    assert cluster.settle()
+    cluster.size = 3
+    for machine in cluster.machines[2:]:
+        machine.is_enabled = False
+        machine.stop()
+    assert cluster.run_while(lambda: any(m.service for m in cluster.machines[2:]), 5)
+    cluster.check_writes()
+    for machine in reversed(cluster.machines[:3]):
+        machine.stop()
+        assert cluster.run_while(lambda m=machine: m.service is not None, 5)
+        machine.start()
+        assert cluster.run_while(lambda m=machine: not m.is_serving, 5)
+    cluster.run(8)
+    assert cluster.voters() == ["m1", "m2", "m3"]
+    assert len(cluster.newest.members()) == 3
+
+
+def test_autopilot_gives_the_vote_of_a_dead_member_to_a_standby():
+    cluster = running_cluster()
+    cluster.start(4)
+    assert cluster.settle()
+    cluster.run(2)
+    assert cluster.voters() == ["m1", "m2", "m3"]
+    switch_off(cluster.machines[0])
+    assert cluster.settle()
+    assert cluster.voters() == ["m2", "m3", "m4"]
+
+
+def test_members_rejoin_through_autopilot_after_force_new_cluster():
+    cluster = running_cluster()
+    survivor, wiped, outdated = cluster.machines[:3]
+    cluster.check_writes()
+    for machine in (survivor, wiped, outdated):
+        switch_off(machine)
+    lose_disk(wiped)
+    # A forced member gets a new directory ID.
+    del cluster.directory_ids[survivor.disk.member_id()]
+    survivor.options = {"force_new_cluster": True}
+    cluster.start(3)
+    assert cluster.settle()
+    assert outdated.disk.copies() == ["/data/set-aside/1"]
+
+
+def test_autopilot_takes_over_a_cluster_that_was_bootstrapped_without_it():
+    cluster = AutopilotCluster()
+    for machine in cluster.machines[:3]:
+        machine.options = {"autopilot": False}
+    cluster.start(3)
+    assert cluster.settle()
+    for machine in cluster.machines[:3]:
+        machine.options = {}
+        machine.kill()
+        assert cluster.settle()
+    lose_disk(cluster.machines[0])
+    assert cluster.settle()
+    cluster.check_writes()
+
+
+def test_autopilot_does_not_bootstrap_alone_if_dns_has_only_its_own_record(waiting):
+    cluster = AutopilotCluster(uses_dns=True)
+    cluster.start(1)
+    cluster.run(5)
+    assert "needs exactly 3 members" in waiting()
+    assert not cluster.cluster_id
+
+
+def test_autopilot_does_not_bootstrap_if_the_cluster_state_is_existing():
+    cluster = AutopilotCluster(initial_cluster_state="existing")
+    cluster.start(3)
+    cluster.run(5)
+    assert not cluster.cluster_id
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_autopilot_survives_random_faults(seed):
+    Scenario(seed).run()

@@ -1,0 +1,65 @@
+"""Bugs that each break one of autopilot's safety rules, as context managers."""
+
+from __future__ import annotations
+
+from functools import partial
+from unittest.mock import patch
+
+import attrs
+
+from kvd.replica.storage import set_aside
+from kvd.server.autopilot import autopilot, policy
+from kvd.server.autopilot.newcomer import Newcomer
+from kvd.server.autopilot.survey import Surveyor
+
+_propose_list = Newcomer._propose_list
+_survey_all = Surveyor.survey_all
+_apply = Newcomer._apply
+_move = set_aside._move
+
+
+def _bootstrap_with_whoever_responds(self, survey):
+    self._config = attrs.evolve(
+        self._config, initial_cluster=(), cluster_size=len(survey.reports)
+    )
+    return _propose_list(self, attrs.evolve(survey, problems=()))
+
+
+def _take_over_the_old_id(self, survey):
+    own = self.report.record
+    for report in survey.reports:
+        for record in report.members:
+            if record.peer_urls == own.peer_urls:
+                own = attrs.evolve(own, member_id=record.member_id)
+    self.report = attrs.evolve(self.report, record=own)
+    return _apply(self, survey)
+
+
+async def _take_any_member_for_a_leader(self):
+    survey = await _survey_all(self)
+    reports = [attrs.evolve(r, is_leader=bool(r.cluster_id)) for r in survey.reports]
+    return attrs.evolve(survey, reports=reports)
+
+
+def _delete_the_identity(disk, *arguments):
+    path = _move(disk, *arguments)
+    disk.remove(f"{path}/identity")
+    return path
+
+
+_replace = partial(partial, patch.object)
+
+BUGS = {
+    "bootstrap-without-all": _replace(
+        Newcomer, "_propose_list", _bootstrap_with_whoever_responds
+    ),
+    "agree-twice": _replace(Newcomer, "_may_store", lambda *_: True),
+    "reuse-id": _replace(Newcomer, "_apply", _take_over_the_old_id),
+    "replace-live-member": _replace(policy.Policy, "_may_replace", lambda *_: True),
+    "ignore-quorum": _replace(policy, "majority", lambda _: 0),
+    "set-aside-without-leader": _replace(
+        Surveyor, "survey_all", _take_any_member_for_a_leader
+    ),
+    "delete-data": _replace(set_aside, "_move", _delete_the_identity),
+    "ignore-secret": _replace(autopilot, "read_key", lambda *_: bytes(32)),
+}

@@ -1,0 +1,374 @@
+"""
+Complete members with autopilot on simulated machines, and checks of its safety rules.
+
+Each member is a real ``KvdService``, including its peer port and its AMP transport. The
+rules are numbered as in ``docs/design/autopilot.rst``.
+"""
+
+from __future__ import annotations
+
+import copy
+from collections import Counter
+from collections.abc import Callable
+from contextlib import suppress
+from itertools import combinations
+from random import Random
+
+from twisted.internet.address import IPv4Address
+from twisted.internet.defer import CancelledError
+
+from kvd.config import Config
+from kvd.errors import Quarantined, RequestError
+from kvd.raft.messages import ChangeKind
+from kvd.raft.quorum import majority
+from kvd.replica.storage.data_dir import decode_identity
+from kvd.replica.storage.directory_identity import decode_directory_identity
+from kvd.store.v2.commands import Command, Op, encode_command
+from kvd.testing.disk import SimulatedDisk
+from kvd.testing.memory.host import Host, MemoryService
+from kvd.testing.memory.net import MemoryReactor
+from kvd.testing.memory.world import World
+from kvd.testing.worker import SimulatedWorker
+from tests.simulator.invariants import Violated
+
+SECRET = b"0123456789abcdef"
+SAMPLE_SECONDS = 0.2
+# The leader takes up to two election timeouts to notice that a member is unreachable.
+NOTICE_SECONDS = 2.5
+
+
+class Volume(SimulatedDisk):
+    """A disk that can be detached from its machine and inspected."""
+
+    def __init__(self, random: Random, secret: bytes) -> None:
+        super().__init__(random)
+        self.corrupt_member = self.copies_seen = 0
+        self.used_at = 0.0  # when a member last ran on it
+        self.member_ids: set[int] = set()  # all members that have run on it
+        file = self.create("/secret")
+        file.append(secret)
+        file.sync()
+        self.sync_directory("/")
+
+    def _decode(self, path, decode):
+        with suppress(FileNotFoundError):
+            return decode(self.read(path, 0, 4096))
+
+    def member_id(self, directory="/data/member") -> int:
+        """Return the member ID in an identity file, or 0 if there is none."""
+        found = self._decode(f"{directory}/identity", decode_identity)
+        return found[0].member_id if found else 0
+
+    def directory_id(self) -> int:
+        found = self._decode("/data/member/folder", decode_directory_identity)
+        return found.directory_id if found else 0
+
+    def copies(self) -> list[str]:
+        parent = "/data/set-aside"
+        names = self.list(parent) if self.exists(parent) else []
+        return [f"{parent}/{name}" for name in names]
+
+    def corrupted(self, wal_dir: str) -> Volume:
+        """Return a copy in which the header of each WAL segment is corrupt."""
+        volume = copy.deepcopy(self)
+        volume.corrupt_member = self.member_id()
+        for name in volume.list(wal_dir):
+            if name.endswith(".wal"):
+                volume._inode(f"{wal_dir}/{name}").data[12] ^= 0xFF
+        return volume
+
+
+class Service(MemoryService):
+    def _create_worker(self):
+        return SimulatedWorker(self.reactor, self._host.disk, self._host.random)
+
+    async def _create_components(self, storage, identity, log):
+        parts = await super()._create_components(storage, identity, log)
+        self._host.cluster.on_member_started(self._host, parts)
+        return parts
+
+    def _start_failed(self, failure):
+        if not (self._stopping and failure.check(CancelledError)):
+            super()._start_failed(failure)
+
+    def _on_fatal_error(self, error):
+        if isinstance(error, Quarantined):
+            self._host.cluster.counts["removed_member_restarted"] += 1
+            self._end()
+        else:
+            super()._on_fatal_error(error)
+
+
+class Machine(Host):
+    """
+    A machine whose supervisor restarts kvd while ``is_enabled`` is set.
+
+    :ivar volumes: all volumes that were ever attached.
+    :ivar dns: the machines that the name ``kvd`` resolves to here, or None for those
+        that are enabled.
+    :ivar options: replaces the cluster's options on this machine.
+    """
+
+    def __init__(self, cluster: AutopilotCluster, number: int) -> None:
+        super().__init__(cluster, number, seed=cluster.seed)
+        self.cluster = cluster
+        self.secret = SECRET
+        self.volumes: list[Volume] = []
+        self.dns: list[Machine] | None = None
+        self.options: dict[str, object] = {}
+        self.is_enabled = False
+        self.attach(self.new_volume())
+
+    def new_volume(self) -> Volume:
+        return Volume(Random(self.random.random()), self.secret)
+
+    def attach(self, volume: Volume) -> None:
+        """Cut the power, and replace the machine's volume."""
+        self.kill(loses_power=True)
+        self.disk = volume
+        if volume not in self.volumes:
+            self.volumes.append(volume)
+
+    def corrupt_wal(self) -> None:
+        """Replace the volume with a corrupt copy, and keep the original."""
+        self.kill(loses_power=True)
+        self.attach(self.disk.corrupted(self.cluster.wal_dir or "/data/member/wal"))
+
+    def start(self) -> None:
+        self.is_enabled = True
+        if self.service is not None:
+            return
+        cluster = self.cluster
+        options = {
+            "name": self.name,
+            "data_dir": "/data",
+            "wal_dir": cluster.wal_dir,
+            "listen_client_urls": (f"http://{self.address}:2379",),
+            "advertise_client_urls": (self.url,),
+            "listen_peer_urls": (self.peer_url,),
+            "initial_advertise_peer_urls": (self.peer_url,),
+            "heartbeat_interval": 200,
+            "segment_bytes": 1 << 20,
+            "segment_preallocate_bytes": 1 << 10,
+            "ui": "off",
+            "autopilot": True,
+            "autopilot_secret_file": "/secret",
+        }
+        config = Config(**options | cluster.options() | self.options)
+        process = MemoryReactor(cluster.timeline, self.clock, cluster.net, self.address)
+        process._crashed = self._on_power_failure
+        process.installNameResolver(self)
+        self.service = Service(self, process, config)
+        process.after(0, self.service.startService)
+
+    def _on_power_failure(self) -> None:
+        self.cluster.counts["power_cut_at_write"] += 1
+        self.kill(loses_power=True)
+
+    def stop(self) -> None:
+        """Stop the member cleanly, like SIGTERM."""
+        service = self.service
+        if service is not None:
+            service.reactor.after(
+                0, lambda: service.stopService().addCallback(lambda _: self.kill())
+            )
+
+    def resolveHostName(self, receiver, name, *_):
+        for machine in self.cluster.enabled() if self.dns is None else self.dns:
+            receiver.addressResolved(IPv4Address("TCP", machine.address, 0))
+        receiver.resolutionComplete()
+
+
+class AutopilotCluster(World):
+    """
+    Five machines, an outsider that is in no peer list, and a writing client.
+
+    :param uses_dns: whether peers come from DNS rather than ``initial-cluster``.
+    :ivar size: the ``cluster-size`` with which members start from now on.
+    :ivar newest: the membership state machine with the highest applied index so far.
+    :ivar on_change: called with a leader's machine when it proposes a change.
+    """
+
+    def __init__(self, seed=0, *, size=3, uses_dns=False, wal_dir="", **more) -> None:
+        super().__init__(1, seed=seed, iterations_max=1_000_000)
+        self.seed, self.size, self.uses_dns = seed, size, uses_dns
+        self.wal_dir, self._more = wal_dir, more
+        self.counts: Counter[str] = Counter()
+        self.hosts = [Machine(self, number) for number in range(1, 7)]
+        *self.machines, self.outsider = self.hosts
+        self.cluster_id = 0
+        self.initial_directories: set[int] = set()
+        self.newest, self._newest_index = None, -1
+        self.acknowledged: list[str] = []
+        self.on_change: Callable[[Machine], None] = lambda _: None
+        self._random = Random(f"{seed} client")
+        self.directory_ids: dict[int, int] = {}
+        self._leader_seen_at = -1e9
+        # When two members, by ID, last could and could not reach each other.
+        self._reachable_at: dict[frozenset[int], float] = {}
+        self._unreachable_at: dict[frozenset[int], float] = {}
+        self._sample()
+
+    def options(self) -> dict[str, object]:
+        listed = [] if self.uses_dns else self.machines[: self.size]
+        return {
+            "cluster_size": self.size,
+            "initial_cluster": tuple((m.name, (m.peer_url,)) for m in listed),
+            "autopilot_peers": ("http://kvd:2380",) if self.uses_dns else (),
+        } | self._more
+
+    def enabled(self) -> list[Machine]:
+        return [machine for machine in self.machines if machine.is_enabled]
+
+    def start(self, count: int) -> list[Machine]:
+        for machine in self.machines[:count]:
+            machine.start()
+        return self.machines[:count]
+
+    def run(self, seconds: float) -> None:
+        self.run_while(lambda: True, seconds)
+
+    def partition(self, side) -> None:
+        """Cut the links between some machines and the rest, and repair all others."""
+        for one, other in combinations(self.hosts, 2):
+            line = self.net.line(one.address, other.address)
+            if (one in side) != (other in side):
+                line.cut = True
+            else:
+                line.heal()
+
+    def voters(self) -> list[str]:
+        members = self.newest.members() if self.newest else ()
+        return sorted(record.name for record in members if not record.learner)
+
+    def is_settled(self) -> bool:
+        """Return whether the right members vote, and all enabled machines serve."""
+        enabled = self.enabled()
+        if self.leader() is None or not all(machine.is_serving for machine in enabled):
+            return False
+        members = {record.member_id: record for record in self.newest.members()}
+        running = {machine.parts.identity.member_id for machine in enabled}
+        voters = {id_ for id_, record in members.items() if not record.learner}
+        return voters <= running <= members.keys() and len(voters) == self.size
+
+    def settle(self, seconds: float = 60.0) -> bool:
+        """Run until :meth:`is_settled`. Return False if that takes too long."""
+        deadline = self.timeline.now + seconds
+        while not self.is_settled() and self.timeline.now < deadline:
+            self.run(SAMPLE_SECONDS)
+        return self.is_settled()
+
+    def check_writes(self) -> None:
+        """Check that a write succeeds, and that all members have all earlier ones."""
+        count = len(self.acknowledged)
+        if not self.run_while(lambda: len(self.acknowledged) == count, 20):
+            raise Violated("no write succeeds")
+        expected = list(self.acknowledged)
+        self.run(3)
+        for machine in self.enabled():
+            for key in expected if machine.is_serving else ():
+                try:
+                    machine.parts.v2.get(key, recursive=False, sorted=False)
+                except RequestError:
+                    raise Violated(f"{machine.name} has lost {key}") from None
+
+    # -- Checks ------------------------------------------------------------------------
+
+    def on_member_started(self, machine: Machine, parts) -> None:
+        identity, directory_id = parts.identity, parts.directory.directory_id
+        self.cluster_id = self.cluster_id or identity.cluster_id
+        if identity.cluster_id != self.cluster_id:
+            raise Violated(f"rules 1 and 2: {machine.name} is in a second cluster")
+        known = self.directory_ids.setdefault(identity.member_id, directory_id)
+        if known != directory_id:
+            raise Violated(f"rule 3: {machine.name} reuses an ID without its data")
+        if machine.secret != SECRET:
+            raise Violated("rule 7: a host without the secret has joined")
+        self.initial_directories |= {
+            *parts.directory.initial_members.directory_ids.values()
+        }
+        machine.disk.member_ids.add(identity.member_id)
+        propose = parts.raft.propose_change
+
+        def checked(change):
+            rejection = propose(change)
+            if rejection is None:
+                self._check_change(parts, change)
+                self.on_change(machine)
+            return rejection
+
+        parts.raft.propose_change = checked
+
+    def _check_change(self, leader, change) -> None:
+        own, now = leader.identity.member_id, self.timeline.now
+        target = leader.cluster.member(change.member_id)
+        if target is None or change.kind is ChangeKind.ADD_VOTER:
+            self.counts["added" if target is None else "promoted"] += 1
+            return
+        is_removal = change.kind is ChangeKind.REMOVE
+        self.counts["removed" if is_removal else "demoted"] += 1
+        # Reconnecting after a partition takes a few seconds, because of the backoff.
+        link = frozenset((own, target.member_id))
+        if is_removal and now - self._unreachable_at.get(link, now) > 8:
+            self.problems.append(Violated(f"rule 4: {target.name} was responding"))
+        rest = leader.raft.configuration.voters - {target.member_id}
+        reachable = [
+            voter
+            for voter in rest
+            if voter == own
+            or now - self._reachable_at.get(frozenset((own, voter)), -1e9)
+            <= NOTICE_SECONDS
+        ]
+        if not target.learner and len(reachable) < majority(len(rest)):
+            self.problems.append(Violated(f"rule 5: a quorum needs {target.name}"))
+
+    def _check_volume(self, machine: Machine) -> None:
+        volume = machine.disk
+        copies = volume.copies()
+        kept = {volume.member_id(path) for path in ("/data/member", *copies)}
+        if not volume.member_ids <= kept:
+            raise Violated(f"rule 6: {machine.name} has deleted data")
+        if len(copies) > volume.copies_seen:
+            volume.copies_seen = len(copies)
+            self.counts["set_aside"] += 1
+            if self._leader_seen_at < volume.used_at + NOTICE_SECONDS:
+                raise Violated(f"rule 6: {machine.name} gave up data without a quorum")
+
+    def _sample(self) -> None:
+        """Check the volumes, record who can reach whom, and supervise and write."""
+        now = self.timeline.now
+        self.timeline.after(SAMPLE_SECONDS, self._sample)
+        running = {m.parts.identity.member_id: m for m in self.hosts if m.parts}
+        for one, other in combinations(self.directory_ids, 2):
+            is_reachable = {one, other} <= running.keys() and not self.net.line(
+                running[one].address, running[other].address
+            ).cut
+            times = self._reachable_at if is_reachable else self._unreachable_at
+            times[frozenset((one, other))] = now
+            self._unreachable_at.setdefault(frozenset((one, other)), now)
+        for machine in running.values():
+            machine.disk.used_at = now
+            if machine.parts.node.is_leader:
+                self._leader_seen_at = now
+            if machine.parts.node.applied_index > self._newest_index:
+                self._newest_index = machine.parts.node.applied_index
+                self.newest = machine.parts.cluster
+        for machine in self.hosts:
+            self._check_volume(machine)
+            if machine.is_enabled and self._random.random() < 0.3:
+                machine.start()
+        serving = [machine for machine in self.hosts if machine.is_serving]
+        if serving and self._random.random() < 0.4:
+            self._write(self._random.choice(serving))
+
+    def _write(self, machine: Machine) -> None:
+        self.counts["writes"] += 1
+        key = f"/1/{self.counts['writes']}"
+        command = encode_command(Command(Op.SET, key, value="x"))
+        node = machine.parts.node
+        machine.process.after(
+            0,
+            lambda: node.propose("v2", command).addCallbacks(
+                lambda _: self.acknowledged.append(key), lambda _: None
+            ),
+        )
