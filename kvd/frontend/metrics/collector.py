@@ -26,6 +26,7 @@ from kvd.frontend.metrics.table import ETCD, OWN
 from kvd.frontend.v3.lease_clock import LeaseClock
 from kvd.frontend.v3.quota import Quota
 from kvd.frontend.v3.watches import Watches
+from kvd.net.admission.control import EVENTS
 from kvd.raft.status import RaftStatus
 from kvd.replica.archive.uploader import Uploader
 from kvd.replica.node.node import Node
@@ -263,6 +264,9 @@ class MemberCollector(Collector):
         watchers = max(site.watches.watcher_count, self.watches.watcher_count)
         pending, checks = max(len(node.proposals), len(node.reads)), len(self.checks)
         queued = max((peer.waiting_bytes for peer in self.transport.peers()), default=0)
+        for event in EVENTS:
+            count = site.admission.events[event]
+            yield Sample("kvd_admission_events_total", count, (event,))
         ledger = site.admission.ledger
         yield from limit_samples(
             {

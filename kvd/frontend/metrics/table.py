@@ -107,6 +107,7 @@ gauge     kvd_storage_job_seconds                             How long the curre
 gauge     kvd_save_seconds                                    How long the current write of Raft state to disk has been running
 gauge     kvd_connections                                     Number of open client connections
 gauge     kvd_watches                                         Number of open v2 watches
+counter   kvd_admission_events_total{event}                   Times that a client was throttled, stalled, shed or stream-limited (reached max-concurrent-streams)
 gauge     kvd_limit_used{option}                              Current usage of the resource that the option limits
 gauge     kvd_limit{option}                                   Effective value of the limit that the option sets
 gauge     kvd_store_index                                     Current index of the v2 store (X-Etcd-Index)

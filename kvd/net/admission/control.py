@@ -37,6 +37,8 @@ _MESSAGES: Final = {
     "stalled": "canceling requests of {principal} that make no progress",
     "shed": "shedding requests of {principal}, the largest user of client-memory-bytes",
 }
+EVENTS: Final = tuple(_MESSAGES)
+"""The kinds of events that are counted and logged."""
 
 
 class AdmissionControl:

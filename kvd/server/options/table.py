@@ -261,7 +261,6 @@ OPTIONS: Final = (
         "maximum number of learners that wait to be promoted explicitly; the value on "
         "the member that receives the request applies",
         difference="This option does not exist in etcd 3.4",
-        reached="etcdserver: too many learner members in cluster",
     ),
     Option(
         "pre-vote",

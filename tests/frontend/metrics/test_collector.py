@@ -185,3 +185,15 @@ def test_grpc_calls_are_counted_by_method_and_status():
     assert page[("etcd_network_client_grpc_received_bytes_total",)] == 5
     names = {name for name, *_ in page}
     assert names <= {item.name for item in ETCD}
+
+
+def test_admission_events_are_exported_from_the_start():
+    house = MemberHarness()
+    house.start()
+    house.run()
+    series = ("kvd_admission_events_total", "stream-limited")
+    assert metrics_of(house)[series] == 0
+    house.service._components.admission.events["stream-limited"] += 1
+    house.run()
+    assert metrics_of(house)[series] == 1
+    house.stop()
