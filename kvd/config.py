@@ -86,8 +86,8 @@ class Config:
     wal_dir: str = ""  # empty: inside data_dir
     snapshot_count: int = 100_000  # applied entries between snapshots
     snapshot_catchup_entries: int = 5_000  # entries kept for slow followers
-    heartbeat_interval: int = 100  # ms
-    election_timeout: int = 1_000  # ms
+    heartbeat_interval: int = 100  # milliseconds
+    election_timeout: int = 1_000  # milliseconds
     max_snapshots: int = 5  # files, 0: keep all
     max_wals: int = 5  # files, 0: keep all
     listen_client_urls: tuple[str, ...] = ("http://localhost:2379",)
@@ -135,7 +135,7 @@ class Config:
     quota_backend_bytes: int = 0  # 0: 2 GiB, negative: no limit
     auto_compaction_mode: str = "periodic"
     auto_compaction_retention: str = "0"  # hours, a duration, or revisions
-    watch_progress_notify_interval: int = 600_000  # ms, at least 100
+    watch_progress_notify_interval: int = 600_000  # milliseconds, at least 100
     experimental_enable_lease_checkpoint: bool = False
     feature_gates: tuple[tuple[str, bool], ...] = ()  # these take precedence
     max_request_bytes: int = 1_572_864  # v3 only; see request_bytes_max for v2
@@ -143,11 +143,11 @@ class Config:
     grpc_keepalive_interval: int = 7_200_000  # idle ms before a ping, 0: never
     grpc_keepalive_timeout: int = 20_000  # ms to wait for a ping response
     proxy: str = "off"
-    proxy_failure_wait: int = 5_000  # ms
-    proxy_refresh_interval: int = 30_000  # ms
-    proxy_dial_timeout: int = 1_000  # ms
-    proxy_write_timeout: int = 5_000  # ms, 0: system default
-    proxy_read_timeout: int = 0  # ms, 0: no timeout
+    proxy_failure_wait: int = 5_000  # milliseconds
+    proxy_refresh_interval: int = 30_000  # milliseconds
+    proxy_dial_timeout: int = 1_000  # milliseconds
+    proxy_write_timeout: int = 5_000  # milliseconds, 0: system default
+    proxy_read_timeout: int = 0  # milliseconds, 0: no timeout
     bcrypt_cost: int = 10  # log2 of the number of hashing rounds
     auth_token: TokenSigning | None = None  # None: use simple tokens
     auth_token_ttl: int = 300  # seconds, for simple tokens
@@ -175,14 +175,14 @@ class Config:
     tls_min_version: str = ""
     tls_max_version: str = ""
     # The remaining options exist only in kvd, not in etcd.
-    tls_handshake_timeout: int = 10_000  # ms
+    tls_handshake_timeout: int = 10_000  # milliseconds
     tls_handshakes_max: int = 1_000  # per port
-    tls_reload_interval: int = 10_000  # ms
+    tls_reload_interval: int = 10_000  # milliseconds
     name_servers: tuple[tuple[str, int], ...] = ()  # IPv4 address and port
     segment_bytes: int = 64 << 20
     segment_preallocate_bytes: int = 4 << 20  # WAL space allocated in advance
     disk_reserve_bytes: int = 64 << 20  # reject writes below this free space
-    disk_check_interval: int = 1_000  # ms
+    disk_check_interval: int = 1_000  # milliseconds
     state_check_interval: int = 3_600_000  # ms between corruption checks, 0: never
     request_bytes_max: int = 10 << 20  # v2 only; see max_request_bytes for v3
     header_bytes_max: int = 1 << 20
@@ -211,7 +211,7 @@ class Config:
     ui_streams_max: int = 100  # browser pages that receive live updates
     audit_log: str = ""  # stdout, stderr or a file path; empty: disabled
     backup_url: str = ""  # empty: no continuous backup
-    backup_retention: int = 168 * 3_600_000  # ms
+    backup_retention: int = 168 * 3_600_000  # milliseconds
     bump_revision: int | None = None  # None: derive it from the wall clock
     # The newest etcd release whose behavior kvd has. From 3.5.28 on, etcd requires
     # authentication for the member list and the status.
@@ -221,7 +221,7 @@ class Config:
     cluster_size: int = 0  # voters, 0: the number of members in initial_cluster
     autopilot_peers: tuple[str, ...] = ()
     autopilot_secret_file: str = ""
-    dead_member_timeout: int = 3_600_000  # ms, 0: never remove dead members
+    dead_member_timeout: int = 3_600_000  # milliseconds, 0: never remove dead members
     hang_timeout: int = 60_000  # ms the reactor may be blocked, 0: no limit
 
     @property

@@ -43,10 +43,7 @@ from kvd.server.options.unsupported_options import UNSUPPORTED
 _PROBLEMS_SHOWN_MAX: Final = 100
 IDENTITY_FILE: Final = "member/identity"
 PROXY_DIRECTORY: Final = "proxy"
-_ROUTE_PROBE_ADDRESS: Final = (
-    "203.0.113.1",
-    9,
-)  # TEST-NET-3 (RFC 5737)
+_ROUTE_PROBE_ADDRESS: Final = ("203.0.113.1", 9)  # TEST-NET-3 (RFC 5737)
 _EXIT_BAD_CONFIGURATION: Final = 1
 _EXIT_BAD_USAGE: Final = 2
 _SHORT: Final = {"h": "help", "c": "config"}

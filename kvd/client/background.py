@@ -5,7 +5,7 @@ Only that thread changes the state of Twisted objects. Other threads reach it th
 :class:`Call`. ``docs/design/client-wrappers.rst`` explains the design.
 """
 
-# Twisted leaves Failure and its reactors without annotations:
+# Relax mypy, because Twisted has no type annotations for Failure and its reactors.
 # mypy: allow-untyped-calls
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Sends one request to one endpoint with treq, and reports whether it was sent."""
 
-# Twisted leaves Failure and parts of its HTTP client without annotations:
+# Twisted has no type annotations for Failure and parts of its HTTP client.
 # mypy: allow-untyped-calls
 
 from __future__ import annotations

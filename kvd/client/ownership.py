@@ -2,7 +2,7 @@
 Tracks ownership of a lock, leadership, claim or lease until it is lost or released.
 """
 
-# Twisted leaves Failure without annotations:
+# Relax mypy, because Twisted has no type annotations for Failure.
 # mypy: allow-untyped-calls
 
 from __future__ import annotations
@@ -73,7 +73,7 @@ class Ownership:
     """
     Something that the client holds until it is lost or released.
 
-    :param backing: the renewed key or lease in the cluster that it relies on.
+    :param renewal: the renewed key or lease in the cluster that it relies on.
     """
 
     _renewal: Renewal

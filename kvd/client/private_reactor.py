@@ -1,6 +1,6 @@
 """A reactor that is never installed, and TCP connections that keep it that way."""
 
-# Twisted leaves its reactors and endpoints without annotations:
+# Relax mypy, because Twisted has no type annotations for its reactors and endpoints.
 # mypy: allow-untyped-calls
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Keeps a key or lease alive by renewing its TTL, and detects its loss."""
 
-# Twisted leaves Failure without annotations:
+# Relax mypy, because Twisted has no type annotations for Failure.
 # mypy: allow-untyped-calls
 
 from __future__ import annotations

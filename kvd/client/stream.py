@@ -1,6 +1,6 @@
 """The base class of closable asynchronous streams, such as watches."""
 
-# Twisted leaves Failure without annotations:
+# Relax mypy, because Twisted has no type annotations for Failure.
 # mypy: allow-untyped-calls
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The client's TLS settings: trusted CAs and an optional client certificate."""
 
-# Twisted leaves its certificates without annotations:
+# Relax mypy, because Twisted has no type annotations for its certificates.
 # mypy: allow-untyped-calls
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """A v2 watch that delivers each event once and in order, across member failures."""
 
-# Twisted leaves Failure without annotations:
+# Relax mypy, because Twisted has no type annotations for Failure.
 # mypy: allow-untyped-calls
 
 from __future__ import annotations

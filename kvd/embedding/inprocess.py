@@ -1,6 +1,6 @@
 """HTTP client that calls a member in the same process, without a socket."""
 
-# Twisted leaves Failure without annotations:
+# Relax mypy, because Twisted has no type annotations for Failure.
 # mypy: allow-untyped-calls
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The API of a member as a resource of a ``twisted.web`` site."""
 
-# Twisted leaves its requests and Failure without annotations:
+# Relax mypy, because Twisted has no type annotations for its requests and Failure.
 # mypy: allow-untyped-calls
 
 from __future__ import annotations

@@ -5,7 +5,7 @@ They provide uniform cancellation, in-memory request bodies and response size li
 and determine whether the server may have received a failed request.
 """
 
-# Twisted leaves Failure and parts of its HTTP client without annotations:
+# Twisted has no type annotations for Failure and parts of its HTTP client.
 # mypy: allow-untyped-calls
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Runs a process as a member or as a proxy, depending on its data directory."""
 
-# Twisted leaves MultiService without annotations:
+# Relax mypy, because Twisted has no type annotations for MultiService.
 # mypy: allow-untyped-calls
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """In-memory TCP connections, and the links that carry them."""
 
-# Twisted leaves Failure without annotations:
+# Relax mypy, because Twisted has no type annotations for Failure.
 # mypy: allow-untyped-calls
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """An HTTP agent that resolves ``service://name/path`` URLs to registered instances."""
 
-# Twisted leaves Failure without annotations:
+# Relax mypy, because Twisted has no type annotations for Failure.
 # mypy: allow-untyped-calls
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Local copies of a directory's keys that a watch keeps up to date."""
 
-# Twisted leaves Failure without annotations:
+# Relax mypy, because Twisted has no type annotations for Failure.
 # mypy: allow-untyped-calls
 
 from __future__ import annotations

@@ -5,7 +5,7 @@ Each waiting client holds a ticket, which is a renewed key in the lock's directo
 oldest key is at the head of the queue.
 """
 
-# Twisted leaves Failure without annotations:
+# Relax mypy, because Twisted has no type annotations for Failure.
 # mypy: allow-untyped-calls
 
 from __future__ import annotations

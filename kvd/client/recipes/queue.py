@@ -1,6 +1,6 @@
 """A distributed work queue with at-least-once delivery."""
 
-# Twisted leaves Failure without annotations:
+# Relax mypy, because Twisted has no type annotations for Failure.
 # mypy: allow-untyped-calls
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Service discovery: instances register themselves, and clients look them up."""
 
-# Twisted leaves Failure without annotations:
+# Relax mypy, because Twisted has no type annotations for Failure.
 # mypy: allow-untyped-calls
 
 from __future__ import annotations

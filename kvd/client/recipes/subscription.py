@@ -1,6 +1,6 @@
 """The messages of a topic, their retention, and subscriptions to them."""
 
-# Twisted leaves Failure without annotations:
+# Relax mypy, because Twisted has no type annotations for Failure.
 # mypy: allow-untyped-calls
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Reads the JSON gateway's response streams, and monitors their members' health."""
 
-# Twisted leaves Failure without annotations:
+# Relax mypy, because Twisted has no type annotations for Failure.
 # mypy: allow-untyped-calls
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """A v3 watch that delivers each revision once and in order, across member failures."""
 
-# Twisted leaves Failure without annotations:
+# Relax mypy, because Twisted has no type annotations for Failure.
 # mypy: allow-untyped-calls
 
 from __future__ import annotations

@@ -20,7 +20,7 @@ class PasswordCache:
     so they stop matching when a user's password changes.
 
     :param secret: a random per-process key for the keyed digests that are stored.
-    :param most: the maximum number of entries.
+    :param size_max: the maximum number of entries.
     """
 
     def __init__(self, secret: bytes, size_max: int) -> None:

@@ -1,6 +1,6 @@
 """Serves client-streaming, server-streaming and bidirectional gRPC calls."""
 
-# Twisted leaves Failure without annotations:
+# Relax mypy, because Twisted has no type annotations for Failure.
 # mypy: allow-untyped-calls
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Serves unary gRPC calls. A typical call receives two frames and sends three."""
 
-# Twisted leaves Failure without annotations:
+# Relax mypy, because Twisted has no type annotations for Failure.
 # mypy: allow-untyped-calls
 
 from __future__ import annotations

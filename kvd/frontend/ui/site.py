@@ -1,6 +1,6 @@
 """The private API of the web UI, as a Klein application."""
 
-# Twisted leaves Failure without annotations:
+# Relax mypy, because Twisted has no type annotations for Failure.
 # mypy: allow-untyped-calls
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The ``stream`` endpoint, which sends all live updates to a browser tab."""
 
-# Twisted leaves Failure without annotations:
+# Relax mypy, because Twisted has no type annotations for Failure.
 # mypy: allow-untyped-calls
 
 from __future__ import annotations

@@ -41,9 +41,8 @@ Checks a caller's permissions against local state; see :meth:`Authorization.chec
 
 _EXEMPT_TRAITS: Final = frozenset(("no-user", "own-check"))
 _FOR_ANY_USER: Final = (MemberListRequest, StatusRequest)  # no permissions needed
-_NEVER_STALE_REVISION: Final = (
-    1 << 63
-) - 1  # the auth revision of credentials that never expire
+# The auth revision of credentials that never expire.
+_NEVER_STALE_REVISION: Final = (1 << 63) - 1
 
 
 class Tokens(Protocol):

@@ -5,7 +5,7 @@ It parses a JSON request into the method's protobuf message, calls the same serv
 gRPC does, and renders the response as JSON.
 """
 
-# Twisted leaves Failure without annotations:
+# Relax mypy, because Twisted has no type annotations for Failure.
 # mypy: allow-untyped-calls
 
 from __future__ import annotations

@@ -73,9 +73,8 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 _ResponseResult: TypeAlias = Encoded | Deferred[Encoded]
 _RangeSteps: TypeAlias = Generator[None, None, RangeResult]
-_RangeWithHeader: TypeAlias = tuple[
-    bytes, RangeResult
-]  # with the response header from the time of the read
+# A range result, with the response header from the time of the read.
+_RangeWithHeader: TypeAlias = tuple[bytes, RangeResult]
 # Protobuf tags of the fields of ``kvdpb.Request``, the body of a log entry.
 _PUT, _DELETE, _TXN, _COMPACTION = b"\x0a", b"\x12", b"\x1a", b"\x22"
 _EMPTY_HEADER: Final = b"\x0a\x00"  # for nested transactions, as in etcd

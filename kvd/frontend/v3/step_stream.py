@@ -1,6 +1,6 @@
 """A base class for server-streaming calls that produce their responses step by step."""
 
-# Twisted leaves Failure without annotations:
+# Relax mypy, because Twisted has no type annotations for Failure.
 # mypy: allow-untyped-calls
 
 from __future__ import annotations

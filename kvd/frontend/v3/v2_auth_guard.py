@@ -7,7 +7,7 @@ even after v3 authentication is enabled, because any client may have created the
 users.
 """
 
-# Twisted leaves Failure without annotations:
+# Relax mypy, because Twisted has no type annotations for Failure.
 # mypy: allow-untyped-calls
 
 from __future__ import annotations

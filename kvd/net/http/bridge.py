@@ -1,6 +1,6 @@
 """Renders a ``twisted.web`` resource for requests parsed by kvd's own HTTP server."""
 
-# Twisted leaves its requests and Failure without annotations:
+# Relax mypy, because Twisted has no type annotations for its requests and Failure.
 # mypy: allow-untyped-calls
 
 from __future__ import annotations

@@ -18,7 +18,7 @@ The port that admitted the request sends the response. It therefore applies CORS
 audit log, flow control and draining in the same way for every route.
 """
 
-# Twisted leaves its requests and Failure without annotations:
+# Relax mypy, because Twisted has no type annotations for its requests and Failure.
 # mypy: allow-untyped-calls
 
 from __future__ import annotations

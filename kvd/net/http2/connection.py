@@ -111,7 +111,8 @@ class Http2Connection:
         self._keepalive_call: IDelayedCall | None = None
         self._closing = False
         self._draining = False
-        self._written_bytes = 0  # The size of the latest write.
+        self._written_bytes = 0  # the size of the latest write
+
         # The PING acknowledgment count at which a draining connection sends its final
         # GOAWAY, or 0 if it is not waiting for one.
         self._pongs_awaited = 0

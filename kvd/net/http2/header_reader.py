@@ -99,7 +99,7 @@ class HeaderReader:
         return head
 
     def _lookup_ignoring_timeout(self, fields: list[Field]) -> RequestHeaders:
-        """Return cached headers that differ only in ``grpc-timeout``, or parse anew."""
+        """Reuse cached headers that differ only in ``grpc-timeout``, else parse."""
         rest = tuple([field for field in fields if field[0] != TIMEOUT])
         known = self._cache_ignoring_timeout.get(rest)
         if known is not None and len(rest) == len(fields) - 1:

@@ -1,6 +1,6 @@
 """Startup and shutdown logic shared by the member service and the proxy service."""
 
-# Twisted leaves MultiService and Failure without annotations:
+# Relax mypy, because Twisted has no type annotations for MultiService and Failure.
 # mypy: allow-untyped-calls
 
 from __future__ import annotations

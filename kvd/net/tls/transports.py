@@ -1,6 +1,6 @@
 """Subclasses of Twisted's TLS transport for inbound and outbound connections."""
 
-# Twisted leaves its TLS transport and Failure without annotations:
+# Relax mypy, because Twisted has no type annotations for its TLS transport and Failure.
 # mypy: allow-untyped-calls
 
 from __future__ import annotations

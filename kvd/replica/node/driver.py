@@ -135,9 +135,8 @@ class Driver:
         # The iteration that is scheduled for leftover work.
         self._iteration_call: IDelayedCall | None = None
         self._saving: Persist | None = None
-        self._save_finished: Deferred[None] | None = (
-            None  # Set while :meth:`stop` waits for a WAL write.
-        )
+        # Set while :meth:`stop` waits for a WAL write.
+        self._save_finished: Deferred[None] | None = None
         self._saving_since = 0.0
         self._restoring: Deferred[None] | None = None
         # The Raft index up to which in-memory entries still have to be freed.

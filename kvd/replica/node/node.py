@@ -650,9 +650,8 @@ class Node:
             return
         self.driver.run_guarded(partial(self._raft.step, message))
         if type(message) is InstallSnapshot and self._raft.incoming != message.meta:
-            self._persistence.discard_received_snapshot(
-                message.meta
-            )  # Raft ignored the snapshot as obsolete.
+            # Raft ignored the snapshot as obsolete.
+            self._persistence.discard_received_snapshot(message.meta)
         self.driver.wake()
 
     def _on_change_rejected(self, message: ChangeRejected) -> None:

@@ -1,6 +1,6 @@
 """The base of all peer connections: AMP with limits, timeouts and orderly closing."""
 
-# Twisted leaves amp and Failure without annotations:
+# Relax mypy, because Twisted has no type annotations for amp and Failure.
 # mypy: allow-untyped-calls
 
 from __future__ import annotations

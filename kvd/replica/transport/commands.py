@@ -8,7 +8,7 @@ used as a name.
 
 # ruff: noqa: RUF012 -- amp.Command reads its arguments off the class
 
-# Twisted leaves amp and Failure without annotations:
+# Relax mypy, because Twisted has no type annotations for amp and Failure.
 # mypy: allow-untyped-calls
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The accepting side of a peer connection, which validates the Hello handshake."""
 
-# Twisted leaves amp and Failure without annotations:
+# Relax mypy, because Twisted has no type annotations for amp and Failure.
 # mypy: allow-untyped-calls
 
 from __future__ import annotations

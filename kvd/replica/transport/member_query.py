@@ -1,6 +1,6 @@
 """Fetches a cluster's member list over the peer port, without joining it."""
 
-# Twisted leaves amp and Failure without annotations:
+# Relax mypy, because Twisted has no type annotations for amp and Failure.
 # mypy: allow-untyped-calls
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The base class for peer connections that carry Raft messages and RPCs."""
 
-# Twisted leaves amp without annotations:
+# Relax mypy, because Twisted has no type annotations for amp.
 # mypy: allow-untyped-calls
 
 from __future__ import annotations

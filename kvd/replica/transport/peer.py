@@ -1,6 +1,6 @@
 """Maintains the outbound connection to one peer, and reconnects with backoff."""
 
-# Twisted leaves amp and Failure without annotations:
+# Relax mypy, because Twisted has no type annotations for amp and Failure.
 # mypy: allow-untyped-calls
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Sends autopilot's ``Survey`` RPC, and serves it while a process is not a member."""
 
-# Twisted leaves amp and Failure without annotations:
+# Relax mypy, because Twisted has no type annotations for amp and Failure.
 # mypy: allow-untyped-calls
 
 from __future__ import annotations

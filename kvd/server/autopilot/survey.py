@@ -1,6 +1,6 @@
 """Finds the other processes of a cluster, and exchanges authenticated reports."""
 
-# Twisted leaves Failure without annotations:
+# Relax mypy, because Twisted has no type annotations for Failure.
 # mypy: allow-untyped-calls
 
 from __future__ import annotations

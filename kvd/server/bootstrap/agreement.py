@@ -8,7 +8,7 @@ all report the same directory IDs. ``docs/design/founding.rst`` explains why thi
 safe.
 """
 
-# Twisted leaves Failure without annotations:
+# Relax mypy, because Twisted has no type annotations for Failure.
 # mypy: allow-untyped-calls
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Joins a running cluster by fetching this member's ID from the existing members."""
 
-# Twisted leaves Failure without annotations:
+# Relax mypy, because Twisted has no type annotations for Failure.
 # mypy: allow-untyped-calls
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """HTTP client for a discovery service, with a timeout and a response size limit."""
 
-# Twisted leaves its HTTP client and Failure without annotations:
+# Relax mypy, because Twisted has no type annotations for its HTTP client and Failure.
 # mypy: allow-untyped-calls
 
 from __future__ import annotations

@@ -7,7 +7,7 @@ Client for the keys of etcd's v3 discovery protocol, through the JSON gateway.
     /_etcd/registry/TOKEN/members/<id>    name=url1,name=url2
 """
 
-# Twisted leaves its HTTP client and deferLater without annotations:
+# Twisted has no type annotations for its HTTP client and deferLater.
 # mypy: allow-untyped-calls
 
 from __future__ import annotations

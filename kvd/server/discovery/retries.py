@@ -1,6 +1,6 @@
 """Retries discovery with exponential backoff while the service is unreachable."""
 
-# Twisted leaves deferLater without annotations:
+# Relax mypy, because Twisted has no type annotations for deferLater.
 # mypy: allow-untyped-calls
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Token discovery, which finds the initial members through a discovery service."""
 
-# Twisted leaves deferLater without annotations:
+# Relax mypy, because Twisted has no type annotations for deferLater.
 # mypy: allow-untyped-calls
 
 from __future__ import annotations

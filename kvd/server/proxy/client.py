@@ -1,6 +1,6 @@
 """HTTP client of the proxy: sends requests to members over pooled connections."""
 
-# Twisted leaves Failure and parts of its HTTP client without annotations:
+# Twisted has no type annotations for Failure and parts of its HTTP client.
 # mypy: allow-untyped-calls
 
 from __future__ import annotations
@@ -106,8 +106,8 @@ class MemberClient:
         """
         Send a request. The Deferred fires when the response headers have arrived.
 
-        It fails with :class:`kvd.net.http_client.NotSent` or
-        :class:`kvd.net.http_client.Lost`. Canceling closes the connection.
+        It fails with :class:`kvd.net.http_client.RequestNotSentError` or
+        :class:`kvd.net.http_client.ResponseLostError`. Canceling closes the connection.
         """
         headers = Headers()
         for name, value in upstream_request.fields:
@@ -149,7 +149,10 @@ class _EndpointFactory:
 @implementer(IStreamClientEndpoint)
 @attrs.define(eq=False)
 class _MemberEndpoint:
-    """Connects to a member, and reports any connection failure as :class:`NotSent`."""
+    """
+    Connects to a member, and reports any connection failure as
+    :class:`RequestNotSentError`.
+    """
 
     _endpoint: IStreamClientEndpoint
     _prepare: Callable[[object], None]

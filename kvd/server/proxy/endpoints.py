@@ -4,7 +4,7 @@ Tracks the members' client URLs to which the proxy forwards requests.
 The list is refreshed periodically, and URLs that failed recently are skipped.
 """
 
-# Twisted leaves Failure without annotations:
+# Relax mypy, because Twisted has no type annotations for Failure.
 # mypy: allow-untyped-calls
 
 from __future__ import annotations

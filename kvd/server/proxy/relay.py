@@ -1,6 +1,6 @@
 """Streams the body of a member's response to the proxy's client."""
 
-# Twisted leaves Failure and TimeoutMixin without annotations:
+# Relax mypy, because Twisted has no type annotations for Failure and TimeoutMixin.
 # mypy: allow-untyped-calls
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The Twisted service that runs a proxy."""
 
-# Twisted leaves MultiService and Failure without annotations:
+# Relax mypy, because Twisted has no type annotations for MultiService and Failure.
 # mypy: allow-untyped-calls
 
 from __future__ import annotations

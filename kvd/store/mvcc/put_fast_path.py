@@ -35,8 +35,8 @@ _RESULT: Final = 0x08  # Protobuf tags of Compare fields
 _TARGET: Final = 0x10
 _COMPARED_KEY: Final = 0x1A
 _VERSION: Final = 0x20  # The tags of create_revision and mod_revision come next.
-_RESULTS: Final = 4  # EQUAL, GREATER, LESS, NOT_EQUAL
-_TARGETS: Final = 3  # VERSION, CREATE, MOD
+_RESULTS: Final = 4  # compare results: EQUAL, GREATER, LESS, NOT_EQUAL
+_TARGETS: Final = 3  # supported compare targets: VERSION, CREATE, MOD
 
 
 class Comparison(ValueClass):

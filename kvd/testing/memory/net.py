@@ -1,6 +1,6 @@
 """An in-memory TCP network, and the reactor for the application under test."""
 
-# Twisted leaves Failure without annotations:
+# Relax mypy, because Twisted has no type annotations for Failure.
 # mypy: allow-untyped-calls
 
 from __future__ import annotations

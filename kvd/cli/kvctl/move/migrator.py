@@ -540,7 +540,7 @@ async def pad_revision(
     """
     Overwrite the target's marker key until its revision is at least ``goal``.
 
-    :param write_marker: the marker's value.
+    :param mark: the marker's value.
     :param progress: called with the number of writes done, and their total.
     :returns: False, without writing, if the gap exceeds :data:`PADDING_MAX`.
     """
