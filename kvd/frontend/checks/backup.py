@@ -27,7 +27,7 @@ def check_backup(observations: Sequence[Observation]) -> Iterator[Finding]:
     for observed in observations:
         name, lag = observed.member.shown, observed.metric(_LAG)
         if lag is None:
-            if observed.metrics:
+            if observed.metric("etcd_server_is_learner") == 0:
                 yield warning(
                     f"{name} has no backup-url, so backups stop while it is the leader",
                     "set the same backup-url on all members",

@@ -9,7 +9,7 @@ from kvd.frontend.checks.observations import Observation
 
 
 def observed(state, lag):
-    metrics = {("kvd_watches", ()): 0}
+    metrics = {("etcd_server_is_learner", ()): state == "learner"}
     if lag is not None:
         metrics["kvd_backup_lag_seconds", ()] = lag
     return Observation(member=Member("1"), at_seconds=0, state=state, metrics=metrics)
@@ -29,3 +29,8 @@ def observed(state, lag):
 def test_backup_check_rates_lag_and_missing_configuration(leader, follower, levels):
     members = [observed("leader", leader), observed("follower", follower)]
     assert [finding.level for finding in check_backup(members)] == levels
+
+
+def test_learner_needs_no_backup_url():
+    members = [observed("leader", 1), observed("learner", None)]
+    assert [finding.level for finding in check_backup(members)] == [Level.OK]
