@@ -19,10 +19,11 @@ from kvd.cli.kvctl.command import Context, parse_commands
 from kvd.cli.kvctl.errors import CommandError
 from kvd.cli.kvctl.program import run_standalone
 from kvd.cli.kvctl.streams import Streams
-from kvd.errors import KvdError, StorageError
+from kvd.errors import StorageError, UpgradeRequired
 from kvd.raft.messages import Configuration, SnapshotMeta
 from kvd.replica.apply.applier import Applier
 from kvd.replica.archive.replay import LATEST, State, Target
+from kvd.replica.archive.stores import ArchiveError
 from kvd.replica.storage.backup import create_data_dir_from_snapshot
 from kvd.replica.storage.data_dir import Identity, StorageSettings
 from kvd.replica.storage.disk import RealDisk
@@ -100,6 +101,9 @@ def run(context: Context) -> None:
     wal_dir = context.text("wal-dir") and os.path.abspath(context.text("wal-dir"))
     try:
         if source:
+            # Replaying may take minutes, so find this mistake first.
+            if os.path.exists(data_dir) and os.listdir(data_dir):
+                raise CommandError(f"kvd: {data_dir}: the directory is not empty")
             state = recover(context, source, target, context.text("timeline"))
         else:
             skip_checksum = context.is_set("skip-hash-check")
@@ -107,7 +111,7 @@ def run(context: Context) -> None:
                 _read_snapshot(files[0], bump, skip_checksum=skip_checksum)
             )
         _create_data_dir(StorageSettings(data_dir=data_dir, wal_dir=wal_dir), state)
-    except KvdError as error:
+    except (ArchiveError, StorageError, UpgradeRequired) as error:
         raise CommandError(f"kvd: {error}") from None
     except OSError as error:
         raise CommandError(f"kvd: {error.filename}: {error.strerror}") from None

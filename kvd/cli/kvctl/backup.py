@@ -16,7 +16,7 @@ from kvd.cli.kvctl.command import Context, align_columns
 from kvd.cli.kvctl.errors import CommandError
 from kvd.cli.kvctl.progress import progress_bar
 from kvd.cli.kvctl.transport import Request
-from kvd.errors import KvdError
+from kvd.errors import StorageError, UpgradeRequired
 from kvd.replica.apply.sections import SectionReader
 from kvd.replica.archive.replay import (
     LATEST,
@@ -70,7 +70,7 @@ def _download(context: Context, what: str) -> _Download:
 def _reporting_errors() -> Iterator[None]:
     try:
         yield
-    except KvdError as error:
+    except (ArchiveError, StorageError, UpgradeRequired) as error:
         raise CommandError(f"Error: {error}") from None
 
 

@@ -111,3 +111,15 @@ def test_restore_explains_a_mistake_and_creates_nothing(live, tmp_path, words, m
     status, output = capture(lambda streams: restore.main(arguments, streams))
     assert (status, list(tmp_path.iterdir())) == (1, [])
     assert message in output
+
+
+def test_restore_rejects_a_used_directory_before_it_reads_the_archive(tmp_path):
+    (tmp_path / "member").mkdir()
+    arguments = ["--from", URL, "--data-dir", str(tmp_path)]
+    result = capture(lambda streams: restore.main(arguments, streams))
+    assert result == (1, f"kvd: {tmp_path}: the directory is not empty\n")
+
+
+def test_save_to_a_missing_directory_names_the_file(live):
+    expected = "Error: /missing/file: No such file or directory\n"
+    assert kvctl("save", "/missing/file") == (1, expected)
