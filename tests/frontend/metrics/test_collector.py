@@ -87,9 +87,9 @@ OF_EACH_CLIENT = {
     "ui-changes-bytes-max",
     "ui-streams-max",
 }
-# These have dedicated metrics: kvd_history_first_index, etcd_server_is_learner and
+# These have dedicated metrics: kvd_history_first_index and
 # kvd_event_loop_longest_stall_seconds.
-OTHERWISE = {"event-history", "max-learners", "hang-timeout"}
+OTHERWISE = {"event-history", "hang-timeout"}
 
 
 def metrics_of(house):
