@@ -28,9 +28,13 @@ async def measure(reactor, url, rounds, calls):
     twisted = v3.Client(reactor, [url])
     blocking, asynchronous = sync.Client([url]), aio.Client([url])
 
-    async def asyncio_calls():
+    async def timed(call, is_awaited=True):
+        start = time.process_time()
         for _ in range(calls):
-            await asynchronous.get("key")
+            result = call("key")
+            if is_awaited:
+                await result
+        return (time.process_time() - start) / calls * 1e6
 
     blocking.put("key", "value")
     costs = {"twisted": [], "sync": [], "aio": []}
@@ -38,24 +42,21 @@ async def measure(reactor, url, rounds, calls):
     with asyncio.Runner() as runner:
         for number in range(rounds + 1):
             for name in names[number % 3 :] + names[: number % 3]:
-                start = time.process_time()
                 if name == "twisted":
-                    for _ in range(calls):
-                        await twisted.get("key")
+                    cost = await timed(twisted.get)
                 elif name == "sync":
-                    for _ in range(calls):
-                        blocking.get("key")
+                    cost = await timed(blocking.get, is_awaited=False)
                 else:
-                    runner.run(asyncio_calls())
+                    cost = runner.run(timed(asynchronous.get))
                 if number:  # The first round opens the connections.
-                    costs[name].append((time.process_time() - start) / calls * 1e6)
+                    costs[name].append(cost)
     return costs
 
 
 async def main(reactor):
     parser = argparse.ArgumentParser(description=__doc__.strip().splitlines()[0])
-    parser.add_argument("--rounds", type=int, default=60)
-    parser.add_argument("--calls", type=int, default=50)
+    parser.add_argument("--rounds", type=int, default=150)
+    parser.add_argument("--calls", type=int, default=20)
     options = parser.parse_args()
     with MemberProcess() as member:
         costs = await measure(reactor, member.url, options.rounds, options.calls)

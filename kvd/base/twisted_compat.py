@@ -62,7 +62,7 @@ def _require(owner: type | None, purpose: str, *names: str) -> None:
 
 def epoll_internals(reactor: object) -> tuple[Any, ...] | None:
     """
-    Return an epoll reactor's poller, selectables, and dispatch and disconnect methods.
+    Return an (e)poll reactor's poller, selectables, dispatch and disconnect methods.
 
     Twisted creates a logging context for every event. With a single client, a GET then
     takes 1.35 times the CPU time and 1.2 times the latency (paired, pure-Python build).

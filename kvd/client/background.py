@@ -212,7 +212,7 @@ class Call(Generic[T]):
                 else TimeoutError(f"timed out after {self._timeout} seconds")
             )
         self._outcome = outcome
-        self._notify()
+        self._session.thread.reactor.wake_when_idle(self._notify)
 
     def _cancel(self) -> None:
         pending, self._pending = self._pending, None

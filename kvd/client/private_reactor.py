@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import socket
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
@@ -21,25 +22,59 @@ from twisted.internet.interfaces import (
 )
 from twisted.internet.pollreactor import PollReactor
 from twisted.internet.threads import deferToThreadPool
+from twisted.logger import Logger
 from zope.interface import implementer
 
 from kvd.base.reactor import Reactor
+from kvd.base.twisted_compat import epoll_internals
 
 # A poll does not count the time during which the machine is suspended.
 _POLL_SECONDS_MAX: Final = 1.0
 _CONNECT_SECONDS_MIN: Final = 0.5  # for each address
+_log_failures: Final = Logger().failureHandler("internal error in the client's thread")
 
 
 class PrivateReactor(PollReactor):
     """A reactor based on ``poll``, which leaves no kernel state to a forked child."""
 
+    def __init__(self) -> None:
+        super().__init__()
+        self._wakeups: list[Callable[[], object]] = []
+        self._internals = epoll_internals(self)
+
+    def wake_when_idle(self, wake: Callable[[], object]) -> None:
+        """
+        Wake another thread just before this one next waits for I/O.
+
+        Woken any earlier, that thread would only go back to sleep to wait for the GIL.
+        """
+        self._wakeups.append(wake)
+
     def run_forever(self) -> None:
         """Like ``run()``, but without registering as Twisted's global I/O thread."""
         self.getThreadPool().start()  # for DNS; its threads inherit the daemon flag
         while True:
-            self.runUntilCurrent()
-            timeout = self.timeout()
-            self.doIteration(timeout and min(timeout, _POLL_SECONDS_MAX))
+            with _log_failures:
+                self.runUntilCurrent()
+                timeout = self.timeout()
+                while self._wakeups:
+                    self._wakeups.pop(0)()
+                self._poll(timeout and min(timeout, _POLL_SECONDS_MAX))
+
+    def _poll(self, seconds: float | None) -> None:
+        """
+        Like ``doIteration()``, but without a logging context for each event.
+
+        This saves 50 of 1,330 microseconds per call (paired, on a busy machine), which
+        pays for part of the thread switches.
+        """
+        if self._internals is None:
+            self.doIteration(seconds)
+            return
+        poller, selectables, handle, _ = self._internals
+        for descriptor, event in poller.poll(seconds and seconds * 1000):
+            if descriptor in selectables:  # An earlier handler may have removed it.
+                handle(selectables[descriptor], descriptor, event)
 
 
 @implementer(IStreamClientEndpoint)

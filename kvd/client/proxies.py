@@ -60,6 +60,7 @@ def describe(
     returns = returns or twisted.return_annotation.removeprefix("Deferred[")[:-1]
     signature = inspect.Signature(parameters, return_annotation=returns)
     vars(wrapper)["__signature__"] = signature
+    wrapper.__annotations__ = {}  # Sphinx would prefer these to the signature.
     return wrapper
 
 

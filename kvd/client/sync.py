@@ -353,7 +353,8 @@ class Client(proxies.BaseClient):
         """
         Acquire a :class:`~kvd.client.recipes.Lock`, which is not reentrant.
 
-        :param timeout: with 0, ask the cluster, but do not wait for another holder.
+        :param timeout: with 0, do not wait for another holder, but allow the cluster
+            ``Limits.request_seconds`` to respond.
         :raises TimeoutError: the lock was not acquired.
         """
         return _run(self._lock(Held, path, timeout, ttl, margin_seconds))
