@@ -14,6 +14,7 @@ import pstats
 import secrets
 import sys
 import time
+from collections.abc import Iterable, Iterator
 from functools import partial
 from pathlib import Path
 
@@ -21,7 +22,7 @@ from twisted.logger import globalLogBeginner
 
 from tests.fuzzer import runner
 from tests.fuzzer.member import CallClock, CpuClock, Member
-from tests.fuzzer.planted import BUGS
+from tests.fuzzer.planted import BUGS, plant
 from tests.fuzzer.search import SCORES, Finding, Search
 
 _REPORT_SECONDS = 60
@@ -35,7 +36,13 @@ def _parse_arguments() -> argparse.Namespace:
     add("--cases", type=int, help="stop after this many cases instead")
     add("--seed", type=int, default=secrets.randbelow(1 << 32))
     add("--counted", action="store_true", help="count calls instead of CPU time")
-    add("--plant", choices=BUGS, help="plant a bug; succeed as soon as it is found")
+    add(
+        "--plant",
+        choices=BUGS,
+        action="append",
+        default=[],
+        help="plant a bug, and succeed once all planted bugs are found",
+    )
     add("--replay", type=Path, nargs="+", metavar="FILE", help="run saved cases")
     add("--profile", action="store_true", help="profile a replay's longest iteration")
     add("--output", type=Path, default=Path("build/fuzz"), help="where to save cases")
@@ -91,7 +98,7 @@ def _report(finding: Finding, number: int, options: argparse.Namespace) -> None:
     path = options.output / f"{options.seed}-{number}.json"
     path.write_text(json.dumps(finding.case) + "\n")
     flags = " --counted" * options.counted
-    flags += f" --plant {options.plant}" if options.plant else ""
+    flags += "".join([f" --plant {bug}" for bug in options.plant])
     print(f"FINDING {finding.title} (seed {options.seed}, case {number})")
     print(f"  {_describe(finding.outcome.scores)} {finding.outcome.error}")
     print(f"  replay: python -m tests.fuzzer{flags} --replay {path}", flush=True)
@@ -105,54 +112,65 @@ def _summarize(search: Search) -> None:
     print(f"{search.count} cases; within the limits: {_describe(highest)}", flush=True)
 
 
-def _new_search(member: Member, options: argparse.Namespace) -> Search:
-    measure = partial(runner.measure, member)
-    if not options.plant:
-        scores = _COUNTED_SCORES if options.counted else SCORES
-        return Search(options.seed, measure, scores)
-    plant, kind = BUGS[options.plant]
-
-    def is_due_to_bug(suspect: Finding) -> bool:
-        if suspect.kind != kind:
-            return False
-        return measure(suspect.case).scores.get(kind, 0) < runner.LIMITS[kind] / 2
-
-    return Search(options.seed, partial(measure, plant=plant), [kind], is_due_to_bug)
-
-
-def _search(member: Member, options: argparse.Namespace) -> int:
-    search = _new_search(member, options)
+def _findings(search: Search, options: argparse.Namespace) -> Iterator[Finding]:
+    """Search until the time or the cases are used up, and report on the way."""
     print(f"seed {options.seed}", flush=True)
     started = reported = time.monotonic()
-    findings = 0
     while (
         search.count < options.cases
         if options.cases
         else time.monotonic() - started < options.minutes * 60
     ):
         if finding := search.step():
-            findings += 1
             _report(finding, search.count, options)
-            if options.plant:
-                print(f"found {options.plant}: without it, the case is harmless")
-                return 0
+            yield finding
         if time.monotonic() - reported > _REPORT_SECONDS:
             reported = time.monotonic()
             _summarize(search)
     _summarize(search)
-    print(f"did not find {options.plant}" if options.plant else f"{findings} findings")
-    return int(bool(findings or options.plant))
+
+
+def _search(member: Member, options: argparse.Namespace) -> int:
+    scores = _COUNTED_SCORES if options.counted else SCORES
+    search = Search(options.seed, partial(runner.measure, member), scores)
+    count = len(list(_findings(search, options)))
+    print(f"{count} findings")
+    return int(count > 0)
+
+
+def _search_for_planted(member: Member, options: argparse.Namespace) -> int:
+    """Search with all missing bugs planted. Each breaks a different limit."""
+    missing = {BUGS[bug][1]: bug for bug in options.plant}
+
+    def measure(case: dict, bugs: Iterable[str] = missing.values()) -> runner.Outcome:
+        return runner.measure(member, case, partial(plant, bugs))
+
+    def is_due_to_bug(suspect: Finding) -> bool:
+        kind, case = suspect.kind, suspect.case
+        return (
+            kind in missing
+            and measure(case, []).scores.get(kind, 0) < runner.LIMITS[kind] / 2
+            and kind in measure(case, [missing[kind]]).violations
+        )
+
+    search = Search(options.seed, measure, list(missing), is_due_to_bug)
+    for finding in _findings(search, options):
+        print(f"found {missing.pop(finding.kind)}", flush=True)
+        del search.best[finding.kind]
+        if not missing:
+            return 0
+    print(f"did not find {', '.join(missing.values())}")
+    return 1
 
 
 def main() -> int:
     options = _parse_arguments()
     globalLogBeginner.beginLoggingTo([], redirectStandardIO=False)
     member = runner.prepare(CallClock() if options.counted else CpuClock())
-    if not options.replay:
-        return _search(member, options)
-    if options.plant:
-        BUGS[options.plant][0]()
-    return _replay(member, options)
+    if options.replay:
+        plant(options.plant)
+        return _replay(member, options)
+    return (_search_for_planted if options.plant else _search)(member, options)
 
 
 if __name__ == "__main__":

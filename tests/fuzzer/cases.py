@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import base64
 import copy
+import gzip
 import json
 from collections.abc import Iterator
 from random import Random
@@ -201,7 +202,9 @@ class Encoder:
             if is_json:
                 return self.json(descriptor, step["message"])
             message = self.protobuf(descriptor, step["message"])
-            return b"\0" + len(message).to_bytes(4) + message
+            if is_gzip := step.get("gzip", False):
+                message = gzip.compress(message, 1, mtime=0)
+            return bytes((is_gzip,)) + len(message).to_bytes(4) + message
 
         is_json = step["api"] == "gateway" and method.path in _GATEWAY_PATHS
         count = step["messages"] if method.client_streams else 1
@@ -264,6 +267,7 @@ _GENES = {
     "v3": {
         **_REQUEST,
         "api": _choice("grpc", "grpc", "gateway"),
+        "gzip": lambda random: random.random() < 0.15,
         "messages": lambda random: _sometimes(random, 0.6, 1 << 14, 1),
     },
     "v2": {

@@ -202,6 +202,8 @@ class Http2Client(_Client):
             fields = {":method": verb, ":scheme": "http", ":path": target}
             fields |= {":authority": "kvd", "content-type": content_type}
             fields |= self.metadata
+            if step.get("gzip"):
+                fields["grpc-encoding"] = "gzip"
             if step["header"]:
                 fields["x-filler"] = "x" * step["header"]
             if step["timeout"]:

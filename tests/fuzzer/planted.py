@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from kvd.frontend.grpc.requests import RequestParser
 from kvd.frontend.v3.watches import _OpenWatcher
 from kvd.net.admission.ledger import Ledger
@@ -39,7 +41,7 @@ def _watcher_keeps_request() -> None:
     def keep(watcher, _call, _watch_id, request, _within) -> None:
         watcher.request = request
 
-    RequestParser.parse = lambda parser, body: parser._read(body)
+    RequestParser._is_long_lived = property(lambda _parser: False)
     _after(_OpenWatcher, "__init__", keep)
 
 
@@ -65,3 +67,9 @@ BUGS = {
     "limit-only-at-headers": (_limit_only_at_headers, "retained"),
 }
 """For each bug, the function that plants it and the limit that it breaks."""
+
+
+def plant(names: Iterable[str]) -> None:
+    """Plant bugs for the rest of this process's life."""
+    for name in names:
+        BUGS[name][0]()
