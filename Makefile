@@ -32,7 +32,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help run compiled native quick test tools format lint types imports unit simulation conformance \
 	integration browser on-native fresh docs deb release picture tables proto news bench bench-check \
-	soak s3 fuzz fuzz-planted spelling constraints clean
+	bench-neighbors soak s3 fuzz fuzz-planted spelling constraints clean
 
 help: ## show this list of targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
@@ -217,6 +217,9 @@ bench-wrappers: $(SERVER) ## measure the CPU time that the blocking and asyncio 
 lock-contention: $(TESTS) tools ## all clients contend for one lock on kvd and etcd, while leaders are killed
 	@$(PYTEST) tests/integration/contention/mixed_clients.py
 
+bench-neighbors: $(TESTS) tools ## measure an ordinary client under each attack, beside etcd 3.5
+	@$(BIN)/python bench/neighbors.py --build '$(CURRENT)'
+
 # MINUTES=5 make soak is a short run with one fault of each kind.
 soak: $(TESTS) tools ## run three members under load and faults, alongside etcd; MINUTES=60
 	@$(BIN)/python bench/soak.py --build '$(CURRENT)' --minutes $(or $(MINUTES),60)
@@ -226,9 +229,9 @@ fuzz: $(TESTS) ## search for clients that stall or exhaust a member; MINUTES=60,
 	@$(BIN)/python -m tests.fuzzer --minutes $(or $(MINUTES),60) $(SEED:%=--seed %)
 
 PLANTED := free-end-stream watcher-keeps-request limit-only-at-headers
-fuzz-planted: $(TESTS) ## check that the fuzzer finds three planted bugs; MINUTES=20 each
-	@for bug in $(PLANTED); do $(BIN)/python -m tests.fuzzer --plant $$bug \
-		--minutes $(or $(MINUTES),20) $(SEED:%=--seed %); done
+fuzz-planted: $(TESTS) ## check that the fuzzer finds three planted bugs; MINUTES=30, SEED=N
+	@$(BIN)/python -m tests.fuzzer $(PLANTED:%=--plant %) --minutes $(or $(MINUTES),30) \
+		$(SEED:%=--seed %)
 
 # Resolves with the oldest supported Python, whose choices also run on the newer ones.
 RESOLVED := build/constraints
