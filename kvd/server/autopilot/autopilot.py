@@ -192,15 +192,18 @@ class Autopilot:
         return task
 
     def _log_waiting(self, why: str) -> None:
+        """Log a reason for waiting, and repeat it as a warning while it applies."""
         now = self._clock.seconds()
         self._logged_at = {
             reason: time
             for reason, time in self._logged_at.items()
-            if now - time < LOG_INTERVAL_SECONDS
+            if now - time < 2 * LOG_INTERVAL_SECONDS
         }
-        if why not in self._logged_at:
+        logged_at = self._logged_at.get(why)
+        if logged_at is None or now - logged_at >= LOG_INTERVAL_SECONDS:
             self._logged_at[why] = now
-            self._log.warn("autopilot: waiting: {why}", why=why)
+            log = self._log.info if logged_at is None else self._log.warn
+            log("autopilot: waiting: {why}", why=why)
 
     # -- Running -----------------------------------------------------------------------
 

@@ -157,7 +157,8 @@ class Pilot:
         if own is None or not node.leader_id:
             return
         if cluster.feature_level < AUTOPILOT:
-            self._wait(f"some members do not support feature level {AUTOPILOT}")
+            if self._is_leader and cluster.supported_feature_level < AUTOPILOT:
+                self._wait(f"some members do not support feature level {AUTOPILOT}")
         elif not own.cluster_size or own.is_stopping != self._is_stopping:
             request = encode_publish(
                 record.member_id,
