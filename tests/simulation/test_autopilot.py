@@ -181,6 +181,16 @@ def test_autopilot_heals_a_corrupt_wal_in_a_separate_directory(waiting):
     one_wal_is_corrupt(waiting, "/wal")
 
 
+def test_a_slow_survey_does_not_make_a_deposed_leader_pass_for_a_quorum():
+    cluster = running_cluster()
+    corrupt, cut_off = (m for m in cluster.machines[:3] if m is not cluster.leader())
+    cluster.partition([cut_off])
+    corrupt.corrupt_wal()
+    corrupt.start()
+    cluster.run(8)
+    assert not corrupt.disk.copies()
+
+
 def test_autopilot_sets_aside_the_volume_of_a_replaced_member_when_it_returns():
     cluster = running_cluster(uses_dns=True)
     machine = cluster.machines[1]

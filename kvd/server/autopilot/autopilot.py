@@ -122,16 +122,17 @@ class Autopilot:
     async def _wait_for_quorum(self, why: str) -> None:
         """Wait until a leader has lasted longer than it could without a quorum."""
         seconds = _QUORUM_ELECTIONS * self._config.election_timeout / 1000
-        leaderless_at = self._clock.seconds()
+        leaderless_at = checked_at = self._clock.seconds()
 
         async def check(survey: Survey) -> Survey | str:
-            nonlocal leaderless_at
-            now = self._clock.seconds()
+            nonlocal leaderless_at, checked_at
+            # A survey can take seconds, so its reports may be as old as the last check.
+            reported_at, checked_at = checked_at, self._clock.seconds()
             if not any(report.is_leader for report in survey.reports):
-                leaderless_at = now
+                leaderless_at = checked_at
                 missing = describe_missing_leader(survey)
                 return f"the data is unusable ({why}), and {missing}"
-            if now - leaderless_at < seconds:
+            if reported_at - leaderless_at < seconds:
                 return f"the data is unusable ({why}); checking for a quorum without it"
             return survey
 

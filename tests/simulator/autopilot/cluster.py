@@ -305,6 +305,7 @@ class AutopilotCluster(World):
         if target is None or change.kind is ChangeKind.ADD_VOTER:
             self.counts["added" if target is None else "promoted"] += 1
             return
+        self._record_reachability()
         is_removal = change.kind is ChangeKind.REMOVE
         self.counts["removed" if is_removal else "demoted"] += 1
         # Reconnecting after a partition takes a few seconds, because of the backoff.
@@ -334,10 +335,9 @@ class AutopilotCluster(World):
             if self._leader_seen_at < volume.used_at + NOTICE_SECONDS:
                 raise Violated(f"rule 6: {machine.name} gave up data without a quorum")
 
-    def _sample(self) -> None:
-        """Check the volumes, record who can reach whom, and supervise and write."""
+    def _record_reachability(self) -> dict[int, Machine]:
+        """Record who can reach whom now. Return the running members by ID."""
         now = self.timeline.now
-        self.timeline.after(SAMPLE_SECONDS, self._sample)
         running = {m.parts.identity.member_id: m for m in self.hosts if m.parts}
         for one, other in combinations(self.directory_ids, 2):
             is_reachable = {one, other} <= running.keys() and not self.net.line(
@@ -346,6 +346,13 @@ class AutopilotCluster(World):
             times = self._reachable_at if is_reachable else self._unreachable_at
             times[frozenset((one, other))] = now
             self._unreachable_at.setdefault(frozenset((one, other)), now)
+        return running
+
+    def _sample(self) -> None:
+        """Check the volumes, record who can reach whom, and supervise and write."""
+        now = self.timeline.now
+        self.timeline.after(SAMPLE_SECONDS, self._sample)
+        running = self._record_reachability()
         for machine in running.values():
             machine.disk.used_at = now
             if machine.parts.node.is_leader:
