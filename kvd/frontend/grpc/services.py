@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from kvd.frontend.grpc.call_counts import CallCounts
 from kvd.frontend.grpc.deadlines import Deadlines
 from kvd.frontend.grpc.messages import ENCODINGS
 from kvd.frontend.grpc.metadata import CONTENT_TYPE, read_metadata, trailers_only_error
 from kvd.frontend.grpc.streaming import StreamingMethod
 from kvd.frontend.grpc.unary import UnaryMethod
+from kvd.frontend.v3.call_counts import CallCounts
 from kvd.frontend.v3.calls import (
     MESSAGE_OVERHEAD_BYTES,
     READ_ONLY_TRAITS,

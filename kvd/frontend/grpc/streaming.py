@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, cast
 
 from twisted.python.failure import Failure
 
-from kvd.frontend.grpc.call_counts import CallCounts
 from kvd.frontend.grpc.messages import (
     MISSING_REQUEST,
     MULTIPLE_REQUESTS,
@@ -24,6 +23,7 @@ from kvd.frontend.grpc.metadata import (
     trailers_only_error,
 )
 from kvd.frontend.grpc.requests import RequestParser
+from kvd.frontend.v3.call_counts import CallCounts
 from kvd.frontend.v3.calls import (
     Caller,
     Encoded,

@@ -11,7 +11,6 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from kvd.frontend.grpc.call_counts import CallCounts
 from kvd.frontend.grpc.messages import (
     MISSING_REQUEST,
     PREFIX_BYTES,
@@ -25,6 +24,7 @@ from kvd.frontend.grpc.metadata import (
     trailers_only_error,
 )
 from kvd.frontend.grpc.requests import RequestParser
+from kvd.frontend.v3.call_counts import CallCounts
 from kvd.frontend.v3.calls import (
     Caller,
     ChunkedMessage,

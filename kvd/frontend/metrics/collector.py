@@ -15,7 +15,6 @@ from kvd.frontend.admin.audit_log import AuditLog
 from kvd.frontend.admin.password_checks import PasswordChecks
 from kvd.frontend.admin.versions import cluster_version
 from kvd.frontend.client_port import ClientPort
-from kvd.frontend.grpc.call_counts import CallCounts
 from kvd.frontend.metrics.exposition import (
     Sample,
     group_into_families,
@@ -23,6 +22,7 @@ from kvd.frontend.metrics.exposition import (
     unlabeled_samples,
 )
 from kvd.frontend.metrics.table import ETCD, OWN
+from kvd.frontend.v3.call_counts import CallCounts
 from kvd.frontend.v3.lease_clock import LeaseClock
 from kvd.frontend.v3.quota import Quota
 from kvd.frontend.v3.watches import Watches
