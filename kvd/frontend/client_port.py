@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from twisted.internet.defer import Deferred
 
+from kvd.base.histogram import Histogram
 from kvd.frontend.admin.password_checks import PasswordChecks
 from kvd.frontend.admin.request_counts import RequestCounts
 from kvd.frontend.admin.served_member import ServedMember
@@ -112,7 +113,9 @@ class ClientPort(HttpPort):
         self.services = Services(rpcs, self)
         self.gateway: Gateway | None = None
         if rpcs and config.enable_grpc_gateway:
-            self.gateway = Gateway(rpcs, self)
+            self.gateway = Gateway(
+                rpcs, self, {calls.method.path: calls for calls in self.services.counts}
+            )
         authenticate = partial(Authentication, config, checks, secret)
         self.authentication = authenticate(
             member.auth.password_hash, lambda: member.auth.index
@@ -136,6 +139,14 @@ class ClientPort(HttpPort):
         self.keys = self._audited(self._keys.handle, is_for_keys=True)
         self._render_audited = self._audited(self.render)
         self._foreign_write = self._audited(reject_cross_origin_write)
+
+    def request_latencies(self) -> list[Histogram]:
+        """Return the latencies of v2 key requests and v3 calls, except long waits."""
+        calls = self.services.counts
+        return [
+            *self.counts.durations.values(),
+            *(one.durations for one in calls if "patient" not in one.method.traits),
+        ]
 
     def identify(self, client: Client, transport: object) -> Client:
         """Return the client with the names from its TLS certificate added."""

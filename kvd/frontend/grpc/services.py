@@ -39,12 +39,14 @@ class Services:
 
     :ivar counts: the call counters of each method.
     :ivar bytes_max: maximum size of a message.
+    :ivar seconds: returns the current time.
     :ivar deadlines: the deadlines of all calls.
     """
 
     def __init__(self, rpcs: Rpcs, port: HttpPort) -> None:
         self.bytes_max = port.settings.max_request_bytes + MESSAGE_OVERHEAD_BYTES
         self._origins = port.origins
+        self.seconds = port.clock.seconds
         self.deadlines = Deadlines(port.clock)
         self.counts = [CallCounts(rpc.method) for rpc in rpcs.values()]
         self._names = {path.split("/")[1] for path in rpcs}

@@ -62,6 +62,7 @@ class UnaryMethod(StreamReceiver):
         self._parse = RequestParser(counts.method).parse
         self.bytes_max = services.bytes_max
         self.deadlines = services.deadlines
+        self._seconds = services.seconds
         self.counts = counts
 
     # The stream is not needed for counting.
@@ -95,6 +96,7 @@ class UnaryMethod(StreamReceiver):
         """
         layer, caller = stream.layer, cast(Caller, stream.head.context)
         layer.flow.requests += 1
+        started_at = self._seconds()
         try:
             ready: Deferred[Any] | None = self._rpc.check_credentials(caller, len(body))
             if ready is None and layer.flow.is_full:
@@ -110,9 +112,9 @@ class UnaryMethod(StreamReceiver):
             self.fail(stream, Failure())
             return
         if isinstance(response, (bytes, ChunkedMessage)):
-            self.respond(stream, response)
+            self.respond(stream, response, started_at)
             return
-        pending = _PendingCall(self, stream, response)
+        pending = _PendingCall(self, stream, response, started_at)
         stream.receiver = pending
         seconds = parse_grpc_timeout(stream.timeout)
         if seconds is not None:
@@ -133,10 +135,9 @@ class UnaryMethod(StreamReceiver):
     ) -> Deferred[Encoded]:
         return ready.addCallback(lambda _: chainable(self._invoke(caller, body)))
 
-    def respond(self, stream: Stream, response: Encoded) -> None:
+    def respond(self, stream: Stream, response: Encoded, started_at: float) -> None:
         """Send a call's response, followed by OK trailers."""
-        self.counts.sent += 1
-        self.counts.succeeded += 1
+        self.counts.count_succeeded(self._seconds() - started_at)
         layer = stream.layer
         if isinstance(response, bytes):
             size = len(response)
@@ -220,7 +221,9 @@ class _PendingCall(StreamReceiver):
         method: UnaryMethod,
         stream: Stream,
         response: Deferred[Encoded] | PendingResponse,
+        started_at: float,
     ) -> None:
+        self._started_at = started_at
         self._method = method
         self._stream = stream
         self._response: Deferred[Encoded] | PendingResponse | None = response
@@ -230,7 +233,7 @@ class _PendingCall(StreamReceiver):
         if self._response is not None:
             self._end()
             try:
-                self._method.respond(self._stream, response)
+                self._method.respond(self._stream, response, self._started_at)
             except Exception:  # noqa: BLE001 -- a bug must not stop the member
                 self._reset_stream()
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from binascii import Error as BadBase64Error
 from binascii import a2b_base64
-from collections.abc import Generator
+from collections.abc import Generator, Mapping
 from functools import partial
 from typing import Final, cast
 
@@ -21,6 +21,7 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.defer import TimeoutError as DeferredTimeoutError
 from twisted.python.failure import Failure
 
+from kvd.frontend.v3.call_counts import CallCounts
 from kvd.frontend.v3.calls import (
     CHUNK_BYTES,
     READ_ONLY_TRAITS,
@@ -126,6 +127,7 @@ class Gateway:
 
     _rpcs: Rpcs
     _port: HttpPort
+    _counts: Mapping[str, CallCounts]
 
     def body_bytes_max(self, method: str, path: str) -> int:
         """
@@ -219,22 +221,34 @@ class Gateway:
         method = rpc.method
         body, request.body = request.body, b""
         scheduler, kind = self._port.scheduler, method.request
-        checked = rpc.check_credentials(caller, len(body))
-        if checked is None and scheduler.has_time(len(body)):
-            message = JsonBody(body).next(kind) or kind()
-            result = rpc.invoke(caller, message)
-        else:
-            reading = (checked or succeed(b"")).addCallback(
-                lambda _: scheduler.run_later(_parse_in_steps(kind, body))
-            )
-            result = reading.addCallback(partial(rpc.invoke, caller))
+        counts, started_at = self._counts[method.path], self._port.clock.seconds()
+        counts.started += 1
+        counts.received += 1
+        try:
+            checked = rpc.check_credentials(caller, len(body))
+            if checked is None and scheduler.has_time(len(body)):
+                message = JsonBody(body).next(kind) or kind()
+                result = rpc.invoke(caller, message)
+            else:
+                reading = (checked or succeed(b"")).addCallback(
+                    lambda _: scheduler.run_later(_parse_in_steps(kind, body))
+                )
+                result = reading.addCallback(partial(rpc.invoke, caller))
+        except RequestRejected as error:
+            counts.count_failed(error.rejection.status)
+            raise
         request.is_open_ended = "patient" in method.traits
         if seconds is not None:
             result.addTimeout(seconds, self._port.clock, _on_timeout)
-        written: Deferred[AnyResponse] = result.addCallback(
-            partial(self._render_response, method)
-        )
-        return written.addErrback(partial(_failure_response, method.path))
+
+        def respond(response: Encoded) -> AnyResponse | Deferred[AnyResponse]:
+            latency = self._port.clock.seconds() - started_at
+            rendered = self._render_response(method, response)
+            counts.count_succeeded(latency)
+            return rendered
+
+        written: Deferred[AnyResponse] = result.addCallback(respond)
+        return written.addErrback(partial(_failure_response, counts))
 
     def _render_response(
         self, method: Method, response: Encoded
@@ -403,5 +417,7 @@ def _on_timeout(result: object, _seconds: float) -> object:
     return Failure(DeferredTimeoutError()) if isinstance(result, Failure) else result
 
 
-def _failure_response(path: str, failure: Failure) -> Response:
-    return error_response(translate_gateway_failure(failure, path))
+def _failure_response(counts: CallCounts, failure: Failure) -> Response:
+    rejection = translate_gateway_failure(failure, counts.method.path)
+    counts.count_failed(rejection.status)
+    return error_response(rejection)

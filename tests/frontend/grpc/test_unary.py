@@ -302,3 +302,12 @@ def test_invalid_response_value_resets_the_stream(client, port, logged_failures)
     assert response.reset is not None
     assert logged_failures
     logged_failures.clear()
+
+
+def test_latency_of_a_successful_unary_call_is_recorded(client, port):
+    port.put_result = Deferred()
+    client.call(PUT, pb.PutRequest())
+    port.clock.advance(0.25)
+    port.put_result.callback(b"")
+    latencies = port.site.request_latencies()
+    assert sum(histogram.total for histogram in latencies) == pytest.approx(0.25)

@@ -652,3 +652,16 @@ def test_render_error_aborts_the_streams_connection(port, streams, logged_failur
     assert client.end == "aborted"
     assert [failure.type for failure in logged_failures] == [ValueError]
     logged_failures.clear()
+
+
+def test_unary_gateway_calls_are_counted_and_timed_like_grpc_calls(port, service):
+    call(port, "/v3/kv/put", "not JSON")
+    service.result = RequestRejected(COMPACTED)
+    call(port, "/v3/kv/put", "{}")
+    response = service.wait()
+    port.fetch(post("/v3/kv/put", "{}"))
+    port.clock.advance(0.25)
+    response.callback(b"")
+    (counts,) = (one for one in port.site.services.counts if one.method.path == PUT)
+    assert (counts.started, counts.succeeded, sum(counts.failed.values())) == (3, 1, 2)
+    assert (sum(counts.durations.counts), counts.durations.total) == (1, 0.25)
