@@ -468,6 +468,7 @@ class Components:
             metrics=lambda: self.exposition.values(METRICS),
             sync=lambda: self.storage.log.slowest_sync if self.storage.log else None,
             loop_lag=self.watchdog.longest_lag,
+            latencies=lambda: self.site.request_latencies(),  # noqa: PLW0108 -- lazy
         )
 
     @cached_property

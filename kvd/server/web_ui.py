@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import cached_property
 from typing import TYPE_CHECKING, Final
 
 import attrs
 from twisted.internet.defer import Deferred
 
-from kvd.base.histogram import Peak
+from kvd.base.histogram import Histogram, Peak
 from kvd.frontend.admin.served_member import ServedMember
 from kvd.frontend.client_port import ClientPort
 from kvd.frontend.ui.change_history import ChangeHistory
@@ -44,6 +44,7 @@ class WebUi:
     :ivar metrics: reads the metrics named in ``METRICS``.
     :ivar sync: returns the slowest WAL fsync, or None while the WAL is not open.
     :ivar loop_lag: the longest delay of the event loop.
+    :ivar latencies: returns the latency histograms of client requests.
     """
 
     member: ServedMember
@@ -53,6 +54,7 @@ class WebUi:
     metrics: Callable[[], Metrics]
     sync: Callable[[], Peak | None]
     loop_lag: Peak
+    latencies: Callable[[], Iterable[Histogram]] = tuple
 
     @cached_property
     def changes(self) -> ChangeHistory:
@@ -67,7 +69,7 @@ class WebUi:
 
     @cached_property
     def _sampler(self) -> MetricSampler:
-        return MetricSampler(self.member, self.sync, self.loop_lag)
+        return MetricSampler(self.member, self.sync, self.loop_lag, self.latencies)
 
     @cached_property
     def _own_report(self) -> LocalReportBuilder:

@@ -7,6 +7,7 @@ import re
 import pytest
 from playwright.sync_api import Page, expect
 
+from kvd import __version__
 from tests.browser.data import put, start_without_health
 from tests.servers import Server, kill_all
 
@@ -30,11 +31,20 @@ def test_cluster_screen_shows_summary_timelines_charts_and_member_table(visit, m
     expect(verdict).to_have_text("All 3 members are healthy.")
     for member in members:
         expect(lane(page, member)).to_be_visible()
-    for chart in ("Writes", "fsync latency", "Replication lag", "Event loop lag"):
+    for chart in (
+        "Requests",
+        "Request latency",
+        "Writes",
+        "fsync latency",
+        "Replication lag",
+        "Event loop lag",
+    ):
         expect(page.get_by_role("img", name=f"{chart}, ")).to_be_visible()
     table = page.get_by_role("region", name="Members")
     expect(table.get_by_role("row")).to_have_count(4)
     expect(table.get_by_role("row", name=leader)).to_contain_text("leader")
+    expect(table.get_by_role("cell", name=__version__)).to_have_count(3)
+    expect(page.locator(".facts")).to_contain_text(re.compile(r"v3 store\d+ bytes of "))
     expect(page.get_by_label("Warnings and cluster events")).to_contain_text(
         f"{leader} became leader in term"
     )

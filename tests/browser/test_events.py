@@ -61,7 +61,7 @@ def test_events_are_filtered_by_path_and_kind(visit, member):
     put(member, "/narrow/a", "1")
     put(member, "/narrow/b/c", "2")
     delete(member, "/narrow/a")
-    page = visit(member.url, "#/events").page
+    page = visit(member.url, "#/events?root=v2").page
     page.get_by_label("Key or prefix").fill("/narrow")
     expect(rows(page)).to_have_count(3)
     page.get_by_label("Created").uncheck()
@@ -112,7 +112,7 @@ def test_missed_events_are_reported_in_the_log(visit, make_members):
     """The change history overflows while the tab is hidden."""
     (forgetful,) = make_members(1, **{"ui-changes-bytes-max": MEMORY_BYTES})
     put(forgetful, "/seen", "1")
-    page = visit(forgetful.url, "#/events").page
+    page = visit(forgetful.url, "#/events?root=v2").page
     expect(page.locator("#events")).to_be_visible()
     expect(page.locator(".foot")).to_contain_text("Live")
     put(forgetful, "/seen", "2")
@@ -132,7 +132,7 @@ def test_tab_beyond_the_stream_limit_falls_back_to_polling(visit, make_members):
     other = HTTPConnection(HOST, busy.port)
     other.request("GET", "/ui/api/stream")
     assert other.getresponse().status == 200
-    opened = visit(busy.url, "#/events")
+    opened = visit(busy.url, "#/events?root=v2")
     opened.expected.append("429")
     expect(opened.page.locator(".foot")).to_contain_text("Polling every 5 s")
     put(busy, "/news", "1")

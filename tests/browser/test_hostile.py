@@ -73,10 +73,10 @@ def test_every_name_opens_by_its_link(visit, member, root):
 
 def test_long_name_does_not_push_adjacent_cells_out_of_view(visit, member):
     put(member, f"/a long name {'n' * 200}/key", "1")
-    page = visit(member.url).page
+    page = visit(member.url, "#/keys/").page
     count = page.get_by_role("treeitem", name="a long name").locator(".end")
     expect(count).to_be_in_viewport(ratio=1)
-    page.goto(f"{member.url}/ui/#/events")
+    page.goto(f"{member.url}/ui/#/events?root=v2")
     since = page.get_by_role("definition").first
     assert since.evaluate("cell => cell.scrollWidth <= cell.clientWidth")
 
@@ -159,7 +159,7 @@ def test_copyable_shell_command_quotes_any_key_name_safely(visit, member, root):
 
 
 def test_markup_stays_text_on_every_screen(visit, member):
-    page = visit(member.url, "#/events").page
+    page = visit(member.url, "#/events?root=v2").page
     put(member, f"/names/{NAMES['markup']}", MARKUP)
     expect(page.locator("main#events")).to_contain_text("onerror=hacked=1")
     assert page.evaluate("typeof hacked") == "undefined"

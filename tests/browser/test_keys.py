@@ -43,13 +43,15 @@ def test_a_new_cluster_says_how_to_make_the_first_key(visit, make_members):
     (empty,) = make_members(1)
     page = visit(empty.url).page
     expect(page.locator("main#keys")).to_contain_text("No keys yet")
+    expect(page.locator("main#keys")).to_contain_text("put /hello world")
+    page.goto(f"{empty.url}/ui/#/keys/")
     expect(page.locator("main#keys")).to_contain_text(f"curl -X PUT {empty.url}/v2")
 
 
 def test_a_key_is_found_in_the_tree_and_shown(visit, member):
     put(member, "/service/orders/config", '{"workers":4,"log":"info"}')
     put(member, "/service/orders/lock", "host-7", ttl=500)
-    page = visit(member.url).page
+    page = visit(member.url, "#/keys/").page
     page.get_by_role("treeitem", name="service").click()
     page.get_by_role("treeitem", name="orders").click()
     page.get_by_role("treeitem", name="config").click()
@@ -140,7 +142,7 @@ def test_large_value_shows_a_preview_and_downloads_in_full(member, open_key):
 
 def test_slow_request_shows_a_loading_placeholder(visit, member):
     put(member, "/slow", "at last")
-    page = visit(member.url).page
+    page = visit(member.url, "#/keys/").page
     page.route("**/api/key*", lambda _: None)
     page.goto(f"{member.url}/ui/#/keys/slow")
     expect(page.locator("#keys article .waiting")).to_be_visible()
@@ -309,7 +311,6 @@ def test_v3_user_signs_in_and_restores_an_older_value(visit, guarded):
     page.get_by_label("Name").fill("vera")
     page.get_by_label("Password").fill("vpw")
     page.locator("form").get_by_role("button", name="Sign in").click()
-    page.get_by_role("treeitem", name="v3").click()
     page.get_by_role("treeitem", name="shop").click()
     page.get_by_role("treeitem", name="open").click()
     expect(page.get_by_role("treeitem", name="shut")).to_have_count(0)

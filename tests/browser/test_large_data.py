@@ -73,7 +73,7 @@ def member(make_members):
 
 
 def test_directory_of_100000_keys_renders_few_dom_rows(visit, member):
-    page = visit(member.url).page
+    page = visit(member.url, "#/keys/").page
     page.get_by_role("treeitem", name="v3").click()
     page.get_by_role("treeitem", name="much").click()
     expect(page.get_by_role("table", name="Entries")).to_contain_text("key-000000")

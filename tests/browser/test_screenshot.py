@@ -7,11 +7,17 @@ and loses its leader. Otherwise, the test only checks that a screenshot can be t
 
 from __future__ import annotations
 
+import json
 import os
 import time
+from base64 import b64encode
+from concurrent.futures import ThreadPoolExecutor
+from itertools import count, takewhile
 from pathlib import Path
 from random import Random
+from threading import Event
 
+import pytest
 from playwright.sync_api import expect
 
 from tests.browser.palette import with_palette
@@ -24,30 +30,46 @@ LEADER_FAILS_AT, LEADER_IS_BACK_AT = 90, 130
 BYTES_MAX = 150_000
 
 
-def use(members: list[Server]) -> None:
-    """Write some keys a second, and let the leader fail for a while."""
+def use(members: list[Server], done: Event) -> None:
+    """Read and write some v3 keys every second, and stop the leader for a while."""
     leader = members[0].leader_name()
     leading, writing, _ = sorted(members, key=lambda member: member.name != leader)
     mood = Random(1)
     started = time.monotonic()
-    for second in range(SECONDS):
+    for second in takewhile(lambda _: not done.is_set(), count()):
         if second == LEADER_FAILS_AT:
             leading.kill()
         if second == LEADER_IS_BACK_AT:
             leading.start()
         for number in range(mood.randrange(9, 14)):
             # Writes may time out or fail while there is no leader.
-            writing.fetch(f"/v2/keys/orders/{number}/state", "PUT", f"value={second}")
+            key = b64encode(b"/orders/%d/state" % number).decode()
+            writing.fetch("/v3/kv/put", "POST", json.dumps({"key": key, "value": key}))
+            for _ in range(2):
+                writing.fetch("/v3/kv/range", "POST", json.dumps({"key": key}))
         time.sleep(max(0.0, started + second + 1 - time.monotonic()))
 
 
-def test_cluster_screenshot_is_within_the_size_limit(visit, make_members, tmp_path):
+@pytest.fixture
+def members(make_members):
+    """A cluster that has been in use for a while, and still is."""
     members = make_members(3, **{"ui-title": "orders, production"})
-    use(members)
+    done = Event()
+    with ThreadPoolExecutor(1) as pool:
+        load = pool.submit(use, members, done)
+        try:
+            time.sleep(SECONDS)
+            yield members
+        finally:
+            done.set()
+        load.result()
+
+
+def test_cluster_screenshot_is_within_the_size_limit(visit, members, tmp_path):
     page = visit(
         members[0].url,
         "#/cluster?last=10min",
-        viewport={"width": 1200, "height": 810},
+        viewport={"width": 1280, "height": 860},
         device_scale_factor=2,
         color_scheme="light",
     ).page

@@ -7,14 +7,15 @@ from playwright.sync_api import expect
 
 from tests.browser.data import put, put_v3
 
-SCREENS = {"k": "keys", "c": "cluster", "e": "events"}
+SCREENS = {"k": "keys", "c": "cluster", "l": "leases", "e": "events"}
 # Maps each link to text that appears once its screen has loaded.
 LINKS = {
     "#/keys/web/title": "Our orders",
     "#/keys/web": "title",
     "#/v3/web/": "title",
     "#/cluster": "m1",
-    "#/events": "Our orders",
+    "#/events?root=v2": "Our orders",
+    "#/leases": "Locks and elections",
 }
 
 

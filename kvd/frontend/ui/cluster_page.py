@@ -67,6 +67,7 @@ class ClusterPage:
         if self._member.clock.seconds() - self._before[0] >= BASELINE_AGE_SECONDS:
             self._before = self._member.clock.seconds(), responses
         verdict = self._summarize_health(overview)
+        own = overview.reports[self._member.node.member_id]
         samples = {id_: item.samples for id_, item in responses.items() if item.samples}
         events = [
             *overview.cluster_events(),
@@ -103,8 +104,12 @@ class ClusterPage:
             "cluster": {
                 "id": f"{self._member.node.cluster_id:x}",
                 "keys": self._keys.count(),
-                "index": self._member.v2.index,
+                "index": self._member.v2.index
+                if self._member.config.enable_v2
+                else None,
                 "revision": self._member.v3.revision,
+                "size": self._member.v3.size,
+                "quota": own.int_metric("etcd_server_quota_backend_bytes"),
                 "version": version_string(),
                 "backup": _backup_json(overview),
                 "etcd_version": self._member.config.reported_etcd_version,

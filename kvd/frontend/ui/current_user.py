@@ -7,6 +7,7 @@ from kvd.frontend.admin.served_member import ServedMember
 from kvd.frontend.ui.endpoints import EndpointResult, Query
 from kvd.frontend.ui.viewer import Viewer
 from kvd.store.mvcc.intervals import EVERYTHING
+from kvd.store.v2.tree import Directory
 
 
 def describe_current_user(member: ServedMember, query: Query) -> EndpointResult:
@@ -33,11 +34,34 @@ def describe_current_user(member: ServedMember, query: Query) -> EndpointResult:
         "revision": member.v3.revision,
         "version": version_string(),
         "etcd_version": member.config.reported_etcd_version,
-        "roots": ["v2"] if viewer.readable_v3_keys is None else ["v2", "v3"],
+        "roots": _visible_apis(member, viewer),
+        "home": _initial_api(member, viewer),
         "hidden": _hidden_v3_keys_notice(member, viewer),
         # The browser uses this to correct for its own clock's offset.
         "time": member.now_ms,
     }
+
+
+def _visible_apis(member: ServedMember, viewer: Viewer) -> list[str]:
+    if not member.config.enable_v2:
+        return ["v3"]
+    return ["v2"] if viewer.readable_v3_keys is None else ["v2", "v3"]
+
+
+def _initial_api(member: ServedMember, viewer: Viewer) -> str:
+    """Return the API that has the viewer's keys, preferring v3."""
+    if not member.config.enable_v2:
+        return "v3"
+    top = member.v2.find("/")
+    has_v2 = viewer.permissions.read and isinstance(top, Directory) and len(top)
+    v3_keys = viewer.readable_v3_keys
+    if v3_keys is None:
+        # A guest is asked to sign in, unless there are v2 keys to show.
+        must_sign_in = not viewer.user and member.v3.accounts.enabled
+        return "v3" if must_sign_in and not has_v2 else "v2"
+    is_v2_user = viewer.user and not viewer.user_of_v3
+    has_v3 = viewer.user_of_v3 or v3_keys.count(EVERYTHING)
+    return "v2" if has_v2 and (is_v2_user or not has_v3) else "v3"
 
 
 def _hidden_v3_keys_notice(member: ServedMember, viewer: Viewer) -> str:

@@ -102,7 +102,7 @@ class KeysEndpoints:
             result["changes_since"] = self._v3_history_start(path)
         lease = description.get("lease")
         if isinstance(lease, str):
-            result |= await self._lease_ttl(int(lease, 16))
+            result |= await self.lease_ttl(int(lease, 16))
         return result
 
     def _v2_key(self, query: Query) -> Steps:
@@ -167,7 +167,7 @@ class KeysEndpoints:
         time = self.history.store_history("v3").times.time_of(compacted)
         return remembered if time is None else min(remembered, time)
 
-    async def _lease_ttl(self, lease_id: int) -> dict[str, object]:
+    async def lease_ttl(self, lease_id: int) -> dict[str, object]:
         """
         Fetch a lease's remaining TTL from the leader. Return no fields on timeout.
         """

@@ -29,6 +29,7 @@ METRICS: Final = frozenset(
         "etcd_network_peer_round_trip_time_seconds_count",
         "etcd_network_peer_round_trip_time_seconds_sum",
         "etcd_server_is_learner",
+        "etcd_server_quota_backend_bytes",
         "kvd_authentication",
         "kvd_backup_lag_seconds",
         "kvd_backup_last_success_timestamp_seconds",

@@ -32,13 +32,17 @@ class SampledMetric(IntEnum):
     BEHIND = 3  # lag of the slowest follower in entries; only set on the leader
     BEHIND_MEMBER = 4  # identifies the slowest follower; see member_code
     LEADS = 5  # 1 if the member was the leader
+    REQUESTS = 6  # successful client requests per second
+    REQUEST_MS = 7  # their mean latency
 
+
+_RATES: Final = (SampledMetric.WRITES, SampledMetric.REQUESTS)
 
 RINGS: Final = {1: 600, 10: 2160, 60: 1440}
-"""Ring length by sample interval in seconds: 4,200 samples of 24 bytes, or 100 KB."""
+"""Ring length by sample interval in seconds: 4,200 samples of 32 bytes, or 134 KB."""
 
 CHUNK_SAMPLES_MAX: Final = 500
-"""Maximum number of samples in one request to a peer (12 KB)."""
+"""Maximum number of samples in one request to a peer (16 KB)."""
 
 _CODES: Final = 1 << 24  # a 32-bit float represents integers below this exactly
 
@@ -141,7 +145,7 @@ class _Ring:
                 continue
             if isnan(old):
                 column[at] = value
-            elif metric == SampledMetric.WRITES:
+            elif metric in _RATES:
                 column[at] = old + value
             elif metric == SampledMetric.BEHIND_MEMBER:
                 if sample[SampledMetric.BEHIND] >= behind:
@@ -159,10 +163,11 @@ class _Ring:
             for column in self._columns
         ]
         step = self.step_seconds
-        columns[SampledMetric.WRITES] = [
-            writes / (max(1, self._seconds) if slot == newest else step)
-            for slot, writes in enumerate(columns[SampledMetric.WRITES], first)
-        ]
+        for metric in _RATES:
+            columns[metric] = [
+                total / (max(1, self._seconds) if slot == newest else step)
+                for slot, total in enumerate(columns[metric], first)
+            ]
         return Samples(step, first, tuple(columns))
 
     def _advance_to(self, slot: int) -> None:
@@ -180,7 +185,7 @@ class MetricRings:
     """
     The metric ring buffers of one member.
 
-    The coarser rings store the average write rate and the maximum of each other metric.
+    The coarser rings store the average of a rate, and the maximum of other metrics.
     """
 
     def __init__(self) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 from math import nan
 from typing import Final
@@ -10,7 +10,7 @@ from typing import Final
 import attrs
 from twisted.logger import Logger
 
-from kvd.base.histogram import Peak
+from kvd.base.histogram import Histogram, Peak
 from kvd.base.timers import Timers
 from kvd.frontend.admin.served_member import ServedMember
 from kvd.frontend.ui.member_history import Incident, IncidentRecord, MemberHistory
@@ -33,6 +33,7 @@ class MetricSampler:
 
     :param sync: returns the peak WAL fsync duration in seconds, or None without a WAL.
     :param loop_lag: the peak event-loop lag in seconds.
+    :param latencies: returns the latency histograms of all kinds of client requests.
     """
 
     _log = Logger()
@@ -40,6 +41,7 @@ class MetricSampler:
     _member: ServedMember
     _sync: Callable[[], Peak | None]
     _loop_lag: Peak
+    _latencies: Callable[[], Iterable[Histogram]]
 
     def __attrs_post_init__(self) -> None:
         self._node = self._member.node
@@ -52,6 +54,7 @@ class MetricSampler:
         self._timers = Timers(self._member.clock, failed)
         self._second = 0
         self._written: int | None = None
+        self._request_totals = 0, 0.0
         self._snapshot_index: int | None = None
         self._out_of_space = False
         self._connected: frozenset[int] | None = None
@@ -88,7 +91,20 @@ class MetricSampler:
             _slowest_follower(status)
         )
         sample[SampledMetric.LEADS] = status.is_leader
+        sample[SampledMetric.REQUESTS], sample[SampledMetric.REQUEST_MS] = (
+            self._take_requests()
+        )
         self.rings.add(self._next_second(), sample)
+
+    def _take_requests(self) -> tuple[int, float]:
+        """Return the number of requests since the last call, and their mean latency."""
+        count, seconds = 0, 0.0
+        for histogram in self._latencies():
+            count += sum(histogram.counts)
+            seconds += histogram.total
+        before, self._request_totals = self._request_totals, (count, seconds)
+        count, seconds = count - before[0], max(0.0, seconds - before[1])
+        return count, _milliseconds(seconds / count if count else None)
 
     def _next_second(self) -> int:
         """

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from itertools import filterfalse
 from math import isnan
 from typing import Final
 
@@ -54,9 +55,11 @@ def build_chart_series(
     found: dict[str, object] = {
         "times": times,
         "writes": _values_json(_write_rates(list(samples.values()))),
+        "requests": _values_json(_request_rates(list(samples.values()))),
     }
     peaks: dict[str, object] = {}
     for key, metric in (
+        ("request_ms", SampledMetric.REQUEST_MS),
         ("sync_ms", SampledMetric.SYNC_MS),
         ("behind", SampledMetric.BEHIND),
         ("loop_ms", SampledMetric.LOOP_MS),
@@ -103,6 +106,13 @@ def _write_rates(samples: Sequence[Samples]) -> list[float]:
         for item in samples
     ]
     return [max(pairs)[1] for pairs in zip(*columns, strict=True)]
+
+
+def _request_rates(samples: Sequence[Samples]) -> list[float]:
+    """Return the total request rate per sample, of the members that report one."""
+    columns = [item.column(SampledMetric.REQUESTS) for item in samples]
+    known = [[*filterfalse(isnan, rates)] for rates in zip(*columns, strict=True)]
+    return [sum(rates) if rates else _UNKNOWN for rates in known]
 
 
 def _values_json(values: Sequence[float]) -> list[float | None]:

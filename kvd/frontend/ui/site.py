@@ -35,6 +35,7 @@ from kvd.frontend.ui.endpoints import (
 )
 from kvd.frontend.ui.events import EventsEndpoint
 from kvd.frontend.ui.keys import KeysEndpoints
+from kvd.frontend.ui.leases import LeasesEndpoint
 from kvd.frontend.ui.search import SearchEndpoint
 from kvd.frontend.ui.static_files import COMMON_HEADERS, NO_STORE, POLICY
 from kvd.frontend.ui.streams import LiveUpdateStreams
@@ -94,6 +95,7 @@ class UiApi:
         self._scheduler = scheduler = port.scheduler
         self._cluster = cluster
         self._keys = KeysEndpoints(member, scheduler, changes, lease_seconds, client_of)
+        self._leases = LeasesEndpoint(member.v3, scheduler, self._keys.lease_ttl)
         self._events = EventsEndpoint(changes, scheduler, member.wall_time_ns)
         self._search = SearchEndpoint(member.v2, scheduler)
         self._streams = LiveUpdateStreams(member, scheduler, changes, cluster)
@@ -131,6 +133,12 @@ class UiApi:
     async def value(self, request: server.Request) -> AnyResponse:
         """Download the value of a key."""
         return await self._serve(request, self._keys.value)
+
+    @app.route("/leases", methods=["GET"])
+    @endpoint
+    async def leases(self, request: server.Request) -> AnyResponse:
+        """List leases and locks."""
+        return await self._serve(request, self._leases.handle)
 
     @app.route("/events", methods=["GET"])
     @endpoint
@@ -185,7 +193,10 @@ class UiApi:
         """
         request = parsed(web_request)
         root, params = _read_query(request.query)
-        if not self._port.is_open and (not early or _KEY_PARAMETERS & set(params)):
+        needs_keys = not early or _KEY_PARAMETERS & set(params)
+        if needs_keys and root == "v2" and not self._member.config.enable_v2:
+            raise QueryError(404, "disabled", "The v2 API is disabled on this member.")
+        if needs_keys and not self._port.is_open:
             text = (
                 "This member cannot serve keys until the cluster has elected a leader."
             )

@@ -14,6 +14,7 @@ from kvd.frontend.ui.metric_rings import (
     concatenate_samples,
     decode_samples,
 )
+from kvd.frontend.ui.series import build_chart_series
 
 NOON = 1_766_188_800  # a multiple of 60
 
@@ -128,3 +129,16 @@ def test_infinite_samples_decode_as_unknown():
     data = Samples(1, NOON, ((inf, 2.0),)).encode()
     read = decode_samples(data, SampleWindow(1, NOON, 2))
     assert isnan(read.columns[0][0])
+
+
+def test_request_rates_are_averaged_over_time_and_summed_over_members():
+    rings, old_release = MetricRings(), MetricRings()
+    for second in range(10):
+        rings.add(NOON + second, sample(requests=second))
+    window = SampleWindow(10, NOON // 10, 2)
+    samples = {
+        1: rings.read(window),
+        2: rings.read(window),
+        3: old_release.read(window),
+    }
+    assert build_chart_series(window, samples, {})["requests"] == [9, None]

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 from twisted.internet.task import Clock
 
-from kvd.base.histogram import Peak
+from kvd.base.histogram import Histogram, Peak
 from kvd.frontend.ui.metric_rings import SampledMetric, SampleWindow
 from kvd.frontend.ui.metric_sampler import MetricSampler
 from kvd.raft.messages import Configuration, Role
@@ -32,7 +32,10 @@ class FakeSampledMember:
         self.config = SimpleNamespace(autopilot=False)
         self.callbacks = []
         self.v2, self.v3 = self, SimpleNamespace(revision=0)
-        self.sampler = MetricSampler(self, lambda: self.sync, self.lag)
+        self.latencies = [Histogram((1.0,)), Histogram((1.0,))]
+        self.sampler = MetricSampler(
+            self, lambda: self.sync, self.lag, lambda: self.latencies
+        )
         self.sampler.start()
 
     @property
@@ -99,7 +102,20 @@ def test_sample_contains_writes_fsync_loop_lag_and_follower_lag(sampled):
     sampled.sync.observe(0.25)
     sampled.lag.observe(0.5)
     sampled.run()
-    assert [sampled.sample(item) for item in SampledMetric] == [34, 250, 500, 5, 3, 1]
+    assert [*map(sampled.sample, SampledMetric)][:6] == [34, 250, 500, 5, 3, 1]
+
+
+def test_sample_has_the_request_count_and_mean_latency_of_its_second(sampled):
+    sampled.latencies[0].observe(9.0)
+    sampled.run()
+    sampled.latencies[0].observe(0.25)
+    sampled.latencies[1].observe(0.75)
+    sampled.run()
+    assert sampled.sample(SampledMetric.REQUESTS) == 2
+    assert sampled.sample(SampledMetric.REQUEST_MS) == 500
+    sampled.run()
+    assert sampled.sample(SampledMetric.REQUESTS) == 0
+    assert isnan(sampled.sample(SampledMetric.REQUEST_MS))
 
 
 def test_write_rate_is_unknown_after_a_snapshot_lowers_the_index(sampled):

@@ -1,32 +1,34 @@
 // The app: header, current screen and footer. Shareable state is kept in the URL fragment.
 import { api, credentials, stream } from "./api.js";
 import { Find } from "./find.js";
-import { decodePath, format, setClock } from "./format.js";
-import { Icon, go, html, keyboard, render, useCallback, useEffect, useKeys, useNow, useRef, useState } from "./parts.js";
+import { decodePath, format, setClock, topOf } from "./format.js";
+import { Icon, go, html, keyboard, render, useCallback, useEffect, useKeys, useMemo, useNow, useRef, useState } from "./parts.js";
 import { screens } from "./shell.js";
 import "./keys.js";
 import "./cluster.js";
 import "./events.js";
+import "./leases.js";
 
 const CHANGES_MS = 10 * 60 * 1000;
 
 // "#/keys/a/b?c=d" -> {name: "keys", root: "v2", path: "/a/b", params: {c: "d"}}
-function readRoute(hash) {
-  const [, name, path, query] = /^#\/([^/?]*)([^?]*)\??(.*)$/.exec(hash) ?? ["", "keys", "/", ""];
+// Without a path, the root is `home`, the API that has the user's keys.
+function readRoute(hash, home) {
+  const [, name, path, query] = /^#\/([^/?]*)([^?]*)\??(.*)$/.exec(hash) ?? ["", "keys", "", ""];
   const pairs = query.split("&").filter(Boolean);
   const params = Object.fromEntries(pairs.map((pair) => /^([^=]*)=?(.*)$/s.exec(pair).slice(1).map(decodePath)));
   if (name === "v3") return { name: "keys", root: "v3", path: decodePath(path.slice(1)), params };
-  return { name, root: "v2", path: decodePath(path) || "/", params };
+  return path ? { name, root: "v2", path: decodePath(path), params } : { name, root: home, path: topOf(home), params };
 }
 
-function useRoute() {
-  const [route, setRoute] = useState(readRoute(location.hash));
+function useHash() {
+  const [hash, setHash] = useState(location.hash);
   useEffect(() => {
-    const turn = () => setRoute(readRoute(location.hash));
-    addEventListener("hashchange", turn);
-    return () => removeEventListener("hashchange", turn);
+    const update = () => setHash(location.hash);
+    addEventListener("hashchange", update);
+    return () => removeEventListener("hashchange", update);
   }, []);
-  return route;
+  return hash;
 }
 
 const scheme = matchMedia("(prefers-color-scheme: dark)");
@@ -166,17 +168,20 @@ function useOthers(me) {
 
 function Footer({ me, figures, live }) {
   const hint = ([key, does]) => html`<span>${key.split(" ").map((name) => html`<kbd>${name}</kbd> `)}${does}</span>`;
+  const [title, field] = me.home === "v3" ? ["Revision", "revision"] : ["Index", "index"];
   return html`<footer class="foot">
     <span>Connected to <b>${me.member}</b>${me.through && ` through a proxy at ${me.through}`}</span>
-    <span>Index <b>${format.number(figures?.index ?? me.index)}</b></span>
+    <span>${title} <b>${format.number(figures?.[field] ?? me[field])}</b></span>
     <span>${live}</span>
     <span class="keys-help">${keyboard.on && [["/", "go to a key"], ["j k", "move"], ["w", "watch"], ["?", "help"]].map(hint)}</span>
   </footer>`;
 }
 
 function App() {
-  const route = useRoute();
+  const hash = useHash();
   const [me, setMe] = useState(null);
+  const home = me?.home ?? "v2";
+  const route = useMemo(() => readRoute(hash, home), [hash, home]);
   const [figures, setFigures] = useState(null);
   const [live, setLive] = useState("Connecting");
   const [gone, setGone] = useState(null);
@@ -243,7 +248,7 @@ function App() {
     document.title = [place, me?.title, "kvd"].filter(Boolean).join(" · ");
   }, [place, me]);
   // Navigating away dismisses the sign-in form.
-  useEffect(() => setSigning((reason) => (me ? null : reason)), [route]);
+  useEffect(() => setSigning((reason) => (me ? null : reason)), [hash]);
 
   if (!me && signing === null) return gone && html`<${UnreachableBanner} since=${gone} others=${others} />`;
   const signedIn = (who) => {
@@ -257,7 +262,7 @@ function App() {
   };
   return html`
     <header class=${until ? "bar changing" : "bar"}>
-      <a class="mark" href="#/keys/">kvd</a><span class="title">${me?.title}</span>
+      <a class="mark" href="#/keys">kvd</a><span class="title">${me?.title}</span>
       <nav class="tabs" aria-label="Screens">
         ${screens.map(
           ({ name, title }) => html`<a href=${`#/${name}`} aria-current=${name === screen.name ? "page" : null}>${title}</a>`,

@@ -135,18 +135,14 @@ function useCluster(params, verdict) {
 
 const two = new Intl.NumberFormat("en-US", { maximumSignificantDigits: 2 });
 const milliseconds = (value) => (value < 1000 ? [two.format(value), "ms"] : [two.format(value / 1000), "s"]);
+const perSecond = (value) => [value < 10 ? two.format(value) : format.number(value), "per second"];
 
 // One entry per chart. `calm` is the minimum scale, so that small values look small. Heights are
 // square roots, so that other values stay visible next to a peak.
 const CHARTS = [
-  {
-    name: "writes",
-    title: "Writes",
-    of: "all members",
-    calm: 10,
-    linear: true,
-    text: (value) => [value < 10 ? two.format(value) : format.number(value), "per second"],
-  },
+  { name: "requests", title: "Requests", of: "all members", calm: 10, linear: true, text: perSecond },
+  { name: "request_ms", title: "Request latency", of: "mean, slowest member", calm: 100, text: milliseconds },
+  { name: "writes", title: "Writes", of: "all members", calm: 10, linear: true, text: perSecond },
   { name: "sync_ms", title: "fsync latency", of: "slowest member", calm: 100, text: milliseconds },
   {
     name: "behind",
@@ -270,7 +266,7 @@ function Axis({ from, to, live, part }) {
 }
 
 // `words`: the number of non-numeric columns.
-function Table({ label, words, names, rows }) {
+export function Table({ label, words, names, rows }) {
   const look = (at) => at >= words && "num";
   return html`<div class="wide-table scroll" tabindex="0" role="region" aria-label=${label}>
     <table class="table">
@@ -282,7 +278,7 @@ function Table({ label, words, names, rows }) {
 
 const ROWS = 12;
 
-// Show chart data as a table: the mean for writes, and the maximum for other metrics.
+// Show chart data as a table: the mean for rates, and the maximum for other metrics.
 function Numbers({ series }) {
   const size = Math.max(1, Math.ceil(series.times.length / ROWS));
   const cell = ({ name, linear, text }, at) => {
@@ -358,6 +354,7 @@ function State({ state, since, catching_up: catching, leader }) {
 const time = (value) => (value == null ? "" : milliseconds(value).join(" "));
 
 const COLUMNS = [
+  ["Version", ({ version }) => version],
   ["Applied", ({ applied }) => format.number(applied)],
   ["Lag", ({ behind }) => format.number(behind)],
   ["fsync", ({ sync_ms: sync }) => time(sync)],
@@ -383,6 +380,13 @@ const ClusterEvent = ({ time, text }) => html`<li>
   <span>${text}</span>
 </li>`;
 
+// Writes fail when the v3 store reaches its quota. A negative quota means no limit.
+const StoreSize = ({ size, quota }) =>
+  quota > 0
+    ? html`${format.bytes(size)} of ${format.bytes(quota)}
+        <meter aria-label="Quota used" value=${size / quota} low="0.8" high="0.95" optimum="0" />`
+    : format.bytes(size);
+
 function Aside({ cluster: { verdict, findings, happened, cluster } }) {
   const facts = [
     ["ID", html`<span class="mono">${cluster.id}</span>`],
@@ -391,6 +395,7 @@ function Aside({ cluster: { verdict, findings, happened, cluster } }) {
     ["v3 revision", format.number(cluster.revision)],
     ["Last backup", cluster.backup && (cluster.backup.last ? format.when(cluster.backup.last) : "none yet")],
     ["Backup lag", cluster.backup && `${Math.round(cluster.backup.lag / 1000)} s`],
+    ["v3 store", html`<${StoreSize} ...${cluster} />`],
     ["Version", `kvd ${cluster.version}, etcd ${cluster.etcd_version}`],
   ];
   const fact = ([name, value]) => value && [html`<dt>${name}</dt>`, html`<dd>${value}</dd>`];

@@ -298,8 +298,9 @@ function ChangeList({ root, rows, open, unfolded, turn, more, older, ...on }) {
   </div>`;
 }
 
-// "#/events?root=v3&below=a/&kinds=set,created&at=47997"; `at` is an index to show.
-const readParams = ({ root = "v2", below, kinds = "", at }) => ({
+// "#/events?root=v3&below=a/&kinds=set,created&at=47997"; `at` is an index to show. Without
+// `root`, a `below` path is in v2, and the whole store is the user's `home` API.
+const readParams = (home, { below, root = below == null ? home : "v2", kinds = "", at }) => ({
   root,
   below: below ?? topOf(root),
   kinds: kinds.split(",").filter((kind) => KINDS.includes(kind)),
@@ -308,7 +309,7 @@ const readParams = ({ root = "v2", below, kinds = "", at }) => ({
 
 const address = ({ root, below, kinds, at }) =>
   link.events({
-    root: root === "v2" ? null : root,
+    root: root === "v2" && below !== "/" ? null : root,
     below: below === topOf(root) ? null : below,
     kinds: kinds.join() || null,
     at,
@@ -463,7 +464,7 @@ function Problem({ code, message, data }) {
 }
 
 function Events({ route, me, figures }) {
-  const params = readParams(route.params);
+  const params = readParams(route.root, route.params);
   const { root, below, kinds, at } = params;
   const question = [root, below, kinds.join(), at];
   const [paused, setPaused] = useState(false);

@@ -283,7 +283,7 @@ function Node({ tree, root, path, state, reload, me, allowed }) {
   else if (mode === "create") content = html`<${Editor} ...${shared} path=${entry?.dir && !path.endsWith("/") ? path + "/" : path} entry=${null} />`;
   else if (problem) content = html`<${Missing} root=${root} path=${path} problem=${problem} restore=${restore} />`;
   else if (mode === "remove" && entry) content = html`<${Remove} ...${shared} entry=${entry} />`;
-  else if (entry?.dir && isTop && !entry.count && root === "v2") content = html`<${EmptyStore} />`;
+  else if (entry?.dir && isTop && !entry.count) content = html`<${EmptyStore} root=${root} />`;
   else if (entry?.dir) content = html`<${Entries} tree=${tree} directory=${tree.directory(root, path)} />`;
   else if (entry) content = [html`<${Content} root=${root} entry=${entry} fresh=${fresh} />`, entry.changes && html`<${Changes} changes=${entry.changes} since=${entry.changes_since} modified=${entry.modified} restore=${restore} />`];
   return html`<article class="node scroll">
@@ -306,10 +306,10 @@ function Node({ tree, root, path, state, reload, me, allowed }) {
   </article>`;
 }
 
-const EmptyStore = () => html`<div class="empty">
+const EmptyStore = ({ root }) => html`<div class="empty">
   <h2>No keys yet</h2>
   <p>Create one with this command:</p>
-  <${Command} text=${`curl -X PUT ${base}v2/keys/hello -d value=world`} />
+  <${Command} text=${root === "v3" ? `kvctl --api 3 --endpoints ${base} put /hello world` : `curl -X PUT ${base}v2/keys/hello -d value=world`} />
 </div>`;
 
 function NameFilter({ tree, directory }) {

@@ -1,0 +1,136 @@
+"""
+The ``leases`` endpoint, which lists v3 leases and the locks that are built on them.
+
+A lock or election named NAME is a queue of keys ``NAME/LEASE``, each attached to the
+lease with that hexadecimal ID. The oldest key holds the lock.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine, Generator
+from itertools import islice
+from typing import Any, Final, TypeAlias
+
+import attrs
+from twisted.internet.defer import Deferred, gatherResults
+
+from kvd.frontend.ui.endpoints import EndpointResult, Query, require_v3_keys
+from kvd.frontend.ui.readable_keys import ReadableKeys, prefix_interval
+from kvd.frontend.ui.v3_tree import decode_key
+from kvd.frontend.ui.values import PREVIEW_CHARACTERS, as_text
+from kvd.net.admission.scheduler import Scheduler
+from kvd.store.mvcc.machine import V3
+from kvd.store.mvcc.records import lease_of, revisions_and_version, value_view
+
+ROWS_MAX: Final = 100
+"""Maximum number of leases, and of locks, in a response."""
+LEASES_EXAMINED_MAX: Final = 10_000
+KEYS_EXAMINED_MAX: Final = 100
+"""Maximum number of keys that are examined for each lease."""
+QUEUE_MAX: Final = 1_000
+"""Maximum number of keys under a lock's name for which its holder is determined."""
+_KEY_BYTES_MAX: Final = 512  # longer keys are skipped
+_STEP_LEASES: Final = 8
+_KEYS_SHOWN: Final = 3
+_WAITERS_SHOWN: Final = 5
+
+Row: TypeAlias = dict[str, Any]  # JSON
+
+
+@attrs.frozen
+class LeasesEndpoint:
+    """
+    Serves the web UI's Leases screen.
+
+    Viewers other than root see only the leases of keys that they may read, and only the
+    locks whose whole queue they may read.
+
+    :param lease_ttl: fetches the JSON fields for a lease's remaining TTL.
+    """
+
+    _store: V3
+    _scheduler: Scheduler
+    _lease_ttl: Callable[[int], Coroutine[Any, Any, Row]]
+
+    async def handle(self, query: Query) -> EndpointResult:
+        """List the leases and locks whose ID or key contains the text ``match``."""
+        result = await self._scheduler.run_later(self._collect(query))
+        rows = result["leases"]
+        requests = [self._lease_ttl(int(row["id"], 16)) for row in rows]
+        ttls = await gatherResults(map(Deferred.fromCoroutine, requests))
+        for row, ttl in zip(rows, ttls, strict=True):
+            row.update(ttl)
+        return result
+
+    def _collect(self, query: Query) -> Generator[None, None, Row]:
+        keys, is_root = require_v3_keys(query.viewer), query.viewer.is_v3_root
+        match = query.text("match")
+        rows: list[Row] = []
+        lock_names: dict[bytes, None] = {}  # an ordered set
+        count = 0
+        examined = list(islice(self._store.leases.items(), LEASES_EXAMINED_MAX))
+        more = len(self._store.leases) > len(examined)
+        for number, (lease_id, lease) in enumerate(examined, 1):
+            attached = islice(lease.keys.iter_from(b""), KEYS_EXAMINED_MAX)
+            short = [key for key in attached if len(key) <= _KEY_BYTES_MAX]
+            readable = [key for key in short if keys.can_read(decode_key(key))]
+            text_id = f"{lease_id:x}"
+            found = [
+                key for key in readable if match in text_id or match in decode_key(key)
+            ]
+            for key in found:
+                if (name := _lock_name(key, lease_id)) is not None:
+                    more |= len(lock_names) >= ROWS_MAX and name not in lock_names
+                    if len(lock_names) < ROWS_MAX:
+                        lock_names[name] = None
+            if found or (is_root and match in text_id):
+                count += 1
+                row = {
+                    "id": text_id,
+                    "granted": lease.ttl,
+                    "owner": lease.owner.user if lease.owner and is_root else None,
+                    "count": len(lease.keys) if is_root else len(readable),
+                    "keys": [decode_key(key) for key in found[:_KEYS_SHOWN]],
+                }
+                if count <= ROWS_MAX:
+                    rows.append(row)
+            if not number % _STEP_LEASES:
+                yield
+        locks = []
+        for name in sorted(lock_names):
+            if lock := _describe_lock(keys, name):
+                locks.append(lock)
+            yield
+        return {"leases": rows, "locks": locks, "count": count, "more": more}
+
+
+def _lock_name(key: bytes, lease_id: int) -> bytes | None:
+    """Return the name of the lock that a key is queued for, or None."""
+    name, slash, last = key.rpartition(b"/")
+    return name if slash and last == b"%x" % lease_id else None
+
+
+def _describe_lock(keys: ReadableKeys, name: bytes) -> Row | None:
+    """
+    Describe a lock's queue, oldest key first, or return None if it cannot be shown.
+
+    As in etcd's lock recipe, every key under the name is part of the queue.
+    """
+    if not keys.can_read_all(decode_key(name + b"/")):
+        return None
+    within = prefix_interval(name + b"/")
+    count = keys.count(within)
+    entries = (
+        zip(*keys.scan(within, QUEUE_MAX), strict=True) if count <= QUEUE_MAX else ()
+    )
+    oldest = sorted(entries, key=lambda entry: revisions_and_version(entry[1])[0])
+    queue = [
+        {
+            "key": decode_key(key[:_KEY_BYTES_MAX]),
+            "lease": f"{lease_of(record):x}",
+            "revision": revisions_and_version(record)[0],
+            "value": as_text(value_view(record)[:PREVIEW_CHARACTERS], is_cut=True),
+        }
+        for key, record in oldest[: 1 + _WAITERS_SHOWN]
+    ]
+    return {"name": decode_key(name), "count": count, "queue": queue} if count else None

@@ -1,0 +1,64 @@
+"""Browser tests for a cluster without the v2 API, and for the Leases screen."""
+
+from __future__ import annotations
+
+import json
+from base64 import b64encode
+
+import pytest
+from playwright.sync_api import expect
+
+from tests.browser.data import put_v3, write
+from tests.cli.kvctl.conftest import run_kvctl
+from tests.conformance.programs import LONG_TIMEOUTS
+
+
+@pytest.fixture(scope="module")
+def member(make_members):
+    return make_members(1, **{"enable-v2": False, "bcrypt-cost": 4})[0]
+
+
+def kvctl(member, line):
+    words = ("--api", "3", "--endpoints", member.url, *LONG_TIMEOUTS, *line.split())
+    assert run_kvctl(*words).status == 0
+
+
+def test_leases_screen_shows_a_lock_passing_to_its_waiter(visit, member):
+    for lease_id in (0xB1, 0xA2):
+        write(
+            member, "POST", "/v3/lease/grant", json.dumps({"ID": lease_id, "TTL": 900})
+        )
+    request = {"name": b64encode(b"/locks/report").decode(), "lease": 0xB1}
+    write(member, "POST", "/v3/lock/lock", json.dumps(request))
+    kvctl(member, "put /locks/report/a2 <b>host-2</b> --lease a2")
+    opened = visit(member.url, "#/leases")
+    page = opened.page
+    cells = page.get_by_role("region", name="Locks").get_by_role("cell")
+    expect(cells).to_have_text(["/locks/report", "b1", "a2 <b>host-2</b>", "1", "2"])
+    rows = page.get_by_role("region", name="Leases").get_by_role("row")
+    expect(rows).to_have_count(3)
+    expect(rows.last).to_contain_text("15 min")
+    assert not opened.accessibility()
+
+    kvctl(member, "lease revoke b1")
+    expect(cells).to_have_text(["/locks/report", "a2 <b>host-2</b>", "", "0", "3"])
+    page.get_by_label("Filter by key or lease ID").fill("nothing")
+    expect(rows).to_have_count(0)
+    page.get_by_label("Filter by key or lease ID").fill("report")
+    cells.nth(1).get_by_role("link").click()
+    expect(page.locator("#keys .lines")).to_have_text("<b>host-2</b>")
+
+
+def test_v3_user_signs_in_and_lands_on_the_v3_keys(visit, member):
+    put_v3(member, {"greeting": "hello"})
+    kvctl(member, "user add root:secret")
+    kvctl(member, "auth enable")
+    opened = visit(member.url)
+    opened.expected.append("401")
+    page = opened.page
+    page.get_by_label("User name").fill("root")
+    page.get_by_label("Password").fill("secret")
+    page.keyboard.press("Enter")
+    expect(page.get_by_role("table", name="Entries")).to_contain_text("hello")
+    page.get_by_role("link", name="Events").click()
+    expect(page.locator("#events")).to_contain_text("greeting")
