@@ -133,6 +133,8 @@ class Connection:
             self._request_memory.note_progress(len(data))
         if not self._can_start_request():
             self._read_ahead()
+            if self._on_input is not None:
+                self._on_input()
         elif self._scheduler.enter(self._flow):
             try:
                 self._serve_requests()
@@ -140,8 +142,6 @@ class Connection:
                 self._scheduler.leave(self._flow)
         else:
             self._process_requests()
-            if self._on_input is not None:
-                self._on_input()
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:  # noqa: ARG002 -- Twisted's signature
         self._closing = True

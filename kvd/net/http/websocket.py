@@ -276,7 +276,7 @@ class WebSocket:
         """See ``BodyProducer.stop``."""
         self._is_closed = True
         self._wanted, self._message = None, bytearray()
-        self._memory.release()
+        self._memory.close()
         self._flow.held.pop(self._read, None)
         body, self._body = self._body, None
         pending, self._pending = self._pending, None
