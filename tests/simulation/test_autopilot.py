@@ -223,6 +223,13 @@ def test_autopilot_keeps_a_quorum_when_scaling_in_during_a_rolling_restart():
     assert len(cluster.newest.members()) == 3
 
 
+def test_autopilot_keeps_initial_members_beyond_the_cluster_size_as_standbys():
+    cluster = AutopilotCluster(size=5, cluster_size=3)
+    cluster.start(5)
+    cluster.run(8)
+    assert cluster.voters() == ["m1", "m2", "m3"]
+
+
 def test_autopilot_gives_the_vote_of_a_dead_member_to_a_standby():
     cluster = running_cluster()
     cluster.start(4)

@@ -159,7 +159,10 @@ class Pilot:
         if cluster.feature_level < AUTOPILOT:
             if self._is_leader and cluster.supported_feature_level < AUTOPILOT:
                 self._wait(f"some members do not support feature level {AUTOPILOT}")
-        elif not own.cluster_size or own.is_stopping != self._is_stopping:
+        elif (
+            own.cluster_size != record.cluster_size
+            or own.is_stopping != self._is_stopping
+        ):
             request = encode_publish(
                 record.member_id,
                 record.name,
