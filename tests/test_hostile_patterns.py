@@ -39,6 +39,16 @@ def option(unit: str, end: str = "") -> bytes:
 # The worst-case inputs for each pattern. They either fail to match only at the very
 # end, or match as many times as possible. They are decoded for str patterns.
 WORST = {
+    "kvd.replica.archive.stores._URL": [
+        option("/a", "?"),
+        b"s3://" + option("a/", "?"),
+    ],
+    "kvd.replica.archive.stores._ERROR_BODY": [fill("a")],
+    "kvd.replica.archive.stores._ERROR_CODE": [fill("a", begin="<Code>")],
+    "kvd.replica.archive.timelines._LINK": [fill("1"), fill("a", begin="1-1-1-")],
+    "kvd.replica.archive.timelines._MANIFEST": [fill("a", begin="kvd-base 1 1 ")],
+    "kvd.replica.archive.timelines._TIMELINE": [fill("a", begin="20260101T000000Z-")],
+    "kvd.server.options.load._SERVICE_LINK": [option("A_SERVICE_PORT_")],
     "kvd.cli.backup._TIMESTAMP_NAME": [fill("0")],
     "kvd.server.discovery.registry._DIGITS": [fill("0")],
     "kvd.base.gocompat.strings._BAD_ESCAPE": [fill("%41"), fill("%4", "1")],

@@ -6,7 +6,6 @@ import fcntl
 import hashlib
 import mmap
 import os
-import re
 import secrets
 import shlex
 import sys
@@ -145,7 +144,7 @@ def _recovery_target(context: Context) -> Target:
     if text and revision:
         raise CommandError("kvd: to-time: cannot be combined with to-revision")
     if revision:
-        if not re.fullmatch(r"[0-9]{1,19}", revision):
+        if not (revision.isascii() and revision.isdigit() and len(revision) <= 19):
             raise CommandError("kvd: to-revision: expected a positive number")
         return Target("revision", int(revision))
     if not text:

@@ -21,6 +21,8 @@ if TYPE_CHECKING:
     from obstore.store import S3Config, S3Store
 
 _URL: Final = re.compile(r"file://(/.+)|s3://([a-z0-9][-a-z0-9._]+)((?:/[-\w.=]+)*)/?")
+_ERROR_BODY: Final = re.compile("[<{\n]")
+_ERROR_CODE: Final = re.compile(r"<Code>(\w++)</Code>")
 
 
 class ArchiveError(KvdError):
@@ -172,8 +174,8 @@ class BucketStore:
             # Start over next time, in case the credentials file has been replaced.
             vars(self).pop("_client", None)
             # The body of an error response can quote the request's credentials.
-            summary = re.split("[<{\n]", str(error))[0].rstrip(": ")
-            codes = re.findall(r"<Code>(\w+)</Code>", str(error))
+            summary = _ERROR_BODY.split(str(error), maxsplit=1)[0].rstrip(": ")
+            codes = _ERROR_CODE.findall(str(error))
             raise ArchiveError(": ".join([summary, *codes[:1]])) from None
 
     def directories(self) -> list[str]:

@@ -35,6 +35,7 @@ _DOWNLOADS_MAX: Final = 16
 _NO_PARENT: Final = "0"
 _TIMELINE: Final = re.compile(r"[0-9]{8}T[0-9]{6}Z-[0-9a-f]+-[0-9a-f]{8}")
 _LINK: Final = re.compile(r"(\d+)-(\d+)-(\d+)-(\w+)-(\w{32})\.(?:base|log)")
+_MANIFEST: Final = re.compile(rb"kvd-base 1 (\d+) (\w+)\n")
 
 
 class Point(NamedTuple):
@@ -205,9 +206,7 @@ def read_base(store: ObjectStore, timeline: Timeline) -> Iterator[bytes]:
     if not timeline.chain:
         raise ArchiveError("its base snapshot is missing")
     name = timeline.chain[0].name
-    manifest = re.fullmatch(
-        rb"kvd-base 1 (\d+) (\w+)\n", store.get(timeline.name, name)
-    )
+    manifest = _MANIFEST.fullmatch(store.get(timeline.name, name))
     if manifest is None:
         raise ArchiveError(f"{name} is corrupt, or from a newer kvd release")
     checksum = hashlib.sha256(name.encode())

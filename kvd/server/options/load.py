@@ -43,8 +43,8 @@ _FILE_VARIABLES: Final = ("KVD_CONFIG_FILE", "KVD_CONFIG", "ETCD_CONFIG_FILE")
 _OTHER_VARIABLES: Final = frozenset({*_FILE_VARIABLES, "ETCD_UNSUPPORTED_ARCH"})
 _PREFIXES: Final = ("ETCD_", "KVD_")
 _SERVICE_LINK: Final = re.compile(
-    r"\w+_(SERVICE_(HOST|PORT(_\w+)?)|PORT_\d+_(TCP|UDP|SCTP)(_PROTO|_PORT|_ADDR)?)=.*"
-    r"|\w+_PORT=(tcp|udp|sctp)://.*"
+    r"\w{1,70}_(SERVICE_(HOST|PORT(_\w{1,70})?)=.*|PORT=(tcp|udp|sctp)://.*"
+    r"|PORT_\d{1,5}_(TCP|UDP|SCTP)(_PROTO|_PORT|_ADDR)?=.*)"
 )
 """The variables that Kubernetes sets for each Service, such as one named ``kvd``."""
 _EXPERIMENTAL: Final = "experimental-"

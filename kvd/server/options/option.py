@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
 
 import attrs
@@ -100,6 +99,8 @@ def format_problem(
 
 def quote_for_log(text: str) -> str:
     """Quote and truncate text for a log message, and escape its control characters."""
-    text = re.sub(r"(?<=s3://).*@", "...@", text)  # misplaced credentials
+    start, scheme, rest = text.partition("s3://")
+    if "@" in rest:  # Hide misplaced credentials.
+        text = f"{start}{scheme}...@{rest.rpartition('@')[2]}"
     cut = text if len(text) <= _LOGGED_CHARS_MAX else text[:_LOGGED_CHARS_MAX] + "..."
     return '"' + "".join(c if c.isprintable() else ascii(c)[1:-1] for c in cut) + '"'
