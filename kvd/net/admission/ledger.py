@@ -38,7 +38,7 @@ SCARCE_BACKLOG_BYTES_MAX: Final = 64 << 10
 """The same limit while more than half of the budget is in use."""
 
 SCARCE_PROGRESS_SECONDS: Final = 5.0
-"""The progress deadline while memory is scarce."""
+"""The progress deadline while memory is scarce, or the principal waits for some."""
 
 _Request: TypeAlias = tuple[int, Task]  # a size, and what to run when it is granted
 _Queue: TypeAlias = tuple[Principal, bool]  # the flag is ``Reservation.is_response``
@@ -331,18 +331,48 @@ class Ledger:
         now = self._clock.seconds()
         until = now + _CANCEL_SECONDS
         pause = _SWEEP_SECONDS
-        while self._watched:
-            reservation = next(iter(self._watched))
-            allowed = self._progress_seconds
-            if self._waiting or self.is_scarce:
-                allowed = min(allowed, SCARCE_PROGRESS_SECONDS)
-            if now - (reservation.progress_at or 0.0) < allowed:
-                break
+        for reservation in self._stalled(now):
+            if not self._is_overdue(reservation, now):
+                continue
             self._cancel(reservation, is_shed=False)
             if self._clock.seconds() >= until:
                 pause = 0.0
                 break
         self._schedule_sweep(pause)
+
+    def _stalled(self, now: float) -> list[Reservation]:
+        """List the reservations that may be overdue, the longest stalled first."""
+        seconds = self._progress_seconds
+        if self._waiting or self.is_scarce:
+            seconds = min(seconds, SCARCE_PROGRESS_SECONDS)
+        stalled: list[Reservation] = []
+        for reservation in self._watched:
+            if now - (reservation.progress_at or 0.0) < seconds:
+                break
+            stalled.append(reservation)
+        return stalled
+
+    def _is_overdue(self, reservation: Reservation, now: float) -> bool:
+        """
+        Return whether a stalled reservation has missed its progress deadline.
+
+        A request waits only for its own principal. It therefore shortens no other
+        principal's deadline, or any client could have all slow readers canceled.
+        """
+        since = reservation.progress_at
+        if since is None:
+            return False
+        principal, waiting = reservation.flow.principal, self._waiting
+        is_needed = (
+            self.is_scarce
+            or (principal, False) in waiting
+            or (principal, True) in waiting
+            # The flow may have authenticated since it made the request.
+            or self._requesters.get(reservation) in waiting
+        )
+        return now - since >= self._progress_seconds or (
+            is_needed and now - since >= SCARCE_PROGRESS_SECONDS
+        )
 
     def stop(self) -> None:
         """Cancel the timer, after all connections have closed."""

@@ -131,6 +131,19 @@ def test_progress_deadline_is_short_while_requests_wait_for_memory(member):
     assert member.ran[-1] == "waiting"
 
 
+@pytest.mark.parametrize("is_scarce", [False, True])
+def test_throttled_principal_does_not_shorten_the_deadline_of_others(member, is_scarce):
+    member.reserve(member.flow("10.0.0.2"), "other", MIB).await_client()
+    flow = member.flow("10.0.0.1")
+    member.reserve(flow, "own", MIB).await_client()
+    request(member, flow, "granted", BUDGET // 2 if is_scarce else MIB)
+    request(member, flow, "waiting", BUDGET // 2)
+    member.wait(int(SCARCE_PROGRESS_SECONDS) + 1)
+    assert member.canceled == [("other", False)] * is_scarce + [("own", False)]
+    member.wait(int(PROGRESS_SECONDS))
+    assert ("other", False) in member.canceled
+
+
 def test_stream_that_waits_for_the_member_has_no_deadline(member):
     reservation = member.reserve(member.flow("10.0.0.1"), "complete", MIB)
     reservation.await_client()
