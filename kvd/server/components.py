@@ -76,6 +76,8 @@ _APPLY_BYTES_MAX = 64 << 10
 # new requests as duplicates.
 _SEQUENCE_RANGE = 1 << 63
 _PROCESS_ID_RANGE = (1 << 63) - 1
+# Probes must not wait for a quorum, or a supervisor would restart a healthy member.
+_PROBE_PREFIXES = (b"GET /livez", b"HEAD /livez", b"GET /readyz", b"HEAD /readyz")
 
 
 @attrs.frozen(kw_only=True)
@@ -445,8 +447,9 @@ class Components:
             names_of=self.environment.names_of,
             audit=audit,
         )
+        site.early = _PROBE_PREFIXES
         if self.page is not None:
-            site.early = EARLY_REQUEST_PREFIXES
+            site.early += EARLY_REQUEST_PREFIXES
         return site
 
     def _make_root(self, port: ClientPort) -> IResource:

@@ -30,6 +30,11 @@ from kvd.errors import (
     UpgradeRequired,
 )
 from kvd.frontend.admin.audit_log import AuditLog
+from kvd.frontend.admin.metrics_port import (
+    MetricsPort,
+    handle_while_starting,
+    metrics_settings,
+)
 from kvd.net.http.call_queue import CallQueue
 from kvd.net.http.calls import STOPPED
 from kvd.net.listeners.listeners import ListenerGroup
@@ -132,6 +137,13 @@ class KvdService(PortService):
             config.listen_metrics_urls,
             tls.client,
         )
+        # Serves the metrics ports until the components exist.
+        self._startup_probes = MetricsPort(
+            config=metrics_settings(config),
+            handler=handle_while_starting,
+            clock=reactor,
+            wall_time_ns=time.time_ns,
+        )
         self._bootstrap = Bootstrap(
             config=config,
             reactor=reactor,
@@ -155,7 +167,14 @@ class KvdService(PortService):
         ]
         if problems:
             raise ConfigError(problems)
-        components = await self._create_components(*await self._recover_or_join())
+        self._startup_probes.start_serving()
+        self._metrics_ports.accept(self._startup_probes)
+        try:
+            components = await self._create_components(*await self._recover_or_join())
+        finally:
+            # Close keep-alive connections, so that their next request reaches the
+            # member. Nothing below yields before the ports are handed over.
+            self._startup_probes.drain(0)
         components.create_all()
         self._components = components
         self._log.info(

@@ -573,6 +573,7 @@ def skip_bootstrap_agreement(monkeypatch, response=None):
 
 PAGE = b"GET /ui/ HTTP/1.1\r\nHost: x\r\n\r\n"
 METRICS = b"GET /metrics HTTP/1.1\r\nHost: x\r\n\r\n"
+LIVE = b"GET /livez HTTP/1.1\r\nHost: x\r\n\r\n"
 READY = b"GET /readyz HTTP/1.1\r\nHost: x\r\n\r\n"
 LOG = b"PUT /config/local/log HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%b"
 
@@ -596,6 +597,45 @@ def test_metrics_port_serves_metrics_and_probes_without_a_leader(harness, monkey
     port = harness.reactor.ports["127.0.0.1", 9379]
     harness.stop()
     assert port.closed
+
+
+@pytest.mark.parametrize("ui", [CONFIG.ui, "off"])
+def test_client_port_serves_probes_without_a_quorum(harness, monkeypatch, ui):
+    skip_bootstrap_agreement(monkeypatch)
+    harness.start(attrs.evolve(THREE, ui=ui))
+    harness.run(0.5)
+    for method in (b"GET", b"HEAD"):
+        for path, status in (
+            (b"/livez", b"200"),
+            (b"/livez/disk?verbose", b"200"),
+            (b"/readyz", b"503"),
+        ):
+            response = harness.fetch(
+                b"%b %b HTTP/1.1\r\nHost: x\r\n\r\n" % (method, path)
+            )
+            assert response[9:12] == status, (method, path)
+    assert harness.fetch(GET) == b""
+
+
+def test_member_that_waits_for_initial_members_is_live_but_not_ready(harness):
+    harness.start(attrs.evolve(THREE, listen_metrics_urls=("http://127.0.0.1:9379",)))
+    harness.run(0.5)
+    assert harness.fetch(LIVE, 9379).startswith(b"HTTP/1.1 200 ")
+    for request in (READY, METRICS):
+        assert b"this member is starting" in harness.fetch(request, 9379)
+    harness.stop()
+
+
+def test_probe_connection_opened_during_wal_recovery_is_closed_afterward(harness):
+    harness.start(attrs.evolve(CONFIG, listen_metrics_urls=("http://127.0.0.1:9379",)))
+    protocol = harness.reactor.ports["127.0.0.1", 9379].factory.buildProtocol(None)
+    transport = Transport(protocol, harness.reactor)
+    protocol.makeConnection(transport)
+    protocol.dataReceived(READY)
+    assert transport.value().startswith(b"HTTP/1.1 503 ")
+    harness.run()
+    assert transport.disconnecting
+    assert harness.fetch(READY, 9379).startswith(b"HTTP/1.1 200 ")
 
 
 def test_web_ui_is_served_without_a_leader(harness, monkeypatch):

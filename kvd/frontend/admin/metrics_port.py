@@ -8,7 +8,8 @@ import attrs
 from twisted.internet.interfaces import IReactorTime
 
 from kvd.config import Config
-from kvd.net.http.exchange import Handler
+from kvd.net.http.common_responses import plain_error, sniffed_text
+from kvd.net.http.exchange import Handler, Request, Response
 from kvd.net.http.headers import HeaderBlock
 from kvd.net.http.port import HttpPort, not_found
 from kvd.net.http.request_line import RequestLine
@@ -26,6 +27,17 @@ def metrics_settings(config: Config) -> Config:
         host_whitelist=(),
         connections_max=min(config.connections_max, _CONNECTIONS_MAX),
     )
+
+
+def handle_while_starting(request: Request) -> Response:
+    """
+    Handle a request to a member that is still reading its WAL or waiting to join.
+
+    Such a member is live, because a restart would only repeat the wait.
+    """
+    if f"{request.path}/".startswith("/livez/"):
+        return sniffed_text(b"ok\n")
+    return plain_error(503, "this member is starting; its log says what it waits for")
 
 
 class MetricsPort(HttpPort):
