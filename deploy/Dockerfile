@@ -6,27 +6,37 @@
 # Set options as environment variables (KVD_NAME, KVD_INITIAL_CLUSTER, ...) or as flags
 # after the image name. deploy/compose.yml runs a three-member cluster.
 FROM debian:trixie-slim AS build
-RUN apt-get update && apt-get install --no-install-recommends -y python3-venv
-COPY setup.py pyproject.toml README.rst LICENSE /source/
+RUN apt-get update && apt-get install --no-install-recommends -y \
+    ca-certificates gcc make python3-dev python3-venv
+WORKDIR /source
+COPY Makefile constraints.txt setup.py pyproject.toml README.rst LICENSE /source/
+COPY tools/environment.py /source/tools/
 COPY kvd /source/kvd
 COPY twisted /source/twisted
-RUN python3 -m venv /opt/kvd && /opt/kvd/bin/pip install --no-cache-dir /source
+# Compile the hot paths to native code, as for the Debian packages.
+RUN make native
+RUN python3 -m venv /opt/kvd && /opt/kvd/bin/pip install --no-cache-dir \
+    --constraint constraints.txt "$(echo build/compiled/wheel/*.whl)[s3]"
 
 FROM debian:trixie-slim
-RUN apt-get update && apt-get install --no-install-recommends -y python3 \
+# Continuous backup needs the CA certificates to verify an S3 endpoint.
+RUN apt-get update && apt-get install --no-install-recommends -y ca-certificates python3 \
     && rm -rf /var/lib/apt/lists/* \
-    && useradd --system --create-home --home-dir /var/lib/kvd --shell /usr/sbin/nologin kvd
+    && groupadd --system --gid 999 kvd \
+    && useradd --system --uid 999 --gid kvd --create-home --home-dir /var/lib/kvd \
+        --shell /usr/sbin/nologin kvd
 COPY --from=build /opt/kvd /opt/kvd
 ENV PATH=/opt/kvd/bin:$PATH \
     KVD_DATA_DIR=/var/lib/kvd/data \
     KVD_LISTEN_CLIENT_URLS=http://0.0.0.0:2379 \
     KVD_ADVERTISE_CLIENT_URLS=http://localhost:2379 \
     KVD_LISTEN_PEER_URLS=http://0.0.0.0:2380 \
-    KVD_LISTEN_METRICS_URLS=http://127.0.0.1:2381
-USER kvd
+    KVD_LISTEN_METRICS_URLS=http://0.0.0.0:2381
+# Kubernetes can verify runAsNonRoot only for a numeric user.
+USER 999:999
 WORKDIR /var/lib/kvd
 VOLUME /var/lib/kvd
-EXPOSE 2379 2380
+EXPOSE 2379 2380 2381
 # The health check uses the metrics port, which needs no client certificate. A proxy does
 # not open that port.
 HEALTHCHECK --interval=10s --timeout=10s --start-period=60s \

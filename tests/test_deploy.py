@@ -6,11 +6,13 @@ import json
 import re
 import subprocess
 import sys
+from ipaddress import ip_address, ip_network
 from pathlib import Path
 
 import pytest
 import yaml
 
+from kvd import __version__
 from kvd.config import Config
 from kvd.server.options.load import load
 from tests.integration.conftest import require
@@ -19,6 +21,8 @@ from tests.servers import missing_tools
 ROOT = Path(__file__).parent.parent
 DEPLOY = ROOT / "deploy"
 MONITORING = (ROOT / "docs" / "monitoring.rst").read_text(encoding="utf-8")
+DOCKERFILE = (DEPLOY / "Dockerfile").read_text(encoding="utf-8")
+IMAGE_ENVIRONMENT = dict(re.findall(r"(KVD_\w+)=(\S+)", DOCKERFILE))
 ALERTS = yaml.safe_load((DEPLOY / "alerts.yml").read_text(encoding="utf-8"))
 EXPRESSIONS = [rule["expr"] for group in ALERTS["groups"] for rule in group["rules"]]
 
@@ -119,22 +123,42 @@ def test_example_config_files_bootstrap_one_cluster(directory):
 
 def test_compose_services_bootstrap_one_cluster():
     document = yaml.safe_load((DEPLOY / "compose.yml").read_text(encoding="utf-8"))
-    image = dict(
-        re.findall(r"(KVD_\w+)=(\S+)", (DEPLOY / "Dockerfile").read_text("utf-8"))
-    )
     members = []
-    for name, service in document["services"].items():
+    for service in document["services"].values():
         assert (DEPLOY / service["build"]["context"]).resolve() == ROOT
         assert (ROOT / service["build"]["dockerfile"]).exists()
-        member = load_config(image | service["environment"])
-        assert member.initial_advertise_peer_urls == (f"http://{name}:2380",)
-        members.append(member)
+        members.append(load_config(IMAGE_ENVIRONMENT | service["environment"]))
     assert_one_cluster(members)
 
 
+def test_compose_members_listen_for_peers_only_on_the_internal_network():
+    document = yaml.safe_load((DEPLOY / "compose.yml").read_text(encoding="utf-8"))
+    network = document["networks"]["members"]
+    assert network["internal"]
+    for service in document["services"].values():
+        address = service["networks"]["members"]["ipv4_address"]
+        assert ip_address(address) in ip_network(network["ipam"]["config"][0]["subnet"])
+        member = load_config(IMAGE_ENVIRONMENT | service["environment"])
+        assert member.listen_peer_urls == (f"http://{address}:2380",)
+        assert member.initial_advertise_peer_urls == member.listen_peer_urls
+
+
+def test_image_can_be_probed_from_outside_the_container():
+    assert IMAGE_ENVIRONMENT["KVD_LISTEN_METRICS_URLS"] == "http://0.0.0.0:2381"
+
+
+def test_chart_matches_the_image_and_has_the_projects_alerts():
+    chart = DEPLOY / "helm" / "kvd"
+    values = yaml.safe_load((chart / "values.yaml").read_text(encoding="utf-8"))
+    user = "USER {runAsUser:d}:{runAsGroup:d}".format(**values["podSecurityContext"])
+    assert user in DOCKERFILE.splitlines()
+    metadata = yaml.safe_load((chart / "Chart.yaml").read_text(encoding="utf-8"))
+    assert metadata["appVersion"] == __version__.partition("+")[0]
+    assert (chart / "files" / "alerts.yml").samefile(DEPLOY / "alerts.yml")
+
+
 def test_dockerfile_copies_only_existing_files():
-    text = (DEPLOY / "Dockerfile").read_text(encoding="utf-8")
-    copied = re.findall(r"^COPY (?!--from)(.*) \S+$", text, re.MULTILINE)
+    copied = re.findall(r"^COPY (?!--from)(.*) \S+$", DOCKERFILE, re.MULTILINE)
     assert copied
     for line in copied:
         for name in line.split():

@@ -1,0 +1,24 @@
+{{- if .Values.networkPolicy.enabled }}
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: {{ include "kvd.name" . }}
+  namespace: {{ .Release.Namespace | quote }}
+  labels:
+    {{- include "kvd.labels" . | nindent 4 }}
+spec:
+  podSelector:
+    matchLabels:
+      {{- include "kvd.memberLabels" . | nindent 6 }}
+  policyTypes: [Ingress]
+  ingress:
+    # The members, and the Job that creates the root user.
+    - from:
+        - podSelector:
+            matchLabels:
+              {{- include "kvd.releaseLabels" . | nindent 14 }}
+    - ports: [{port: client}, {port: metrics}]
+      {{- with .Values.networkPolicy.clients }}
+      from: {{ toJson . }}
+      {{- end }}
+{{- end }}

@@ -1,0 +1,32 @@
+# Gives each pod a stable name. Members must find each other before they are ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ include "kvd.name" . }}-members
+  namespace: {{ .Release.Namespace | quote }}
+  labels:
+    {{- include "kvd.labels" . | nindent 4 }}
+    app.kubernetes.io/component: member
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector:
+    {{- include "kvd.memberLabels" . | nindent 4 }}
+  ports:
+    - {name: client, port: 2379, targetPort: client}
+    - {name: peer, port: 2380, targetPort: peer}
+    - {name: metrics, port: 2381, targetPort: metrics}
+---
+# Sends clients to the members that are ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ include "kvd.name" . }}
+  namespace: {{ .Release.Namespace | quote }}
+  labels:
+    {{- include "kvd.labels" . | nindent 4 }}
+spec:
+  selector:
+    {{- include "kvd.memberLabels" . | nindent 4 }}
+  ports:
+    - {name: client, port: 2379, targetPort: client}

@@ -1,0 +1,129 @@
+{{- $name := include "kvd.name" . }}
+{{- $tlsSecret := include "kvd.tlsSecret" . }}
+{{- $requestSeconds := include "kvd.requestSeconds" . | int }}
+{{- if hasKey .Values.config "force-new-cluster" }}
+{{- fail "remove config.force-new-cluster, which would make each pod form its own cluster" }}
+{{- end }}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- $current := int .spec.replicas }}
+{{- $lowest := min $current (max 3 (sub $current 2)) }}
+{{- if lt (int $.Values.replicaCount) $lowest }}
+{{- fail (printf "going from %d to %v members could cost the quorum; set replicaCount to at least %d" $current $.Values.replicaCount $lowest) }}
+{{- end }}
+{{- end }}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ $name }}
+  namespace: {{ .Release.Namespace | quote }}
+  labels:
+    {{- include "kvd.labels" . | nindent 4 }}
+spec:
+  replicas: {{ .Values.replicaCount }}
+  serviceName: {{ $name }}-members
+  # No member is ready before the others have started.
+  podManagementPolicy: Parallel
+  # Give a restarted member time to regain its vote before the next one stops.
+  minReadySeconds: {{ div (add (mul 3 .Values.electionTimeout) 999) 1000 }}
+  selector:
+    matchLabels:
+      {{- include "kvd.memberLabels" . | nindent 6 }}
+  template:
+    metadata:
+      labels:
+        {{- include "kvd.memberLabels" . | nindent 8 }}
+      annotations: {{ toJson .Values.podAnnotations }}
+    spec:
+      {{- include "kvd.podSettings" . | nindent 6 }}
+      # A member hands over its vote and its leadership, and then drains its clients.
+      terminationGracePeriodSeconds: {{ add 15 (mul 3 $requestSeconds) }}
+      affinity:
+        podAntiAffinity:
+          {{- $labels := include "kvd.memberLabels" . | fromYaml }}
+          {{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" $labels) }}
+          {{- if eq .Values.podAntiAffinity "required" }}
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - {{ toJson $term }}
+          {{- else }}
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm: {{ toJson $term }}
+          {{- end }}
+      {{- with .Values.topologySpreadConstraints }}
+      topologySpreadConstraints: {{ toJson . }}
+      {{- end }}
+      containers:
+        - name: kvd
+          {{- include "kvd.containerSettings" . | nindent 10 }}
+          command: [kvd]
+          env:
+            - name: POD_NAME
+              valueFrom:
+                fieldRef: {fieldPath: metadata.name}
+            {{- $options := include "kvd.options" . | fromYaml }}
+            {{- range $option, $value := .Values.config }}
+            {{- $_ := set $options $option $value }}
+            {{- end }}
+            {{- range $option, $value := $options }}
+            - name: KVD_{{ $option | upper | replace "-" "_" }}
+              {{- /* toJson keeps large numbers out of scientific notation. */}}
+              value: {{ ternary $value (toJson $value) (kindIs "string" $value) | quote }}
+            {{- end }}
+            - name: KVCTL_ENDPOINTS
+              value: {{ include "kvd.scheme" . }}://$(POD_NAME).{{ include "kvd.memberDomain" . }}:2379
+            {{- include "kvd.kvctlEnvironment" . | nindent 12 }}
+          {{- with .Values.backup.credentialsSecret }}
+          envFrom:
+            - secretRef: {name: {{ quote . }}}
+          {{- end }}
+          ports:
+            - {name: client, containerPort: 2379}
+            - {name: peer, containerPort: 2380}
+            - {name: metrics, containerPort: 2381}
+          # The metrics port needs no certificate. Its /livez passes without a quorum,
+          # and while the member reads its WAL or waits to join.
+          startupProbe:
+            httpGet: {path: /livez, port: metrics}
+            periodSeconds: 2
+            timeoutSeconds: {{ $requestSeconds }}
+            failureThreshold: 150
+          livenessProbe:
+            httpGet: {path: /livez, port: metrics}
+            periodSeconds: 10
+            timeoutSeconds: {{ $requestSeconds }}
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: {path: /readyz, port: metrics}
+            periodSeconds: 2
+            timeoutSeconds: {{ add1 $requestSeconds }}
+            # An election must not take all members out of the Service.
+            failureThreshold: {{ div $requestSeconds 2 }}
+          resources: {{ toJson .Values.resources }}
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/kvd}
+            - {name: autopilot, mountPath: /run/kvd/autopilot, readOnly: true}
+            {{- if $tlsSecret }}
+            - {name: tls, mountPath: /run/kvd/tls, readOnly: true}
+            {{- end }}
+      volumes:
+        - name: autopilot
+          secret:
+            secretName: {{ .Values.autopilot.existingSecret | default (printf "%s-autopilot" $name) | quote }}
+        {{- if $tlsSecret }}
+        - name: tls
+          secret:
+            secretName: {{ quote $tlsSecret }}
+        {{- end }}
+  volumeClaimTemplates:
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.persistence.storageClass }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+        resources:
+          requests:
+            storage: {{ quote .Values.persistence.size }}

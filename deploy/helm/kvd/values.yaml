@@ -1,0 +1,100 @@
+# docs/helm.rst explains how to use these values.
+
+# The number of voting members: 1, 3, 5 or 7. Change it with helm upgrade, not with
+# kubectl scale. An upgrade can remove two members at a time, down to three.
+replicaCount: 3
+
+image:
+  # Required. Build the image from deploy/Dockerfile, and push it to your registry.
+  repository: ""
+  # Defaults to the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+imagePullSecrets: []
+
+# In milliseconds. The heartbeat interval is a tenth of it. The timeouts of the probes
+# and the termination grace period grow with it.
+electionTimeout: 1000
+
+# More kvd options, by their names in docs/configuration.rst. They override the options
+# that the chart sets.
+config:
+  enable-v2: false
+
+clusterDomain: cluster.local
+
+# Kubernetes does not allow changing these after the installation.
+persistence:
+  size: 8Gi
+  # Empty selects the default StorageClass.
+  storageClass: ""
+
+# A member uses one core, and keeps the whole store in memory. Avoid a CPU limit,
+# because throttling delays heartbeats.
+resources:
+  requests:
+    cpu: 250m
+    memory: 512Mi
+
+autopilot:
+  # A Secret whose key "secret" admits members to the cluster. If this is empty, the
+  # chart generates one. Set it if you deploy with helm template or Argo CD, which would
+  # generate a different secret each time.
+  existingSecret: ""
+
+# Set one of these two sources to use TLS for both clients and peers.
+tls:
+  # A Secret with the keys tls.crt, tls.key and ca.crt.
+  existingSecret: ""
+  certManager:
+    # For example {name: my-ca, kind: ClusterIssuer}. The issuer must provide ca.crt.
+    issuerRef: {}
+  # Whether clients need a certificate from the same CA. Peers always do.
+  clientCertAuth: true
+
+auth:
+  # A Secret with the key "password". If this is set, a Job creates the v3 user root and
+  # enables authentication.
+  rootPasswordSecret: ""
+
+backup:
+  # s3://BUCKET/PREFIX enables continuous backup.
+  url: ""
+  retention: 168h
+  # A Secret with AWS_ACCESS_KEY_ID and the other AWS variables as its keys.
+  credentialsSecret: ""
+
+serviceAccount:
+  # For example, the IAM role that may write the backup.
+  annotations: {}
+
+# Both need the Prometheus Operator. Use the labels that your Prometheus selects.
+metrics:
+  serviceMonitor:
+    enabled: false
+    labels: {}
+  prometheusRule:
+    enabled: false
+    labels: {}
+
+networkPolicy:
+  # Lets only members connect to the peer port.
+  enabled: false
+  # Who may connect to the client and metrics ports, as NetworkPolicy peers. Empty
+  # allows everyone.
+  clients: []
+
+# "required" runs each member on its own node. "preferred" lets members share a node, so
+# the failure of one node can cost the quorum.
+podAntiAffinity: required
+topologySpreadConstraints: []
+nodeSelector: {}
+tolerations: []
+priorityClassName: ""
+podAnnotations: {}
+
+# The user of the image. Set these to null on OpenShift, which assigns its own IDs.
+podSecurityContext:
+  runAsUser: 999
+  runAsGroup: 999
+  fsGroup: 999
