@@ -32,7 +32,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help run compiled native quick test tools format lint types imports unit simulation conformance \
 	integration browser on-native fresh docs deb release picture tables proto news bench bench-check \
-	bench-neighbors soak s3 fuzz fuzz-planted spelling constraints clean
+	bench-neighbors soak s3 kubernetes fuzz fuzz-planted spelling constraints clean
 
 help: ## show this list of targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
@@ -138,7 +138,8 @@ unit: $(TESTS) ## run unit tests; the core packages need 100 % branch coverage
 	@$(PYTEST) -n $(WORKERS) -m slow $(COMPLETE:%=tests/%)
 	@$(PYTEST) -n $(WORKERS) $(COMPLETE:%=--ignore=tests/%) \
 		--ignore=tests/simulation --ignore=tests/conformance --ignore=tests/integration \
-		--ignore=tests/browser --ignore=tests/fresh --ignore=tests/s3
+		--ignore=tests/browser --ignore=tests/fresh --ignore=tests/s3 \
+		--ignore=tests/kubernetes
 
 simulation: $(TESTS) ## run whole clusters on a simulated clock, network and disk
 	@$(PYTEST) -n $(WORKERS) tests/simulation $(ELSEWHERE)
@@ -173,6 +174,12 @@ fresh: $(TESTS) ## follow the installation and recovery guides on a clean Debian
 # Not part of make test, because Debian has no S3 server. conda-forge has seaweedfs.
 s3: $(TESTS) ## test continuous backup against SeaweedFS; needs weed in PATH
 	@$(PYTEST) tests/s3
+
+# Run as root, with conda-forge's kubernetes-helm and kubernetes-server in PATH. On a busy
+# machine, raise ELECTION_TIMEOUT (in milliseconds). Select tests with ONLY=EXPRESSION.
+kubernetes: $(TESTS) tools ## test the Helm chart on a control plane that stores its data in kvd
+	@unshare --net --mount --pid --fork --kill-child --mount-proc \
+		$(PYTEST) -x -s -k '$(ONLY)' tests/kubernetes
 
 docs: $(TESTS) ## build the manual in docs/_build/html
 	@$(PYTEST) -q tests/test_documents.py
