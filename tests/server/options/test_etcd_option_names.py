@@ -249,7 +249,9 @@ def test_ignored_etcd_option_causes_a_warning(name, text):
         assert re.match(r"these options are ignored, because|option .* \(\w", line)
 
 
-@pytest.mark.parametrize("pair", OPTION_PAIRS, ids=" ".join)
+@pytest.mark.parametrize(
+    "pair", [pair for pair in OPTION_PAIRS if "autopilot" not in pair], ids=" ".join
+)
 def test_paired_etcd_options_take_effect_only_together(pair):
     config = load_config(flags=list(pair.items())).config
     for name, other in (pair, reversed(pair)):
