@@ -16,6 +16,7 @@ import sys
 import time
 from collections.abc import Iterable, Iterator
 from functools import partial
+from math import inf
 from pathlib import Path
 
 from twisted.logger import globalLogBeginner
@@ -93,10 +94,15 @@ def _replay(member: Member, options: argparse.Namespace) -> int:
     return status
 
 
-def _report(finding: Finding, number: int, options: argparse.Namespace) -> None:
+def _save(case: dict, name: str, options: argparse.Namespace) -> Path:
     options.output.mkdir(parents=True, exist_ok=True)
-    path = options.output / f"{options.seed}-{number}.json"
-    path.write_text(json.dumps(finding.case) + "\n")
+    path = options.output / f"{options.seed}-{name}.json"
+    path.write_text(json.dumps(case) + "\n")
+    return path
+
+
+def _report(finding: Finding, number: int, options: argparse.Namespace) -> None:
+    path = _save(finding.case, str(number), options)
     flags = " --counted" * options.counted
     flags += "".join([f" --plant {bug}" for bug in options.plant])
     print(f"FINDING {finding.title} (seed {options.seed}, case {number})")
@@ -104,11 +110,13 @@ def _report(finding: Finding, number: int, options: argparse.Namespace) -> None:
     print(f"  replay: python -m tests.fuzzer{flags} --replay {path}", flush=True)
 
 
-def _summarize(search: Search) -> None:
-    highest = {
-        name: max([value for value, _ in elites.values()], default=0)
-        for name, elites in search.best.items()
-    }
+def _summarize(search: Search, options: argparse.Namespace) -> None:
+    """Print the highest scores, and save their cases."""
+    highest = {}
+    for name, elites in search.best.items():
+        if elites:
+            highest[name], case = max(elites.values(), key=lambda elite: elite[0])
+            _save(case, f"best-{name}", options)
     print(f"{search.count} cases; within the limits: {_describe(highest)}", flush=True)
 
 
@@ -126,8 +134,8 @@ def _findings(search: Search, options: argparse.Namespace) -> Iterator[Finding]:
             yield finding
         if time.monotonic() - reported > _REPORT_SECONDS:
             reported = time.monotonic()
-            _summarize(search)
-    _summarize(search)
+            _summarize(search, options)
+    _summarize(search, options)
 
 
 def _search(member: Member, options: argparse.Namespace) -> int:
@@ -149,7 +157,7 @@ def _search_for_planted(member: Member, options: argparse.Namespace) -> int:
         kind, case = suspect.kind, suspect.case
         return (
             kind in missing
-            and measure(case, []).scores.get(kind, 0) < runner.LIMITS[kind] / 2
+            and measure(case, []).scores.get(kind, inf) < runner.LIMITS[kind] / 2
             and kind in measure(case, [missing[kind]]).violations
         )
 

@@ -39,6 +39,8 @@ _CONNECTION_BYTES = 64 << 10  # what a connection may use outside the budget
 _OBJECT_BYTES = 64  # the typical size of a block of Python's small-object allocator
 _STORED_BYTES_PER_WAL_BYTE = 200  # deep v2 paths create a directory with two bytes
 _SENT_BYTES_MAX = 64 << 20
+# A case ends before it causes a snapshot, which would free the Raft log's memory.
+_WAL_BYTES_MAX = 64 << 20
 # The member's CPU time after which the next step is taken. A step gets more only while
 # the memory in use grows, because most cases show early that they are harmless.
 _STEP_SECONDS = 0.04
@@ -130,11 +132,14 @@ class Run:
 
     def disconnect(self) -> None:
         """Close the attacker's connections, and let the member finish its work."""
+        self._hang_up()
+        self.step_seconds = 10.0
+        self._run(1.0)
+
+    def _hang_up(self) -> None:
         for socket in self._member.epoll.sockets.values():
             if socket is not self._probe:
                 socket.hang_up()
-        self.step_seconds = 10.0
-        self._run(1.0)
 
     def _clients_of(self, step: dict) -> list:
         """Return the connections that take a step. A request opens missing ones."""
@@ -211,6 +216,8 @@ class Run:
     def _sample(self) -> None:
         self._sampled_at = self._seconds
         self._member.timeline.purge()
+        if self._wal_bytes() > _WAL_BYTES_MAX:
+            self._hang_up()
         sockets = self._member.epoll.sockets.values()
         allowed = sum([item.kernel_bytes for item in sockets])
         allowed += _CONNECTION_BYTES * sum([not item.is_closed for item in sockets])
@@ -253,8 +260,11 @@ class Run:
 
     def _stored_bytes(self) -> int:
         """Return a generous bound for the memory of the stores, log and disk."""
-        wal_bytes = sum([inode.size for inode in self._member.disk._inodes()])
-        return wal_bytes * _STORED_BYTES_PER_WAL_BYTE + 2 * self._member.parts.v3.size
+        v3_bytes = 2 * self._member.parts.v3.size
+        return self._wal_bytes() * _STORED_BYTES_PER_WAL_BYTE + v3_bytes
+
+    def _wal_bytes(self) -> int:
+        return sum([inode.size for inode in self._member.disk._inodes()])
 
 
 def prepare(clock) -> Member:

@@ -109,7 +109,8 @@ class Search:
             outcome = self._measure(case)
             if kind not in outcome.violations:
                 return None
-        return Finding(kind, case, outcome)
+        finding = Finding(kind, case, outcome)
+        return finding if self._is_wanted(finding) else None
 
     def _investigate(self, suspect: Finding) -> Finding | None:
         if self._is_known(suspect) or not self._is_wanted(suspect):
