@@ -12,6 +12,7 @@ Three rules keep the total within the budget:
 
 from __future__ import annotations
 
+import gc
 from collections.abc import Callable
 from functools import partial
 from typing import Final, TypeAlias
@@ -190,6 +191,7 @@ class Ledger:
         self._watched: dict[Reservation, None] = {}
         self._sweep_call: IDelayedCall | None = None
         self._is_shedding = False
+        self._released_bytes = 0  # since the ledger last ran the garbage collector
 
     @property
     def used_bytes(self) -> int:
@@ -233,6 +235,21 @@ class Ledger:
         if used > self.budget_bytes and change > 0 and not self._is_shedding:
             self._is_shedding = True
             self._clock.callLater(0, self._shed)
+        elif change < 0:
+            self._released_bytes -= change
+            if 4 * self._released_bytes > self.budget_bytes:
+                self._collect_garbage()
+
+    def _collect_garbage(self) -> None:
+        """
+        Free released memory that recent reference cycles still hold.
+
+        The traceback of a failed request puts its body into a cycle inside Twisted.
+        Python starts a collection after a number of objects, however large they are.
+        """
+        self._released_bytes = 0
+        if gc.isenabled():
+            gc.collect(1)
 
     def release(self, reservation: Reservation) -> None:
         """Implement :meth:`Reservation.release`."""

@@ -1,6 +1,8 @@
 """The memory ledger applies backpressure, cancels stalled streams and sheds load."""
 
+import gc
 import random
+import weakref
 
 import pytest
 
@@ -216,3 +218,19 @@ def test_connection_is_shed_only_after_its_streams(member):
     member.reserve(flow, "stream", 30 * MIB)
     member.iterate()
     assert member.canceled == [("stream", True)]
+
+
+def test_releasing_much_memory_frees_young_reference_cycles(member):
+    class Request:
+        pass
+
+    reservation = member.reserve(member.flow("10.0.0.1"), "request", BUDGET // 2)
+    gc.collect(0)  # The collector is now far from running on its own.
+    failed = Request()
+    failed.traceback = failed
+    reference = weakref.ref(failed)
+    del failed
+    reservation.resize(BUDGET // 2 - MIB)
+    assert reference() is not None
+    reservation.release()
+    assert reference() is None
