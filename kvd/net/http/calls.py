@@ -153,6 +153,11 @@ class Call:
             return self._stream.is_idle
         return self._parsed_request is not None and self._parsed_request.is_open_ended
 
+    @property
+    def held_bytes(self) -> int:
+        """The memory that the producer of a streamed body holds."""
+        return 0 if self._stream is None else self._stream.held_bytes
+
     def resume(self) -> None:
         """Resume the streamed body, because the sink accepts chunks again."""
         self.blocked = False

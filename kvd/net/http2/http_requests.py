@@ -28,6 +28,8 @@ _CONTINUE: Final = HeaderFrame(block(100, []), ends_stream=False)
 _CREDENTIALS: Final = b"authorization"
 # How much of a body without a declared length to admit at a time.
 _UNKNOWN_BYTES: Final = 64 << 10
+# What a paused producer has to itself. It shares the rest of its data with the store.
+_PRODUCER_BYTES_MAX: Final = 64 << 10
 
 
 class HttpRequests(StreamReceiver):
@@ -56,6 +58,7 @@ class _HttpRequest(StreamReceiver):
         self._owner = owner
         self._body = bytearray()
         self._body_max = 0
+        self._producer_bytes = 0  # charged until the stream ends
         self._call: Call | None = None
         self._bodiless = stream.head.method == b"HEAD"
 
@@ -169,6 +172,15 @@ class _HttpRequest(StreamReceiver):
         self._stream.layer.send(self._stream, chunk)
         if self._call is not None:
             self._call.blocked = self._stream.blocked
+            if self._call.blocked:
+                self._charge_producer(self._call.held_bytes)
+
+    def _charge_producer(self, held_bytes: int) -> None:
+        """Charge the state of a paused producer, such as its next chunk."""
+        size = min(held_bytes, _PRODUCER_BYTES_MAX)
+        if size > self._producer_bytes:
+            self._stream.layer.retain(self._stream, size - self._producer_bytes)
+            self._producer_bytes = size
 
     def finish(self) -> None:
         """End the stream after its queued data."""
