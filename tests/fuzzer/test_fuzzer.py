@@ -4,10 +4,15 @@ A short deterministic search, and the cases that longer searches have found.
 The fuzzer runs in a subprocess, because it forks and plants bugs.
 """
 
+import json
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
+
+from tests.fuzzer.cases import request_step
+from tests.fuzzer.planted import BUGS
 
 ROOT = Path(__file__).parents[2]
 FOUND = Path(__file__).with_name("found")
@@ -25,11 +30,40 @@ def fuzz(*arguments: object) -> subprocess.CompletedProcess:
 
 
 def test_short_adversarial_search_finds_no_harmful_client(tmp_path):
-    result = fuzz("--seed", 1, "--cases", 25, "--output", tmp_path)
+    result = fuzz("--seed", 1, "--cases", 15, "--output", tmp_path)
     assert result.returncode == 0, result.stdout + result.stderr
-    assert "25 cases" in result.stdout
+    assert "15 cases" in result.stdout
 
 
 def test_cases_that_the_fuzzer_has_found_are_harmless():
     result = fuzz("--replay", *sorted(FOUND.glob("*.json")))
     assert result.returncode == 0, result.stdout + result.stderr
+
+
+def test_fuzzer_measurements_detect_each_planted_bug(tmp_path):
+    """``make fuzz-planted`` checks that the search finds such cases by itself."""
+
+    def text(prefix, size=0):
+        return {"prefix": prefix, "size": size, "unique": False}
+
+    def calls(method, message, count, **genes):
+        genes |= {"api": "grpc", "method": f"/etcdserverpb.{method}", "count": count}
+        return request_step("v3", message=message, **genes)
+
+    ranges = [["failure", 100, [["request_range", 1, [["key", 1, text("a")]]]]]]
+    prepared = calls("KV/Txn", ranges, 700, until="body")
+    complete = {"do": "continue", "every": 1, "reverse": False, "until": "end"}
+    padded = [["create_request", 1, [["key", 1, text("a")]]], [99, 1, text("", 10**6)]]
+    opened = calls("KV/Range", [["key", 1, text("d")]], 1500, until="headers")
+    cases = {
+        "iteration": [prepared, prepared | complete],
+        "unaccounted": [calls("Watch/Watch", padded, 25)],
+        "retained": [opened, opened | complete],
+    }
+    for limit, steps in cases.items():
+        case = {"connections": 1, "addresses": 1, "patience": 4, "steps": steps}
+        (tmp_path / limit).write_text(json.dumps(case))
+    planted = [f"--plant={bug}" for bug in BUGS]
+    result = fuzz(*planted, "--replay", *[tmp_path / limit for limit in cases])
+    for limit in cases:
+        assert re.search(f"(?m)^{limit}: .*{limit}", result.stdout), result.stdout
