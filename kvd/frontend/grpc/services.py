@@ -60,7 +60,7 @@ class Services:
             return UnaryMethod(rpc, self, counts)
         if rpc.open is None:
             raise ValueError(f"no handler is registered for {rpc.method.path}")
-        return StreamingMethod(rpc.open, self, counts)
+        return StreamingMethod(rpc, self, counts)
 
     def receiver_for(
         self, head: RequestHeaders, client: Client

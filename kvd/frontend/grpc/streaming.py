@@ -5,8 +5,10 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, cast
+from functools import partial
+from typing import TYPE_CHECKING, Any, cast
 
+from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from kvd.frontend.grpc.messages import (
@@ -28,12 +30,15 @@ from kvd.frontend.v3.calls import (
     Caller,
     Encoded,
     RequestStream,
+    Rpc,
     StreamHandler,
     parse_grpc_timeout,
 )
 from kvd.frontend.v3.failures import translate_failure
 from kvd.frontend.v3.long_responses import SHED_ERROR
+from kvd.net.admission.ledger import Reservation
 from kvd.net.http2.frames import WINDOW_BYTES
+from kvd.net.http2.request_headers import STREAM_BYTES
 from kvd.net.http2.stream import Stream, StreamReceiver
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected, Status
@@ -51,10 +56,9 @@ class StreamingMethod(StreamReceiver):
         exactly one.
     """
 
-    def __init__(
-        self, open_: StreamHandler, services: Services, counts: CallCounts
-    ) -> None:
-        self.open = open_
+    def __init__(self, rpc: Rpc, services: Services, counts: CallCounts) -> None:
+        self.rpc = rpc
+        self.open = cast(StreamHandler, rpc.open)
         self.parse = RequestParser(counts.method).parse
         self.bytes_max = services.bytes_max
         self.deadlines = services.deadlines
@@ -88,6 +92,9 @@ class StreamingCall(StreamReceiver):
         self._stream = stream
         self._reader = MessageReader(method.bytes_max, stream.head)
         self._requests: RequestStream | None = None
+        # A large request that the service still uses. A call's only request is in use
+        # until the call ends.
+        self._request_memory: Reservation | None = None
         self._headers_sent = False
         self._has_ended = False
         self._is_waiting = False  # the service is not ready for another request
@@ -161,6 +168,7 @@ class StreamingCall(StreamReceiver):
             self._has_ended = True
             self._method.counts.count_failed(Status.CANCELLED)
             self._method.deadlines.remove(self)
+            self._release_request()
             self._stop()
 
     def expire(self) -> None:
@@ -192,14 +200,14 @@ class StreamingCall(StreamReceiver):
             if self._has_request and not self._method.is_client_streaming:
                 raise RequestRejected(MULTIPLE_REQUESTS)
             self._has_request = True
-            request = self._method.parse(body)
-            self._method.counts.received += 1
-            self._method.counts.received_bytes += len(body)
-            ready = self._requests.received(request)
+            ready = self._admit(body)
             if ready is not None:
                 self._is_waiting = True
                 ready.addCallbacks(self._resume_reading, self._on_failure)
-            elif not (
+                continue
+            if self._method.is_client_streaming:
+                self._release_request()
+            if not (
                 reader.missing or (scheduler.current is flow and scheduler.has_time())
             ):
                 self._is_waiting = True
@@ -222,8 +230,37 @@ class StreamingCall(StreamReceiver):
             self._is_half_closed = True
             self._requests.half_closed()
 
+    def _admit(self, body: bytes) -> Deferred[Any] | None:
+        """Charge a request, and deliver it once its credentials have been checked."""
+        stream = self._stream
+        if len(body) > STREAM_BYTES:
+            self._request_memory = stream.layer.bodies.hold(stream, len(body))
+        # A stream may outlive its token, so a connection with a user is not checked.
+        if not stream.layer.flow.user:
+            caller = cast(Caller, stream.head.context)
+            checked = self._method.rpc.check_credentials(caller, len(body))
+            if checked is not None:
+                return checked.addCallback(partial(self._deliver, body))
+        return self._deliver(body)
+
+    def _deliver(self, body: bytes, _: object = None) -> Deferred[None] | None:
+        requests = self._requests
+        if requests is None:
+            return None
+        request = self._method.parse(body)
+        self._method.counts.received += 1
+        self._method.counts.received_bytes += len(body)
+        return requests.received(request)
+
+    def _release_request(self) -> None:
+        memory, self._request_memory = self._request_memory, None
+        if memory is not None:
+            memory.close()
+
     def _resume_reading(self, _: None = None) -> None:
         self._is_waiting = False
+        if self._method.is_client_streaming:
+            self._release_request()
         if not self._has_ended:
             self._read()
 
@@ -280,6 +317,7 @@ class StreamingCall(StreamReceiver):
         else:
             self._method.counts.count_failed(rejection.status)
         self._requests = None
+        self._release_request()
         self._method.deadlines.remove(self)
         stream = self._stream
         if not self._headers_sent and rejection is not None:

@@ -282,7 +282,7 @@ class Rpc:
     :ivar open: the handler of a method that streams requests, responses or both.
     :ivar authenticate: checks a caller's credentials; see :meth:`check_credentials`.
         None if the method needs none.
-    :ivar deny: takes the place of ``unary`` if that check fails, with an empty request.
+    :ivar deny: takes the handler's place if that check fails, with an empty request.
         It has the same interceptors, so that the denial is audited.
     """
 
@@ -384,12 +384,12 @@ def intercept(
         if method.traits & exempt_traits:
             continue
         if rpc.unary is not None:
-            wrapped[path] = Rpc(
-                path,
-                unary=partial(unary, method, rpc.unary),
-                authenticate=rpc.authenticate,
-                deny=rpc.deny and partial(unary, method, rpc.deny),
-            )
+            copy = Rpc(path, unary=partial(unary, method, rpc.unary))
         elif rpc.open is not None and open_ is not None:
-            wrapped[path] = Rpc(path, open_=partial(open_, method, rpc.open))
+            copy = Rpc(path, open_=partial(open_, method, rpc.open))
+        else:
+            continue
+        copy.authenticate = rpc.authenticate
+        copy.deny = None if rpc.deny is None else partial(unary, method, rpc.deny)
+        wrapped[path] = copy
     return wrapped

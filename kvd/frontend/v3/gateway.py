@@ -37,6 +37,7 @@ from kvd.frontend.v3.gateway_errors import error_response, translate_gateway_fai
 from kvd.frontend.v3.gateway_stream import SHORT_BYTES, GatewayStream, MoreInput
 from kvd.frontend.v3.json_body import LONG_BYTES, JsonBody, extract_long_strings
 from kvd.frontend.v3.message_json import response_json, response_json_chunks
+from kvd.net.admission.scheduler import STEP_BYTES
 from kvd.net.http import common_responses
 from kvd.net.http.chunked_body import TOO_LARGE
 from kvd.net.http.exchange import AnyResponse, Client, Request, Response
@@ -285,18 +286,42 @@ class Gateway:
 
         :raises RequestRejected: the first request of the stream cannot be parsed.
         """
-        body, method = JsonBody(request.body), rpc.method
+        data, method, scheduler = request.body, rpc.method, self._port.scheduler
         request.body = b""  # the connection keeps the request until the stream ends
-        stream = GatewayStream(method, _HEADERS, self._port.admission)
-        if method.client_streams:
-            first, stream.more = _read_first_request(body, method), more
-        else:
-            first = body.next(method.request) or method.request()
-            body = JsonBody(b"")
         request.is_open_ended = True
+        start = partial(self._start_stream, rpc, caller, seconds, len(data))
+        if method.client_streams:
+            body = JsonBody(data)
+            return start(more, body, _read_first_request(body, method))
+        start_single = partial(start, None, JsonBody(b""))
+        checked = rpc.check_credentials(caller, len(data))
+        if checked is None and len(data) <= STEP_BYTES:
+            return start_single(JsonBody(data).next(method.request) or method.request())
+        steps = _parse_in_steps(method.request, data)
+        reading = (checked or succeed(b"")).addCallback(
+            lambda _: scheduler.run_later(steps)
+        )
+        return reading.addCallbacks(
+            start_single,
+            lambda error: error_response(translate_gateway_failure(error, method.path)),
+        )
+
+    def _start_stream(
+        self,
+        rpc: Rpc,
+        caller: Caller,
+        seconds: float | None,
+        size: int,
+        more: MoreInput | None,
+        body: JsonBody,
+        first: Message | None,
+    ) -> Deferred[AnyResponse]:
+        method = rpc.method
+        stream = GatewayStream(method, _HEADERS, self._port.admission)
+        stream.more = more
         if seconds is not None:
             stream.deadline = self._port.clock.callLater(seconds, stream.expire)
-        stream.open(cast(StreamHandler, rpc.open), caller, first, body)
+        stream.open(cast(StreamHandler, rpc.open), caller, first, body, size)
         return stream.http_response
 
 

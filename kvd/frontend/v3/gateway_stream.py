@@ -29,6 +29,7 @@ from kvd.frontend.v3.gateway_errors import (
     translate_gateway_failure,
 )
 from kvd.frontend.v3.json_body import JsonBody
+from kvd.frontend.v3.long_responses import SHED_ERROR
 from kvd.frontend.v3.message_json import response_json, response_json_chunks
 from kvd.net.admission.control import AdmissionControl
 from kvd.net.http.exchange import AnyResponse, BodySink, Response, StreamedResponse
@@ -79,6 +80,10 @@ class GatewayStream:
         self._memory: Final = admission.ledger.reserve(
             self._flow, self._shed, is_response=True
         )
+        # The requests that have not been delivered, or else the call's only request.
+        self._request_memory: Final = admission.ledger.reserve(
+            self._flow, self._shed_request
+        )
         self._line_bytes = 0  # the encoded size of the response in ``_line``
         self._line_held_bytes = 0
         self._requests: RequestStream | None = None
@@ -105,12 +110,16 @@ class GatewayStream:
         caller: Caller,
         first: Message | None,
         body: JsonBody,
+        size: int,
     ) -> None:
         """
         Open the call and deliver its requests to the service.
 
         :param first: the first request, or None if the body contains no requests.
+        :param size: the size of all requests in bytes.
         """
+        if size > SHORT_BYTES:
+            self._request_memory.resize(size)
         try:
             self._requests = open_call(caller, self)
         except Exception:  # noqa: BLE001 -- any error fails the call
@@ -134,6 +143,8 @@ class GatewayStream:
             requests = self._requests
             if requests is None:
                 return
+            if message is None and self._method.client_streams:
+                self._request_memory.release()
             if message is None and self.more is not None:
                 received = (
                     self.more().addCallback(JsonBody).addCallback(self._receive_next)
@@ -167,6 +178,10 @@ class GatewayStream:
             if self.more is not None:  # A WebSocket client would wait forever.
                 self._on_failure(Failure())
             return None
+
+    def _shed_request(self, _is_shed: bool) -> None:
+        self._stop_service()
+        self.end(SHED_ERROR)
 
     def _on_failure(self, failure: Failure) -> None:
         if not self._is_closed:
@@ -341,6 +356,7 @@ class GatewayStream:
         self._waiting.clear()
         self._line = None
         self._memory.close()
+        self._request_memory.close()
         rendering, self._rendering = self._rendering, None
         if rendering is not None:
             rendering.cancel()

@@ -10,7 +10,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from kvd.net.admission.ledger import Ledger
+from kvd.net.admission.ledger import Ledger, Reservation
 from kvd.net.admission.principals import Flow
 from kvd.net.http2.stream import Stream
 
@@ -72,6 +72,12 @@ class RequestBodies:
         if memory is not None:
             memory.stop_awaiting()
             memory.resize(size)
+
+    def hold(self, stream: Stream, size: int) -> Reservation:
+        """Charge a message of a streaming call until the caller closes the result."""
+        memory = self._ledger.reserve(self._flow, stream.cancel)
+        memory.resize(size)
+        return memory
 
     def release(self, stream: Stream) -> None:
         """Free the memory of a body that has been processed or abandoned."""
