@@ -7,9 +7,7 @@ from typing import Any
 from twisted.internet.defer import Deferred
 
 
-def completion_of(
-    deferred: Deferred[Any],
-) -> Deferred[None]:  # The result type is irrelevant, hence Any.
+def completion_of(deferred: Deferred[Any]) -> Deferred[None]:  # any result type
     """
     Return a Deferred that fires with None after another, without taking its result.
     """

@@ -11,9 +11,9 @@ import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
 from types import FrameType
-from typing import Final, NoReturn
+from typing import Final, NoReturn, cast
 
-from kvd.cli.kvctl.command import Context
+from kvd.cli.kvctl.command import Command, Context
 from kvd.cli.kvctl.errors import CommandError
 from kvd.cli.kvctl.program import run_standalone
 from kvd.cli.kvctl.streams import Streams
@@ -35,9 +35,7 @@ _TIMESTAMP_NAME: Final = re.compile(r"[0-9]{8}T[0-9]{6}Z")
 
 def main(arguments: Sequence[str], streams: Streams | None = None) -> int:
     """Run ``kvd backup``, which is also available as ``kvctl backup``."""
-    command = next(
-        subcommand for subcommand in PROGRAM.subcommands if subcommand.name == "backup"
-    )
+    command = cast(Command, PROGRAM.find("backup"))
     command = command._replace(help="back up the data of a kvd member", subcommands=())
     return run_standalone(command, arguments, streams)
 

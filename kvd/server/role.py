@@ -53,9 +53,7 @@ def determine_role(disk: Disk, config: Config) -> tuple[ProcessRole, str]:
         member = disk.exists(f"{data_dir}/{MEMBER_FILE}")
         proxy = disk.exists(f"{data_dir}/{PROXY_DIRECTORY}")
     except OSError as error:
-        raise ConfigError(
-            [f"data-dir {data_dir}: {error.strerror or error}"]
-        ) from error
+        raise ConfigError(f"data-dir {data_dir}: {error.strerror or error}") from error
     if member and proxy:
         both = "invalid datadir. Both member and proxy directories exist."
         raise ConfigError([f"data-dir {data_dir}: {both}"])
@@ -66,10 +64,8 @@ def determine_role(disk: Disk, config: Config) -> tuple[ProcessRole, str]:
             "data; starting as a member"
         )
     if proxy and not wants_proxy:
-        return (
-            ProcessRole.PROXY,
-            f"{data_dir} contains a proxy's data; starting as a proxy",
-        )
+        note = f"{data_dir} contains a proxy's data; starting as a proxy"
+        return ProcessRole.PROXY, note
     return (ProcessRole.PROXY if proxy or wants_proxy else ProcessRole.MEMBER), ""
 
 

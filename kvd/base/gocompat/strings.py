@@ -217,3 +217,10 @@ def media_type(value: bytes) -> tuple[bytes, str]:
         seen.add(name)
         at = found.end()
     return kind, ""
+
+
+def printable(text: str) -> str:
+    """Escape control characters, so that text is safe for a terminal or a log."""
+    if text.isprintable():
+        return text
+    return "".join([c if c.isprintable() else ascii(c)[1:-1] for c in text])

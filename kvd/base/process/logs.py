@@ -39,6 +39,7 @@ from zope.interface import implementer
 import kvd
 import twisted
 from kvd.base import value_class
+from kvd.base.gocompat.strings import printable
 from kvd.base.twisted_compat import log_observers
 from kvd.errors import ConfigError
 
@@ -344,8 +345,7 @@ class _ControlCharacterEscaper:
     def __call__(self, event: LogEvent) -> None:
         text = formatEvent(event)
         if not text.isprintable():
-            shown = "".join(c if c.isprintable() else ascii(c)[1:-1] for c in text)
-            event = {**event, "log_format": "{log_shown}", "log_shown": shown}
+            event = {**event, "log_format": "{log_shown}", "log_shown": printable(text)}
         self._observer(event)
 
 

@@ -97,11 +97,12 @@ def _remove_account(context: Context) -> None:
     context.print_lines(f"{account.kind.title()} {account.name} removed")
 
 
-def _toggle_auth(context: Context, method: str, done: str) -> None:
+def _toggle_auth(context: Context) -> None:
     context.arguments(0, "No arguments accepted")
-    response = _connect(context).send(Request(method, _AUTH_ENABLE_PATH))
-    documents.check_status_with_message(response, (200, 201))
-    context.print_lines(done)
+    verb = context.path[-1].name
+    request = Request("PUT" if verb == "enable" else "DELETE", _AUTH_ENABLE_PATH)
+    documents.check_status_with_message(_connect(context).send(request), (200, 201))
+    context.print_lines(f"Authentication {verb.title()}d")
 
 
 def _account_path(kind: str, name: str) -> str:
@@ -291,10 +292,6 @@ HANDLERS: Final[dict[str, CommandHandler]] = {
     "role remove": _remove_account,
     "role grant": _change_permissions,
     "role revoke": _change_permissions,
-    "auth enable": lambda context: _toggle_auth(
-        context, "PUT", "Authentication Enabled"
-    ),
-    "auth disable": lambda context: _toggle_auth(
-        context, "DELETE", "Authentication Disabled"
-    ),
+    "auth enable": _toggle_auth,
+    "auth disable": _toggle_auth,
 }

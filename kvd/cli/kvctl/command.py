@@ -59,9 +59,14 @@ class Command(NamedTuple):
     about: str = ""
     aliases: tuple[str, ...] = ()
 
-    def is_named(self, word: str) -> bool:
-        """True if the word is the command's name or an alias."""
-        return word == self.name or word in self.aliases
+    def find(self, word: str) -> Command | None:
+        """Return the subcommand that has this name or alias, if there is one."""
+        return next((it for it in self.subcommands if word in it.names), None)
+
+    @property
+    def names(self) -> tuple[str, ...]:
+        """The command's name, followed by its aliases."""
+        return self.name, *self.aliases
 
 
 def parse_commands(text: str, run: Mapping[str, CommandHandler]) -> tuple[Command, ...]:
@@ -106,8 +111,7 @@ def format_help(path: Sequence[Command]) -> str:
     sections = {
         "usage": [f"{name}{flags} {arguments}".rstrip()],
         "commands": align_columns(
-            (", ".join((subcommand.name, *subcommand.aliases)), subcommand.help)
-            for subcommand in command.subcommands
+            (", ".join(it.names), it.help) for it in command.subcommands
         ),
         "flags": align_columns(map(_flag_help_row, command.flags)),
         "about": command.about.strip().splitlines(),

@@ -110,25 +110,16 @@ def candidates(context: Context, words: Sequence[str]) -> Iterator[str]:
     placeholder = ""  # set if the next word is a flag's value
     has_argument = False
     for word in before:
-        below = [
-            candidate for candidate in command.subcommands if candidate.is_named(word)
-        ]
-        if below and not placeholder:
-            command = below[0]
+        if (below := command.find(word)) and not placeholder:
+            command = below
             continue
         if command is top:
             global_flags.append(word)
         if placeholder:
             placeholder = ""
         elif word.startswith("-"):
-            placeholder = next(
-                (
-                    flag.placeholder
-                    for flag in command.flags
-                    if word in flag.dashed_names
-                ),
-                "",
-            )
+            named = [flag for flag in command.flags if word in flag.dashed_names]
+            placeholder = named[0].placeholder if named else ""
         else:
             has_argument = True
     argument = "" if has_argument else command.arguments.split(" ")[0]
@@ -139,20 +130,14 @@ def candidates(context: Context, words: Sequence[str]) -> Iterator[str]:
         found = [f"{name}\t{flag.help}" for flag in flags for name in flag.dashed_names]
     elif not has_argument and (command.subcommands or command.name == "help"):
         group = command if command.subcommands else top
-        found = [
-            f"{candidate.name}\t{candidate.help}" for candidate in group.subcommands
-        ]
+        found = [f"{sub.name}\t{sub.help}" for sub in group.subcommands]
     elif argument in {"<key>", "[key]"}:
         found = _complete_keys(current, global_flags, context.environ)
     elif argument.startswith(_FILE_PLACEHOLDERS):
         found = [_COMPLETE_FILES]
     else:
         found = argument[1:-1].split("|") if "|" in argument else []
-    return (
-        candidate
-        for candidate in found
-        if candidate.startswith((current, _COMPLETE_FILES))
-    )
+    return (word for word in found if word.startswith((current, _COMPLETE_FILES)))
 
 
 def _complete_keys(

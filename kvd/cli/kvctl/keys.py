@@ -75,11 +75,9 @@ def _read_key(context: Context, key: str, *, recursive: bool) -> KeysResponse:
 
     :raises CommandError: if the read fails.
     """
-    query = {
-        "recursive": _format_bool(recursive),
-        "sorted": _format_bool(context.is_set("sort")),
-        "quorum": _format_bool(context.is_set("quorum")),
-    }
+    flags = {"sorted": context.is_set("sort"), "quorum": context.is_set("quorum")}
+    flags["recursive"] = recursive
+    query = {name: str(is_set).lower() for name, is_set in flags.items()}
     try:
         return send_key_request(context, "GET", key, query)
     except CommandError as failure:
@@ -88,10 +86,6 @@ def _read_key(context: Context, key: str, *, recursive: bool) -> KeysResponse:
 
             failure.hint = missing_key_hint(context, context.cluster, key)
         raise
-
-
-def _format_bool(value: bool) -> str:
-    return "true" if value else "false"
 
 
 def _get(context: Context) -> None:
@@ -140,12 +134,8 @@ def _mk(context: Context) -> None:
 
 def _write_key(context: Context, query: dict[str, str], method: str = "PUT") -> None:
     key, value = key_argument(context), value_argument(context)
-    print_response(
-        context,
-        send_key_request(
-            context, method, key, query, value=value, **_ttl_field(context)
-        ),
-    )
+    fields = {"value": value, **_ttl_field(context)}
+    print_response(context, send_key_request(context, method, key, query, **fields))
 
 
 def _write_directory(context: Context, **query: str) -> None:

@@ -9,6 +9,7 @@ from typing import Any, Final, TypeVar
 
 import attrs
 
+from kvd.base.gocompat.strings import printable
 from kvd.cli.kvctl import documents
 from kvd.cli.kvctl.cluster import Cluster
 from kvd.cli.kvctl.errors import AllEndpointsFailed, ClusterError, InvalidResponse
@@ -16,7 +17,6 @@ from kvd.cli.kvctl.jobs import JobPool
 from kvd.cli.kvctl.member_list import MEMBERS_PATH
 from kvd.cli.kvctl.membership import Membership
 from kvd.cli.kvctl.transport import EndpointResponse
-from kvd.cli.kvctl.tree import printable
 from kvd.frontend.checks.member import Member
 from kvd.frontend.checks.observations import (
     Observation,
@@ -91,9 +91,8 @@ class MemberSurvey:
         urls = dict.fromkeys(url for member in members for url in member.client_urls)
         urls |= dict.fromkeys(given)
         endpoints: dict[str, str] = {}
-        for url, member_id in self._query_all(
-            self._fetch_member_id, urls, errors
-        ).items():
+        member_ids = self._query_all(self._fetch_member_id, urls, errors)
+        for url, member_id in member_ids.items():
             endpoints.setdefault(member_id, url)
         return DiscoveredCluster(members, endpoints, errors)
 
@@ -183,9 +182,8 @@ class MemberSurvey:
         response = self._get(url, target, HEALTH_STATUSES)
         try:
             document = json.loads(response.body)
-            return str(document.get("health")).lower() == "true", str(
-                document.get("reason")
-            )
+            is_healthy = str(document.get("health")).lower() == "true"
+            return is_healthy, str(document.get("reason"))
         except (ValueError, AttributeError):
             return False, ""
 
@@ -199,12 +197,8 @@ class MemberSurvey:
         lags = {}
         if isinstance(progress, dict) and commit is not None:
             for member_id, follower in progress.items():
-                match = (
-                    _parse_int(follower.get("match"))
-                    if isinstance(follower, dict)
-                    else None
-                )
-                if match is not None:
+                match = isinstance(follower, dict) and follower.get("match")
+                if (match := _parse_int(match)) is not None:
                     lags[str(member_id)] = max(0, commit - match)
         return {
             "state": str(status.get("raftState", "")).removeprefix("State").lower(),

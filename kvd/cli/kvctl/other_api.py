@@ -53,9 +53,8 @@ def _count_keys(
     try:
         if _other_api_version(context) == "2":
             query = {"recursive": "true"} if below else None
-            node = parse_response(
-                cluster.send(Request("GET", key_target(key, query)))
-            ).node
+            request = Request("GET", key_target(key, query))
+            node = parse_response(cluster.send(request)).node
             return sum(not item.is_dir for item in (node, *walk(node)))
         name = as_bytes(key)
         end = prefix_range_end(name) if below else b""

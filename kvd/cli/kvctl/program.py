@@ -157,15 +157,11 @@ def _run(argv: Sequence[str], environ: Mapping[str, str], streams: Streams) -> i
             return 0
         if not command.subcommands or (command.run and not words):
             break
-        choice = (*command.subcommands, *(() if len(path) == 1 else (HELP,)))
-        found = [
-            subcommand
-            for subcommand in choice
-            if words and subcommand.is_named(words[0])
-        ]
-        if not found:
+        word = words[0] if words else ""
+        found = command.find(word) or (HELP if word in HELP.names else None)
+        if found is None:
             return _print_help(path, words, streams)
-        path.append(found[0])
+        path.append(found)
         words = words[1:]
     if command.run is None:
         return _print_help(path[:-1], words, streams)
@@ -207,26 +203,15 @@ def _print_help(path: Sequence[Command], words: Sequence[str], streams: Streams)
 
     :raises CommandError: if there is no command with that name.
     """
-    named = [
-        subcommand
-        for subcommand in path[-1].subcommands
-        if words and subcommand.is_named(words[0])
-    ]
+    named = path[-1].find(words[0]) if words else None
     if named or not words or not words[0]:
-        streams.out.write(format_help([*path, *named]))
+        streams.out.write(format_help([*path, named] if named else path))
         return 0
     if len(path) == 1 and (elsewhere := suggest_other_api(path[0], words)):
         raise CommandError(elsewhere, NO_SUCH_COMMAND)
-    known = [
-        name
-        for subcommand in path[-1].subcommands
-        for name in (subcommand.name, *subcommand.aliases)
-    ]
-    raise CommandError(
-        f"No help topic for '{words[0]}'",
-        NO_SUCH_COMMAND,
-        suggest_command(words[0], known),
-    )
+    known = [name for command in path[-1].subcommands for name in command.names]
+    hint = suggest_command(words[0], known)
+    raise CommandError(f"No help topic for '{words[0]}'", NO_SUCH_COMMAND, hint)
 
 
 def _select_api(flag: FlagValue, environ: Mapping[str, str]) -> str:
@@ -273,15 +258,10 @@ def suggest_other_api(program: Command, words: Sequence[str]) -> str:
             f"etcdctl {word}"
         )
     other = "3" if program is root_command("2") else "2"
-    if not any(
-        subcommand.is_named(word) for subcommand in root_command(other).subcommands
-    ):
+    if root_command(other).find(word) is None:
         return ""
     message = f"{word} is a v{other} command; "
     if name := _NAMES_IN_V3.get(word):
-        message, words, other = (
-            f"{message}its v3 equivalent is {name}; ",
-            [name, *words[1:]],
-            "3",
-        )
+        message += f"its v3 equivalent is {name}; "
+        words, other = [name, *words[1:]], "3"
     return f"{message}use: kvctl --api {other} {shlex.join(words)}"

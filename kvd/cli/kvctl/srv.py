@@ -41,9 +41,8 @@ def client_urls(
         except (DNSException, ValueError) as problem:
             problems.append(f"lookup {name}: {problem}")
             continue
-        for record in [record for record in records if str(record.target) != "."][
-            :TARGETS_MAX
-        ]:
+        offered = [record for record in records if str(record.target) != "."]
+        for record in offered[:TARGETS_MAX]:
             host = record.target.to_text(omit_final_dot=True)
             urls.append(f"{scheme}://{host}.:{record.port}")
     if not urls:

@@ -90,7 +90,5 @@ def prompt_password(streams: Streams, prompt: str) -> str:
             raise
     streams.out.write(f"{prompt}\n")
     streams.out.flush()
-    line = streams.stdin.readline()
-    return (
-        line.removesuffix(b"\n").removesuffix(b"\r").decode("utf-8", "surrogateescape")
-    )
+    line = streams.stdin.readline().decode("utf-8", "surrogateescape")
+    return line.removesuffix("\n").removesuffix("\r")

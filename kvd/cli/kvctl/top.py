@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING, Final
 
 import attrs
 
+from kvd.base.gocompat.strings import printable
 from kvd.cli.kvctl.command import align_columns
 from kvd.cli.kvctl.errors import BAD_CONNECTION, CommandError
 from kvd.cli.kvctl.jobs import JobPool
 from kvd.cli.kvctl.member_survey import MemberListUnavailable, MemberSurvey
-from kvd.cli.kvctl.tree import printable
 from kvd.frontend.checks.observations import (
     NOTHING,
     Observation,

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
+from kvd.base.gocompat.strings import printable
 from kvd.cli.kvctl.node import Node
 
 _VALUE_CHARACTERS_MAX: Final = 60
@@ -76,12 +77,3 @@ def truncate_value(value: str, style: TreeStyle) -> str:
     if len(shown) <= _VALUE_CHARACTERS_MAX:
         return shown
     return shown[:_VALUE_CHARACTERS_MAX] + style.more
-
-
-def printable(text: str) -> str:
-    """
-    Escape unprintable characters, so that the text is one line and safe for a terminal.
-    """
-    if text.isprintable():
-        return text
-    return "".join(c if c.isprintable() else ascii(c)[1:-1] for c in text)

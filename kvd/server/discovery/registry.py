@@ -20,6 +20,7 @@ from urllib.parse import quote, urlsplit
 import attrs
 from twisted.internet.defer import Deferred
 
+from kvd.base.gocompat.strings import printable
 from kvd.errors import ErrorCode
 from kvd.server.discovery.failures import (
     AlreadyRegistered,
@@ -242,10 +243,7 @@ def _error_text(response: FetchResponse) -> str:
     Format an error response as etcd's clients do, or return the start of its body.
     """
     document = _parse_json(response)
-    code, message = (
-        _int_field(document, "errorCode"),
-        _string_field(document, "message"),
-    )
+    code, message = _error_code(response), _string_field(document, "message")
     if code and message:
         cause, index = _string_field(document, "cause"), _int_field(document, "index")
         return f"{code}: {message} ({cause}) [{index}]"
@@ -255,4 +253,4 @@ def _error_text(response: FetchResponse) -> str:
 def _sanitize_for_log(text: str) -> str:
     """Truncate text and escape its control characters for a log message."""
     cut = text if len(text) <= _LOGGED_CHARS_MAX else f"{text[:_LOGGED_CHARS_MAX]}..."
-    return "".join(c if c.isprintable() else ascii(c)[1:-1] for c in cut.strip())
+    return printable(cut.strip())

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 
 import attrs
 
+from kvd.base.gocompat.strings import printable
 from kvd.config import Config
 from kvd.server.options.values import Boolean, Integer, ValueType
 
@@ -103,4 +104,4 @@ def quote_for_log(text: str) -> str:
     if "@" in rest:  # Hide misplaced credentials.
         text = f"{start}{scheme}...@{rest.rpartition('@')[2]}"
     cut = text if len(text) <= _LOGGED_CHARS_MAX else text[:_LOGGED_CHARS_MAX] + "..."
-    return '"' + "".join(c if c.isprintable() else ascii(c)[1:-1] for c in cut) + '"'
+    return f'"{printable(cut)}"'

@@ -78,7 +78,7 @@ def make_context(line: str, *responses, stdin: bytes = b"") -> Context:
     path, words = [PROGRAM], shlex.split(line)
     while path[-1].subcommands and not words[0].startswith("-"):
         word = words.pop(0)
-        path.extend(item for item in path[-1].subcommands if item.is_named(word))
+        path.extend(item for item in path[-1].subcommands if word in item.names)
     values = {flag.name: flag.default_value for flag in GLOBAL_FLAGS} | {"api": "2"}
     given, args = parse(path[-1].flags, move_flags_to_front(path[-1].flags, words))
     streams = Streams(io.BytesIO(stdin), io.StringIO(), io.StringIO())

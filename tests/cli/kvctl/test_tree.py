@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from kvd.cli.kvctl.tree import ASCII, UTF8, draw_tree, printable, style_for_locale
+from kvd.base.gocompat.strings import printable
+from kvd.cli.kvctl.tree import ASCII, UTF8, draw_tree, style_for_locale
 from tests.cli.kvctl.nodes import directory, leaf, root
 
 TREE = root(

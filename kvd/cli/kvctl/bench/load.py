@@ -18,7 +18,7 @@ import attrs
 from httptools import HttpParserError, HttpResponseParser
 
 from kvd.cli.kvctl.endpoint import Endpoint
-from kvd.cli.kvctl.transport import HttpTransport, Request, error_text
+from kvd.cli.kvctl.transport import FORM, HttpTransport, Request, error_text
 
 ERRORS_MAX: Final = 100
 PAUSE_SECONDS: Final = 0.1  # how long a client pauses after a failed request
@@ -173,10 +173,7 @@ def encode_common_headers(endpoint: Endpoint, credentials: Mapping[str, str]) ->
 def encode_request(request: Request, headers: bytes) -> bytes:
     """Encode an HTTP/1.1 request. The v3 gateway ignores the content type."""
     first = f"{request.method} {request.target} HTTP/1.1\r\n".encode("ascii")
-    if not request.body:
-        return b"%b%b\r\n" % (first, headers)
-    return (
-        b"%b%bContent-Type: application/x-www-form-urlencoded\r\n"
-        b"Content-Length: %d\r\n\r\n%b"
-        % (first, headers, len(request.body), request.body)
-    )
+    body = request.body or b""
+    if body:
+        headers += f"Content-Type: {FORM}\r\nContent-Length: {len(body)}\r\n".encode()
+    return b"%b%b\r\n%b" % (first, headers, body)

@@ -89,12 +89,10 @@ def check_presented(
     for url, result in handshakes.items():
         certificate = _parse_der(result.certificate) if result.certificate else None
         if result.error:
-            hosts = (
-                ", ".join(certificate_hosts(certificate)) or "no host"
-                if certificate
-                else ""
-            )
-            names = f"; the certificate is for {hosts}" if hosts else ""
+            names = ""
+            if certificate is not None:
+                hosts = ", ".join(certificate_hosts(certificate)) or "no host"
+                names = f"; the certificate is for {hosts}"
             yield problem(
                 f"{url}: {result.error}{names}",
                 "use a certificate that is valid for this host name and issued by a "
@@ -161,11 +159,8 @@ def _parse_pem(data: bytes) -> list[x509.Certificate]:
     try:
         found = x509.load_pem_x509_certificates(data)
         for certificate in found:
-            _ = (
-                certificate.not_valid_after_utc,
-                certificate.public_key(),
-                certificate.subject,
-            )
+            certificate.public_key()
+            _ = certificate.not_valid_after_utc, certificate.subject
     except PARSE_ERRORS:
         return []
     return found
@@ -182,12 +177,10 @@ def https_urls(urls: Iterable[str]) -> list[str]:
     """Return the distinct valid https URLs among ``urls``."""
     found: dict[str, None] = {}
     for url in urls:
-        try:
+        with suppress(ValueError):
             endpoint = parse_endpoint(url)
-        except ValueError:
-            continue
-        if endpoint.scheme == "https" and endpoint.host:
-            found[endpoint.url] = None
+            if endpoint.scheme == "https" and endpoint.host:
+                found[endpoint.url] = None
     return list(found)
 
 

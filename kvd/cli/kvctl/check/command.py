@@ -11,6 +11,7 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Final
 
+from kvd.base.gocompat.strings import printable
 from kvd.cli.kvctl.check import certificates, configuration
 from kvd.cli.kvctl.cluster import Cluster
 from kvd.cli.kvctl.cluster_access import are_endpoints_given, tls_files
@@ -21,7 +22,6 @@ from kvd.cli.kvctl.member_survey import (
     MemberListUnavailable,
     MemberSurvey,
 )
-from kvd.cli.kvctl.tree import printable
 from kvd.frontend.checks import certificate_expiry, clocks, disk, host_names, quorum
 from kvd.frontend.checks.backup import check_backup
 from kvd.frontend.checks.findings import Finding, Level, problem

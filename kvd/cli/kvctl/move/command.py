@@ -75,16 +75,9 @@ def run(context: Context) -> int:
             # Use a job, because blockingCallFromThread waits without a timeout and can
             # miss Ctrl-C. The type is Any because Twisted's annotations omit coroutine
             # results.
-            migration: Any = JobPool(context, 1).submit(
-                blockingCallFromThread,
-                reactor,
-                _run_migration,
-                context,
-                reactor,
-                source,
-                target,
-                shown,
-            )()
+            move = partial(_run_migration, context, reactor, source, target, shown)
+            jobs = JobPool(context, 1)
+            migration: Any = jobs.submit(blockingCallFromThread, reactor, move)()
     except ClientError as problem:
         raise etcdctl_error(problem) from None
     except KeyboardInterrupt:
@@ -103,24 +96,17 @@ def _connect_clusters(
 
     :raises CommandError: if the flags are invalid.
     """
-
-    def report(line: str) -> None:
-        context.warn(f"kvctl: {line}")
+    connect = partial(
+        make_clients, reactor, lambda line: context.warn(f"kvctl: {line}")
+    )
 
     if context.text("v2-to-v3"):
         if context.text("from") or context.text("to"):
             problem = "move: --v2-to-v3 works within the cluster given by --endpoints"
             raise CommandError(f"{problem}; remove --from and --to")
-        request_settings = build_settings(context)
+        settings = build_settings(context)
         urls = [item.url for item in given_endpoints(context)]
-        side = make_clients(
-            reactor,
-            report,
-            "cluster",
-            urls,
-            request_settings.files,
-            request_settings.auth,
-        )
+        side = connect("cluster", urls, settings.files, settings.auth)
         return side, side
     sides = []
     for flag, name in (("from", "source"), ("to", "target")):
@@ -134,7 +120,7 @@ def _connect_clusters(
         user, prompt = context.text(f"{flag}-user"), f"Password for the {name}: "
         auth = read_credentials(context, user, prompt)
         urls = context.text(flag).split(",")
-        sides.append(make_clients(reactor, report, name, urls, files, auth))
+        sides.append(connect(name, urls, files, auth))
     return sides[0], sides[1]
 
 
@@ -294,11 +280,8 @@ def _call_on_enter(
 def _print_report(context: Context, move: Migration, target: ClusterClients) -> int:
     """Print the result of the final comparison, and return the exit status."""
     for mover in move.migrators:
-        found, complete, title = (
-            mover.comparison,
-            mover.full_comparison,
-            mover.source.title,
-        )
+        found, complete = mover.comparison, mover.full_comparison
+        title = mover.source.title
         for name, digest in sorted(complete.subtrees.items()):
             context.print_lines(f"{title} {name}  {digest} on both sides")
         if found is not complete:

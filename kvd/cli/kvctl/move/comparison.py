@@ -136,12 +136,10 @@ class Comparison:
             one = source or target
             if one is None or one.is_about_to_expire:
                 return None
-            if (
-                source or not one.lease
-            ):  # otherwise, its lease expired during the comparison
-                self.different.add(
-                    key, f"only in the {'target' if target else 'source'}"
-                )
+            # Otherwise, its lease expired during the comparison.
+            if source or not one.lease:
+                side = "target" if target else "source"
+                self.different.add(key, f"only in the {side}")
             return source or Record(key, None)
         if not source.matches(target):
             self.different.add(key, "value, lease or TTL differs")

@@ -124,9 +124,7 @@ class Migration:
             # Migrate hidden keys again, since recreating their parent directory deletes
             # them.
             for migrators in (moving, hidden):
-                runs = [
-                    Deferred.fromCoroutine(migrator.run()) for migrator in migrators
-                ]
+                runs = [Deferred.fromCoroutine(it.run()) for it in migrators]
                 await gatherResults(runs, consumeErrors=True)
             since = max(
                 self._switched_seconds or 0, *(e.compared_seconds for e in watched)
@@ -136,14 +134,10 @@ class Migration:
             await self._copy_leases()
             if self.is_equal:
                 # Each expiry on the source uses up a revision that its watchers see.
-                expiring = sum(
-                    watched_migrator.full_comparison.expiring
-                    for watched_migrator in self.migrators
-                )
-                for watched_migrator in watched:
-                    await watched_migrator.raise_above_source(
-                        REVISION_MARGIN + self._leases.count + expiring
-                    )
+                expiring = sum(it.full_comparison.expiring for it in self.migrators)
+                for migrator in watched:
+                    margin = REVISION_MARGIN + self._leases.count + expiring
+                    await migrator.raise_above_source(margin)
             await self._leases.renew()
             has_lost, self._leases.has_lost = self._leases.has_lost, False
             # A store that finished early may have been written to while the others
@@ -207,9 +201,7 @@ class Migration:
 
     def _tick(self) -> None:
         """Start the switchover if all stores are ready, and report progress."""
-        is_wanted = all(
-            migrator.is_preparing and migrator.is_ready for migrator in self.migrators
-        )
+        is_wanted = all(it.is_preparing and it.is_ready for it in self.migrators)
         if is_wanted and self._switched_seconds is None:
             self._switched_seconds = self._clock.seconds()
             for line in self.warnings:
@@ -219,17 +211,14 @@ class Migration:
                 migrator.is_switching = True
         if self._advance is not None:
             slowest = max(
-                self.migrators,
-                key=lambda migrator: migrator.progress[1] - migrator.progress[0],
+                self.migrators, key=lambda it: it.progress[1] - it.progress[0]
             )
             self._advance(*slowest.progress, str(slowest))
             return
         status = "; ".join(map(str, self.migrators))
         now = self._clock.seconds()
-        if (
-            status != self._last_status
-            and now - self._reported_seconds >= _REPORT_INTERVAL_SECONDS
-        ):
+        is_due = now - self._reported_seconds >= _REPORT_INTERVAL_SECONDS
+        if is_due and status != self._last_status:
             self._last_status, self._reported_seconds = status, now
             self._report(status)
 

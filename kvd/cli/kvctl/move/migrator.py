@@ -164,11 +164,8 @@ class StoreMigrator:
     @property
     def problems(self) -> tuple[ProblemKeys, ...]:
         """The keys that differ, were rejected, or may have been copied inexactly."""
-        return (
-            self.comparison.different,
-            self.comparison.rejected,
-            self.full_comparison.lossy,
-        )
+        latest = self.comparison
+        return latest.different, latest.rejected, self.full_comparison.lossy
 
     @property
     def is_ready(self) -> bool:
@@ -195,10 +192,8 @@ class StoreMigrator:
         first.
         """
         if not self.is_in_place:
-            mark, position = (
-                await self.source.cluster_id(),
-                await self._source_position(),
-            )
+            mark = await self.source.cluster_id()
+            position = await self._source_position()
             self.imports = await self.target.import_marker(mark, position + 1)
 
     async def raise_above_source(self, margin: int) -> None:

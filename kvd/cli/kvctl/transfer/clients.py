@@ -70,9 +70,8 @@ class ClusterClients:
 
     def _should_retry(self, problem: ClientError) -> bool:
         message = problem.message if isinstance(problem, RequestRejected) else ""
-        if not any(
-            item in message for item in _TRANSIENT_ERRORS
-        ) and not is_no_response_error(problem):
+        is_transient = any(text in message for text in _TRANSIENT_ERRORS)
+        if not is_transient and not is_no_response_error(problem):
             return False
         now = self.v3.clock.seconds()
         if now - self._reported_seconds >= _REPORT_INTERVAL_SECONDS:

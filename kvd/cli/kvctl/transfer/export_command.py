@@ -18,7 +18,7 @@ from kvd.cli.kvctl.errors import (
     InvalidResponse,
     etcdctl_error,
 )
-from kvd.cli.kvctl.gateway import ERROR
+from kvd.cli.kvctl.gateway import ERROR, as_bytes
 from kvd.cli.kvctl.other_api import warn_about_unexported_keys
 from kvd.cli.kvctl.progress import progress_bar
 from kvd.cli.kvctl.transfer.blocking_clients import (
@@ -82,10 +82,7 @@ def _read_export(context: Context) -> tuple[Header, Iterator[Record]]:
     api, prefix, piecewise = context.text("api"), context.text("prefix"), False
     cluster, auth = connect_cluster(context)
     if api == "3":
-        side, first = (
-            make_blocking_clients(cluster, auth),
-            prefix.encode("utf-8", "surrogateescape"),
-        )
+        side, first = make_blocking_clients(cluster, auth), as_bytes(prefix)
         # Read within the prefix, since the user may lack permission for other keys.
         index = run_blocking(side.send(side.v3.range, keys_of(first), limit=1)).revision
         store = V3Store(side, LeaseMirror(side, side), first, index)

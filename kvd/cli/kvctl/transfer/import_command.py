@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from copy import copy
 from typing import TYPE_CHECKING, BinaryIO, Final, cast
 
+from kvd.base.gocompat.strings import printable
 from kvd.cli.kvctl.errors import SERVER_ERROR, ClusterError, CommandError, etcdctl_error
 from kvd.cli.kvctl.progress import progress_bar
 from kvd.cli.kvctl.transfer.blocking_clients import (
@@ -29,7 +30,6 @@ from kvd.cli.kvctl.transfer.records import Header
 from kvd.cli.kvctl.transfer.v2_store import V2Store
 from kvd.cli.kvctl.transfer.v3_store import LeaseMirror, V3Store
 from kvd.cli.kvctl.transport import error_text
-from kvd.cli.kvctl.tree import printable
 
 if TYPE_CHECKING:
     from kvd.cli.kvctl.command import Context
@@ -102,11 +102,9 @@ def _make_writer(
         own = copy(cluster)
         own.reshuffle()
         side = make_blocking_clients(own, auth)
-        return (
-            V2Store(side)
-            if header.api == "2"
-            else V3Store(side, LeaseMirror(side, side))
-        )
+        if header.api == "2":
+            return V2Store(side)
+        return V3Store(side, LeaseMirror(side, side))
 
     prefix = context.text("prefix")
     if prefix and header.api == "2":

@@ -59,11 +59,8 @@ class ImportRun:
         """
         group: list[tuple[int, Record]] = []
         for number, record in records:
-            if (
-                self._ordered
-                and group
-                and group[-1][1].revisions.created != record.revisions.created
-            ):
+            created = record.revisions.created
+            if self._ordered and group and group[-1][1].revisions.created != created:
                 self._write_group(group)
                 group = []
             group.append((number, record))
@@ -111,9 +108,8 @@ class ImportRun:
                         "--overwrite or --skip"
                     )
                 elif outcome in {Outcome.CONFLICT, Outcome.LEFT_OUT}:
-                    self.notes = [*self.notes, f"{location}: {outcome.value}"][
-                        :NOTES_MAX
-                    ]
+                    self.notes.append(f"{location}: {outcome.value}")
+                    del self.notes[NOTES_MAX:]
             end = end or error
             if end is None:
                 self.line = number

@@ -10,6 +10,7 @@ from typing import TypeAlias
 
 import attrs
 
+from kvd.cli.kvctl.gateway import as_bytes
 from kvd.cli.kvctl.transfer.blocking_clients import run_blocking
 from kvd.cli.kvctl.transfer.records import Header, Record
 from kvd.cli.kvctl.transfer.v2_store import V2Store, encode_lossy
@@ -53,10 +54,7 @@ class RecordWriter:
 
     def target_key(self, record: Record) -> bytes:
         """The key that a record is written to."""
-        source, prefix = (
-            text.encode("utf-8", "surrogateescape")
-            for text in (self._header.prefix, self._prefix)
-        )
+        source, prefix = as_bytes(self._header.prefix), as_bytes(self._prefix)
         if self._header.api == "2":
             source, prefix = source.rstrip(b"/"), prefix.rstrip(b"/")
         return prefix + record.key.removeprefix(source)
@@ -118,6 +116,5 @@ class RecordWriter:
         """
         if not record.lease:
             return 0
-        about = f"{record.lease:016x} {self._header.index} {self._prefix}"
-        seed = about.encode("utf-8", "surrogateescape")
+        seed = as_bytes(f"{record.lease:016x} {self._header.index} {self._prefix}")
         return int.from_bytes(hashlib.sha256(seed).digest()[:8], "big") >> 1

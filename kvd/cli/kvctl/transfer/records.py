@@ -102,9 +102,8 @@ class Record:
         if self.ttl is None or other.ttl is None:
             return self.ttl is other.ttl
         # TTLs are rounded to whole seconds each time they are read, aged and written.
-        return abs(self.ttl - other.ttl) <= TTL_TOLERANCE_SECONDS + min(
-            self.ttl // 10, 3
-        )
+        tolerance = TTL_TOLERANCE_SECONDS + min(self.ttl // 10, 3)
+        return abs(self.ttl - other.ttl) <= tolerance
 
     @property
     def size_bytes(self) -> int:
@@ -159,9 +158,8 @@ def encode(line: Line, api: str = "2") -> bytes:
             if api == "2" and line.key.endswith(b"/"):
                 document = _encode_bytes_field("key", line.key[:-1]) | {"dir": True}
             else:
-                document = _encode_bytes_field("key", line.key) | _encode_bytes_field(
-                    "value", line.value or b""
-                )
+                document = _encode_bytes_field("key", line.key)
+                document |= _encode_bytes_field("value", line.value or b"")
             if line.lease:
                 document["lease"] = f"{line.lease:016x}"
             if line.ttl is not None:
@@ -246,12 +244,8 @@ def _parse_record(document: Mapping[str, object], api: str) -> Record:
         raise MalformedLine('a v3 record must have both "ttl" and "lease", or neither')
     if value is None:
         key, value = key.rstrip(b"/") + b"/", b""
-    revisions = Revisions(
-        _parse_number(document, "created") if "created" in document else 0
-    )
-    return Record(
-        key, value, int(lease or "0", 16), ttl, lossy=lossy, revisions=revisions
-    )
+    created = _parse_number(document, "created") if "created" in document else 0
+    return Record(key, value, int(lease or "0", 16), ttl, lossy, Revisions(created))
 
 
 def _parse_value(document: Mapping[str, object]) -> bytes | None:

@@ -200,15 +200,10 @@ class V2Store:
     async def write(self, records: tuple[Record, ...]) -> None:
         # Write directories with a TTL first, or their keys would create them without
         # one.
-        expiring_directories = [
-            record for record in records if record.key.endswith(b"/") and record.ttl
-        ]
-        for record in expiring_directories:
-            await self._write(record)
-        await for_each(
-            [record for record in records if record not in expiring_directories],
-            self._write,
-        )
+        expiring = [it for it in records if self.is_directory(it) and it.ttl]
+        for directory in expiring:
+            await self._write(directory)
+        await for_each([it for it in records if it not in expiring], self._write)
 
     async def import_all(self, records: tuple[Record, ...]) -> None:
         """Like :meth:`write`, but keep the indexes of the keys."""
@@ -258,10 +253,8 @@ class V2Store:
             await self._side.send(to_key, record.key, record.value, ttl=ttl)
 
     async def _remove(self, key: Text) -> None:
-        try:
+        with suppress(KeyNotFound):
             await self._side.send(self._side.v2.delete, key, recursive=True)
-        except KeyNotFound:
-            return
 
     async def create(self, record: Record) -> Record | None:
         """
@@ -324,11 +317,8 @@ class MigratedStore(V2Store):
                 EventIndexCleared.CODE, "a directory was removed", event.node.key, 0
             )
         index, records = super().decode_event(event)
-        return index, tuple(
-            attrs.evolve(record, ttl=None)
-            for record in records
-            if not record.key.endswith(b"/")
-        )
+        keys = (record for record in records if not self.is_directory(record))
+        return index, tuple(attrs.evolve(record, ttl=None) for record in keys)
 
 
 def encode_lossy(text: str) -> bytes:

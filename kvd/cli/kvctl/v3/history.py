@@ -6,6 +6,7 @@ import time
 from typing import Final
 from urllib.parse import urlencode
 
+from kvd.base.gocompat.strings import printable
 from kvd.cli.kvctl.cluster_access import are_endpoints_given
 from kvd.cli.kvctl.command import Context, align_columns
 from kvd.cli.kvctl.documents import list_field, parse_object, text_field
@@ -14,7 +15,7 @@ from kvd.cli.kvctl.errors import ClusterError, CommandError
 from kvd.cli.kvctl.gateway import Message
 from kvd.cli.kvctl.jobs import JobPool
 from kvd.cli.kvctl.transport import Request
-from kvd.cli.kvctl.tree import TreeStyle, printable, style_for_locale, truncate_value
+from kvd.cli.kvctl.tree import TreeStyle, style_for_locale, truncate_value
 from kvd.cli.kvctl.v3.keys import print_response, usage_error
 
 _HEADINGS: Final = ("REVISION", "TIME", "ACTION", "BY", "VALUE")
