@@ -35,37 +35,27 @@ class Auth:
     """
 
     def __init__(self, failover: Failover) -> None:
-        self._failover = failover
+        self._send = failover.send_and_parse
 
     def enabled(self) -> Deferred[bool]:
         """Check whether authentication is enabled."""
-        return self._failover.send_and_parse(
-            Request("GET", _AUTH_ENABLE_PATH), parse_auth_enabled
-        )
+        return self._send(Request("GET", _AUTH_ENABLE_PATH), parse_auth_enabled)
 
     def enable(self) -> Deferred[None]:
         """Enable authentication. The user ``root`` must exist."""
-        return self._failover.send_and_parse(
-            Request("PUT", _AUTH_ENABLE_PATH), expect_success
-        )
+        return self._send(Request("PUT", _AUTH_ENABLE_PATH), expect_success)
 
     def disable(self) -> Deferred[None]:
         """Disable authentication, which gives every client full access."""
-        return self._failover.send_and_parse(
-            Request("DELETE", _AUTH_ENABLE_PATH), expect_success
-        )
+        return self._send(Request("DELETE", _AUTH_ENABLE_PATH), expect_success)
 
     def users(self) -> Deferred[tuple[User, ...]]:
         """List all users, sorted by name."""
-        return self._failover.send_and_parse(
-            Request("GET", "/v2/auth/users"), parse_users
-        )
+        return self._send(Request("GET", "/v2/auth/users"), parse_users)
 
     def user(self, name: str) -> Deferred[User]:
         """Read one user."""
-        return self._failover.send_and_parse(
-            Request("GET", _auth_path("users", name)), parse_user
-        )
+        return self._send(Request("GET", _auth_path("users", name)), parse_user)
 
     def create_user(
         self, name: str, password: str, roles: Sequence[str] = ()
@@ -80,11 +70,8 @@ class Auth:
         """
         if roles:
             return self._put_user(name, password=password, roles=list(roles))
-        return Deferred.fromCoroutine(
-            self._set_password_checked(
-                self.user(name), name, password, must_exist=False
-            )
-        )
+        creating = self._set_password(self.user(name), name, password, must_exist=False)
+        return Deferred.fromCoroutine(creating)
 
     def change_password(self, name: str, password: str) -> Deferred[User]:
         """
@@ -92,10 +79,8 @@ class Auth:
 
         The client checks this first, because the server would create the user.
         """
-        lookup = self.user(name)
-        return Deferred.fromCoroutine(
-            self._set_password_checked(lookup, name, password, must_exist=True)
-        )
+        changing = self._set_password(self.user(name), name, password, must_exist=True)
+        return Deferred.fromCoroutine(changing)
 
     def grant_roles(self, name: str, roles: Sequence[str]) -> Deferred[User]:
         """Grant more roles to a user."""
@@ -107,21 +92,15 @@ class Auth:
 
     def remove_user(self, name: str) -> Deferred[None]:
         """Remove a user."""
-        return self._failover.send_and_parse(
-            Request("DELETE", _auth_path("users", name)), expect_success
-        )
+        return self._send(Request("DELETE", _auth_path("users", name)), expect_success)
 
     def roles(self) -> Deferred[tuple[Role, ...]]:
         """List all roles, sorted by name."""
-        return self._failover.send_and_parse(
-            Request("GET", "/v2/auth/roles"), parse_roles
-        )
+        return self._send(Request("GET", "/v2/auth/roles"), parse_roles)
 
     def role(self, name: str) -> Deferred[Role]:
         """Read one role."""
-        return self._failover.send_and_parse(
-            Request("GET", _auth_path("roles", name)), parse_role
-        )
+        return self._send(Request("GET", _auth_path("roles", name)), parse_role)
 
     def create_role(
         self, name: str, read: Sequence[str] = (), write: Sequence[str] = ()
@@ -143,11 +122,9 @@ class Auth:
 
     def remove_role(self, name: str) -> Deferred[None]:
         """Remove a role. Users may still list its name among their roles."""
-        return self._failover.send_and_parse(
-            Request("DELETE", _auth_path("roles", name)), expect_success
-        )
+        return self._send(Request("DELETE", _auth_path("roles", name)), expect_success)
 
-    async def _set_password_checked(
+    async def _set_password(
         self, lookup: Deferred[User], name: str, password: str, *, must_exist: bool
     ) -> User:
         """
@@ -167,7 +144,7 @@ class Auth:
     def _put_user(self, name: str, **fields: object) -> Deferred[User]:
         target = _auth_path("users", name)
         request = json_request("PUT", target, {"user": name, **fields})
-        return self._failover.send_and_parse(request, parse_user)
+        return self._send(request, parse_user)
 
     def _put_role(
         self, name: str, field: str, read: Sequence[str], write: Sequence[str]
@@ -175,7 +152,7 @@ class Auth:
         patterns = {"kv": {"read": list(read), "write": list(write)}}
         target = _auth_path("roles", name)
         request = json_request("PUT", target, {"role": name, field: patterns})
-        return self._failover.send_and_parse(request, parse_role)
+        return self._send(request, parse_role)
 
 
 async def _user_exists(lookup: Deferred[User]) -> bool:

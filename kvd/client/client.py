@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Any, Final
+from collections.abc import Callable, Sequence
+from typing import Any, Final, TypeVar
 from urllib.parse import quote
 
 from twisted.internet.defer import Deferred
@@ -12,8 +12,9 @@ from kvd.client.accounts import Auth
 from kvd.client.cluster_client import ClusterClient
 from kvd.client.endpoints import normalize_endpoint
 from kvd.client.failover import Failover
-from kvd.client.http_transport import Request, json_request
+from kvd.client.http_transport import RawResponse, Request, json_request
 from kvd.client.keys import (
+    Field,
     Text,
     delete_request,
     get_request,
@@ -32,6 +33,8 @@ from kvd.client.parsers import (
 from kvd.client.retries import Backoff
 from kvd.client.values import Member, Node, Response, Version
 from kvd.client.watch import Watch
+
+T = TypeVar("T")
 
 _MEMBERS_PATH: Final = "/v2/members"
 
@@ -103,7 +106,7 @@ class Client(ClusterClient):
         :param quorum: perform a linearizable read. Otherwise the result may be stale.
         :raises KeyNotFound: the key does not exist.
         """
-        return self._send_keys_request(
+        return self._send(
             get_request(key, recursive=recursive, sorted=in_order, quorum=quorum)
         )
 
@@ -136,7 +139,7 @@ class Client(ClusterClient):
         :param ttl: the seconds until the key expires. If None, it does not expire.
         :raises NotAFile: the path is a directory.
         """
-        return self._send_keys_request(write_request(key, value=value, ttl=ttl))
+        return self._write(key, value=value, ttl=ttl)
 
     def create(
         self, key: Text, value: Text, *, ttl: int | None = None
@@ -146,9 +149,7 @@ class Client(ClusterClient):
 
         :raises KeyExists: the key already exists.
         """
-        return self._send_keys_request(
-            write_request(key, value=value, ttl=ttl, prevExist=False)
-        )
+        return self._write(key, value=value, ttl=ttl, prevExist=False)
 
     def update(
         self, key: Text, value: Text, *, ttl: int | None = None
@@ -158,9 +159,7 @@ class Client(ClusterClient):
 
         :raises KeyNotFound: the key does not exist.
         """
-        return self._send_keys_request(
-            write_request(key, value=value, ttl=ttl, prevExist=True)
-        )
+        return self._write(key, value=value, ttl=ttl, prevExist=True)
 
     def refresh(
         self,
@@ -178,16 +177,8 @@ class Client(ClusterClient):
         :raises KeyNotFound: the key does not exist.
         :raises CompareFailed: a condition is false.
         """
-        return self._send_keys_request(
-            write_request(
-                key,
-                ttl=ttl,
-                refresh=True,
-                prevExist=True,
-                prevValue=prev_value,
-                prevIndex=prev_index,
-            )
-        )
+        compared = {"prevValue": prev_value, "prevIndex": prev_index}
+        return self._write(key, ttl=ttl, refresh=True, prevExist=True, **compared)
 
     def delete(self, key: Text, *, recursive: bool = False) -> Deferred[Response]:
         """
@@ -196,7 +187,7 @@ class Client(ClusterClient):
         :raises KeyNotFound: the key does not exist.
         :raises NotAFile: the path is a directory and ``recursive`` is false.
         """
-        return self._send_keys_request(delete_request(key, recursive=recursive))
+        return self._send(delete_request(key, recursive=recursive))
 
     def compare_and_swap(
         self,
@@ -215,9 +206,7 @@ class Client(ClusterClient):
         :raises ValueError: no condition was given.
         """
         compared = _comparison_fields(prev_value, prev_index)
-        return self._send_keys_request(
-            write_request(key, value=value, ttl=ttl, **compared)
-        )
+        return self._write(key, value=value, ttl=ttl, **compared)
 
     def compare_and_delete(
         self,
@@ -233,7 +222,7 @@ class Client(ClusterClient):
         :raises KeyNotFound: the key does not exist.
         :raises ValueError: no condition was given.
         """
-        return self._send_keys_request(
+        return self._send(
             delete_request(key, **_comparison_fields(prev_value, prev_index))
         )
 
@@ -241,9 +230,7 @@ class Client(ClusterClient):
         self, directory: Text, value: Text, *, ttl: int | None = None
     ) -> Deferred[Response]:
         """Create a key whose name sorts after all earlier in-order keys."""
-        return self._send_keys_request(
-            write_request(directory, method="POST", value=value, ttl=ttl)
-        )
+        return self._send(write_request(directory, method="POST", value=value, ttl=ttl))
 
     def mkdir(self, key: Text, *, ttl: int | None = None) -> Deferred[Response]:
         """
@@ -251,9 +238,7 @@ class Client(ClusterClient):
 
         :raises KeyExists: the path already exists.
         """
-        return self._send_keys_request(
-            write_request(key, dir=True, prevExist=False, ttl=ttl)
-        )
+        return self._write(key, dir=True, prevExist=False, ttl=ttl)
 
     def set_dir(self, key: Text, *, ttl: int | None = None) -> Deferred[Response]:
         """
@@ -261,7 +246,7 @@ class Client(ClusterClient):
 
         :raises NotAFile: the directory already exists.
         """
-        return self._send_keys_request(write_request(key, dir=True, ttl=ttl))
+        return self._write(key, dir=True, ttl=ttl)
 
     def update_dir(self, key: Text, *, ttl: int | None = None) -> Deferred[Response]:
         """
@@ -269,9 +254,7 @@ class Client(ClusterClient):
 
         :raises KeyNotFound: the directory does not exist.
         """
-        return self._send_keys_request(
-            write_request(key, dir=True, prevExist=True, ttl=ttl)
-        )
+        return self._write(key, dir=True, prevExist=True, ttl=ttl)
 
     def import_node(
         self,
@@ -301,7 +284,7 @@ class Client(ClusterClient):
             createdIndex=created_index,
             modifiedIndex=modified_index,
         )
-        return self._send_keys_request(request)
+        return self._send(request)
 
     def rmdir(self, key: Text) -> Deferred[Response]:
         """
@@ -309,7 +292,7 @@ class Client(ClusterClient):
 
         :raises DirectoryNotEmpty: the directory is not empty.
         """
-        return self._send_keys_request(delete_request(key, dir=True))
+        return self._send(delete_request(key, dir=True))
 
     def watch(
         self,
@@ -343,10 +326,7 @@ class Client(ClusterClient):
 
     def version(self, endpoint: str | None = None) -> Deferred[Version]:
         """Get the version of a member."""
-        request = Request("GET", "/version")
-        return self._failover.send_and_parse(
-            request, parse_version, _endpoint_filter(endpoint)
-        )
+        return self._query(Request("GET", "/version"), parse_version, endpoint)
 
     def health(self, endpoint: str | None = None) -> Deferred[bool]:
         """
@@ -355,9 +335,7 @@ class Client(ClusterClient):
         :raises NoResponse: the member is unreachable.
         """
         request = Request("GET", "/health", final=frozenset({503}))
-        return self._failover.send_and_parse(
-            request, parse_health, _endpoint_filter(endpoint)
-        )
+        return self._query(request, parse_health, endpoint)
 
     def stats(
         self, what: str = "self", endpoint: str | None = None
@@ -372,9 +350,8 @@ class Client(ClusterClient):
             raise ValueError(
                 f"unknown statistics {what!r}; expected self, store or leader"
             )
-        request = Request("GET", f"/v2/stats/{what}")
-        return self._failover.send_and_parse(
-            request, parse_document, _endpoint_filter(endpoint)
+        return self._query(
+            Request("GET", f"/v2/stats/{what}"), parse_document, endpoint
         )
 
     # -- Internals ---------------------------------------------------------------------
@@ -382,16 +359,21 @@ class Client(ClusterClient):
     async def _list_members(self) -> Sequence[Member]:
         return await self.members.list()
 
-    def _send_keys_request(self, request: Request) -> Deferred[Response]:
+    def _write(self, key: Text, **fields: Field) -> Deferred[Response]:
+        return self._send(write_request(key, method="PUT", **fields))
+
+    def _query(
+        self, request: Request, parse: Callable[[RawResponse], T], endpoint: str | None
+    ) -> Deferred[T]:
+        only = () if endpoint is None else (normalize_endpoint(endpoint),)
+        return self._failover.send_and_parse(request, parse, only)
+
+    def _send(self, request: Request) -> Deferred[Response]:
         async def send() -> Response:
             await self._sync_if_due()
             return parse_response(await self._failover.send(request))
 
         return Deferred.fromCoroutine(send())
-
-
-def _endpoint_filter(endpoint: str | None) -> tuple[str, ...]:
-    return () if endpoint is None else (normalize_endpoint(endpoint),)
 
 
 def _comparison_fields(
@@ -418,13 +400,11 @@ class Members:
     """
 
     def __init__(self, failover: Failover) -> None:
-        self._failover = failover
+        self._send = failover.send_and_parse
 
     def list(self) -> Deferred[tuple[Member, ...]]:
         """List all members, sorted by ID."""
-        return self._failover.send_and_parse(
-            Request("GET", _MEMBERS_PATH), parse_members
-        )
+        return self._send(Request("GET", _MEMBERS_PATH), parse_members)
 
     def leader(self) -> Deferred[Member]:
         """
@@ -432,27 +412,23 @@ class Members:
 
         :raises kvd.client.NoResponse: no member knows of a leader.
         """
-        return self._failover.send_and_parse(
-            Request("GET", f"{_MEMBERS_PATH}/leader"), parse_member
-        )
+        return self._send(Request("GET", f"{_MEMBERS_PATH}/leader"), parse_member)
 
     def add(self, peer_urls: Sequence[str]) -> Deferred[Member]:
         """Add a member to the cluster. Start the new member afterward."""
         request = json_request("POST", _MEMBERS_PATH, {"peerURLs": list(peer_urls)})
-        return self._failover.send_and_parse(request, parse_member)
+        return self._send(request, parse_member)
 
     def update(self, member_id: str, peer_urls: Sequence[str]) -> Deferred[None]:
         """Change a member's peer URLs."""
         urls = {"peerURLs": list(peer_urls)}
-        return self._failover.send_and_parse(
+        return self._send(
             json_request("PUT", _member_path(member_id), urls), expect_success
         )
 
     def remove(self, member_id: str) -> Deferred[None]:
         """Remove a member from the cluster permanently."""
-        return self._failover.send_and_parse(
-            Request("DELETE", _member_path(member_id)), expect_success
-        )
+        return self._send(Request("DELETE", _member_path(member_id)), expect_success)
 
 
 def _member_path(member_id: str) -> str:

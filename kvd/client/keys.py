@@ -25,9 +25,7 @@ def key_target(key: Text) -> str:
     parts = [component for component in path.split(b"/") if component]
     if b"." in parts or b".." in parts:
         raise ValueError("a key must not contain . or .. as a path component")
-    return "/v2/keys/" + "/".join(
-        quote_from_bytes(component, safe="") for component in parts
-    )
+    return "/v2/keys/" + "/".join(quote_from_bytes(part, safe="") for part in parts)
 
 
 def get_request(key: Text, **fields: Field) -> Request:
@@ -75,9 +73,8 @@ def is_visible_to_watch(watched: Text, key: str) -> bool:
     if above[: len(path)] == path:
         return True
     below = path[len(above) :]
-    return path[: len(above)] == above and not any(
-        component.startswith("_") for component in below
-    )
+    is_hidden = any(component.startswith("_") for component in below)
+    return path[: len(above)] == above and not is_hidden
 
 
 def _path_components(key: Text) -> tuple[str, ...]:
@@ -94,14 +91,9 @@ def _target_with_query(key: Text, **fields: Field) -> str:
 
 
 def _encode_form(fields: dict[str, Field]) -> str:
-    return urlencode(
-        [
-            (name, _form_value(value))
-            for name, value in fields.items()
-            if value is not None
-        ]
-    )
-
-
-def _form_value(value: Field) -> Field:
-    return str(value).lower() if isinstance(value, bool) else value
+    pairs = [
+        (name, str(value).lower() if isinstance(value, bool) else value)
+        for name, value in fields.items()
+        if value is not None
+    ]
+    return urlencode(pairs)

@@ -143,13 +143,9 @@ def _member_from_json(document: _Document) -> Member:
 
 def _user_from_json(document: _Document) -> User:
     """Parse a user. Depending on the endpoint, its roles are names or objects."""
-    return User(
-        _require_str(document["user"]),
-        tuple(
-            role if isinstance(role, str) else _require_str(role["role"])
-            for role in document.get("roles") or ()
-        ),
-    )
+    roles = document.get("roles") or ()
+    names = [role if isinstance(role, str) else role["role"] for role in roles]
+    return User(_require_str(document["user"]), _parse_list(_require_str, names))
 
 
 def _role_from_json(document: _Document) -> Role:
@@ -179,20 +175,20 @@ def _make_parser(parse: Callable[[_Document], T]) -> Callable[[RawResponse], T]:
     return lambda response: _parse_json(check_status(response), parse)
 
 
+def _make_list_parser(
+    name: str, parse: Callable[[_Document], T]
+) -> Callable[[RawResponse], tuple[T, ...]]:
+    return _make_parser(lambda document: _parse_list(parse, document[name]))
+
+
 parse_document: Final = _make_parser(dict[str, Any])
 """Parses a response into a plain dictionary, as used for statistics."""
 parse_member: Final = _make_parser(_member_from_json)
-parse_members: Final = _make_parser(
-    lambda document: _parse_list(_member_from_json, document["members"])
-)
+parse_members: Final = _make_list_parser("members", _member_from_json)
 parse_user: Final = _make_parser(_user_from_json)
-parse_users: Final = _make_parser(
-    lambda document: _parse_list(_user_from_json, document["users"])
-)
+parse_users: Final = _make_list_parser("users", _user_from_json)
 parse_role: Final = _make_parser(_role_from_json)
-parse_roles: Final = _make_parser(
-    lambda document: _parse_list(_role_from_json, document["roles"])
-)
+parse_roles: Final = _make_list_parser("roles", _role_from_json)
 parse_auth_enabled: Final = _make_parser(lambda document: document["enabled"] is True)
 parse_version: Final = _make_parser(
     lambda document: Version(

@@ -148,11 +148,8 @@ class Renewal:
         )
         if self._deadline is not None:
             self._deadline.cancel()
-        self._deadline = clock.callLater(
-            max(0.0, self._valid_until_seconds - clock.seconds()),
-            self._mark_lost,
-            _NOT_RENEWED,
-        )
+        seconds_left = max(0.0, self._valid_until_seconds - clock.seconds())
+        self._deadline = clock.callLater(seconds_left, self._mark_lost, _NOT_RENEWED)
 
     def _mark_lost(self, loss_reason: str) -> None:
         self._stop()
@@ -179,12 +176,11 @@ async def remove_with_retries(
 
     :param request: sends the removal request.
     """
+    transient = NoResponse | OutcomeUnknown | LimitExceeded
     with suppress(ClientError):
         await retries.until_response(
             request,
-            retry_if=lambda problem: isinstance(
-                problem, NoResponse | OutcomeUnknown | LimitExceeded
-            ),
+            retry_if=lambda problem: isinstance(problem, transient),
             deadline_seconds=retries.clock.seconds() + ttl,
         )
 

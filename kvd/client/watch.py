@@ -176,10 +176,8 @@ class Watch(Stream[Change]):
         try:
             http_response = await self._long_poll(request, endpoint)
             if self._continues_history(http_response.headers):
-                event, accepted = (
-                    parse_event(http_response),
-                    parse_etcd_index(http_response),
-                )
+                event = parse_event(http_response)
+                accepted = parse_etcd_index(http_response)
             else:
                 await self._check_not_restored(http_response, index)
                 event = None

@@ -125,9 +125,8 @@ class SimulatedDisk:
         self._check_empty(new)
         for path in list(self._directories):
             if path == old or path.startswith(old + "/"):
-                self._directories[new + path.removeprefix(old)] = self._directories.pop(
-                    path
-                )
+                moved = self._directories.pop(path)
+                self._directories[new + path.removeprefix(old)] = moved
 
     def remove_directory(self, path: str) -> None:
         self._start_mutation()

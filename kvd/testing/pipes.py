@@ -117,11 +117,8 @@ class Pipe:
             return
         self._in_flight_bytes += len(data)
         self._line.carry(self.other.process, self.other.on_data, bytes(data))
-        if (
-            self._in_flight_bytes > IN_FLIGHT_BYTES_MAX
-            and self._streaming
-            and not self._blocked
-        ):
+        is_full = self._in_flight_bytes > IN_FLIGHT_BYTES_MAX
+        if is_full and self._streaming and not self._blocked:
             self._blocked = True
             self._producer.pauseProducing()
 

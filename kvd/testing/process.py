@@ -211,10 +211,8 @@ class MemberProcess:
         status, _, body = self._started_server().fetch(
             f"/v3/{method}", "POST", json.dumps(request)
         )
-        if (
-            status == HTTPStatus.NOT_FOUND
-        ):  # the lease just expired, or the gateway is disabled
-            return {}
+        if status == HTTPStatus.NOT_FOUND:
+            return {}  # the lease just expired, or the gateway is disabled
         if status != HTTPStatus.OK:
             raise ServerFailed(
                 f"the member rejected the {method} request: {status} {body!r}"

@@ -121,11 +121,8 @@ class ServiceAgent:
         if not uri.startswith(SCHEME + b"://"):
             return self._agent.request(method, uri, headers, bodyProducer)
         if self._pending >= self._pending_max:
-            return fail(
-                LimitExceeded(
-                    f"{self._pending} requests are already in flight (pending_max)"
-                )
-            )
+            why = f"{self._pending} requests are already in flight (pending_max)"
+            return fail(LimitExceeded(why))
         self._pending += 1
         pending = self._request_with_failover(method, uri, headers, bodyProducer)
         return Deferred.fromCoroutine(pending).addBoth(self._on_request_finished)
@@ -166,11 +163,8 @@ class ServiceAgent:
                 )
             except Exception:
                 started = repeatable_body is not None and repeatable_body.started
-                if (
-                    started
-                    or len(tried) >= self._attempts_max
-                    or not was_not_sent(Failure())
-                ):
+                is_last = len(tried) >= self._attempts_max
+                if started or is_last or not was_not_sent(Failure()):
                     raise
                 problem = Failure()
         if tried:
@@ -335,11 +329,6 @@ def _with_absolute_location(headers: Headers, url: bytes) -> Headers:
         return headers
     copy = headers.copy()
     base = url.decode("latin-1")
-    copy.setRawHeaders(
-        b"location",
-        [
-            urljoin(base, location.decode("latin-1")).encode("latin-1")
-            for location in found
-        ],
-    )
+    absolute = [urljoin(base, it.decode("latin-1")).encode("latin-1") for it in found]
+    copy.setRawHeaders(b"location", absolute)
     return copy

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
 from functools import partial
 
 import attrs
@@ -210,21 +211,17 @@ class DoubleBarrier(TicketedDirectory):
             if ticket.name not in present:
                 raise KeyLost("this client's barrier key expired or was deleted")
             oldest = present[: self._size]
-            if (
-                len(oldest) == self._size
-                and ticket.name in oldest
-                and participants.isdisjoint(present)
-            ):
+            is_complete = len(oldest) == self._size and ticket.name in oldest
+            if is_complete and participants.isdisjoint(present):
                 await self._start_round(node, oldest)
             await view.change()
 
     async def _start_round(self, node: Node | None, names: list[str]) -> None:
         seen = ABSENT if node is None else KeyState.from_node(node)
         register = Register(self._client, f"{self._path}/round")
-        try:
+        # If another client wrote the round key, the caller reads it next.
+        with suppress(AmbiguousWrite):
             await register.change(seen, " ".join([self._unique(), *names]))
-        except AmbiguousWrite:
-            return  # another client wrote the round key, which the caller reads next
 
     async def _wait_until_left(self, participants: frozenset[str]) -> None:
         """Wait until all participants of the round have left."""

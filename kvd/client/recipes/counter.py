@@ -86,9 +86,7 @@ class Counter:
         :raises NotANumber: the key does not contain a counter. Nothing was added.
         :raises ValueError: the operation ID is invalid.
         """
-        if operation is not None and (
-            not operation or operation.split() != [operation]
-        ):
+        if operation is not None and operation.split() != [operation]:
             raise ValueError(
                 "the operation name must not be empty or contain whitespace"
             )

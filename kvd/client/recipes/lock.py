@@ -110,10 +110,8 @@ class Ticket(RenewedKey):
             # Wait until the key just before ours is removed, or replaced.
             await wait_for_change(
                 self.tree.watch(last.key, after_index=listed.etcd_index),
-                lambda change: (
-                    not isinstance(change, Event)
-                    or change.removed
-                    or change.action == "set"
+                lambda it: (
+                    not isinstance(it, Event) or it.removed or it.action == "set"
                 ),
             )
 

@@ -257,14 +257,13 @@ class ClaimAttempt:
         """
         Delete the item unless a newer claim has changed it. It may already be gone.
         """
+        delete = partial(
+            self._client.compare_and_delete, self._node.key, prev_index=index
+        )
         try:
             await self._client.retries.until_response(
-                lambda: self._client.compare_and_delete(
-                    self._node.key, prev_index=index
-                ),
-                retry_if=lambda problem: (
-                    is_no_response_error(problem) and should_retry()
-                ),
+                delete,
+                retry_if=lambda error: is_no_response_error(error) and should_retry(),
             )
         except KeyNotFound:
             return
@@ -388,10 +387,7 @@ class Queue(RenewedDirectory):
         until = self._client.clock.seconds() + self._retry_seconds
         try:
             listed = await read_linearizable(
-                self._client,
-                self._subdirectory(""),
-                recursive=True,
-                until_seconds=until,
+                self._client, f"{self._path}/", recursive=True, until_seconds=until
             )
         except ClientError:
             # A failed read does not prove that the put had no effect.
@@ -432,10 +428,7 @@ class Queue(RenewedDirectory):
 
     def _oldest_unclaimed(self, nodes: dict[str, Node]) -> Node | None:
         """Find the oldest item without a known claim."""
-        items, claims = (
-            self._subdirectory("items") + "/",
-            self._subdirectory("claims") + "/",
-        )
+        items, claims = self._subdirectory("items/"), self._subdirectory("claims/")
         free = (
             node
             for key, node in nodes.items()

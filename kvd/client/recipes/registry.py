@@ -140,9 +140,7 @@ class Instances(LiveDirectory):
             for key, node in view.nodes.items()
         }
         self.index = view.index
-        known = [
-            instance for _, instance in self._by_key.values() if instance is not None
-        ]
+        known = [instance for _, instance in self._by_key.values() if instance]
         before_now = self.now
         self.now = tuple(sorted(known, key=lambda instance: instance.id))
         if self._changed is not None and self.now != before_now:
@@ -300,11 +298,8 @@ class Registration:
     def _finish(self, problem: ClientError) -> None:
         if self._final_error is not None:
             return
-        self._final_error, self._loss_reason, self.is_registered = (
-            problem,
-            str(problem),
-            False,
-        )
+        self._final_error, self._loss_reason = problem, str(problem)
+        self.is_registered = False
         self._loss_waiters.fire(self._loss_reason)
         self._registration_waiters.fire(Failure(problem))
 

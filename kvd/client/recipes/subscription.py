@@ -112,10 +112,8 @@ class Retention:
             return True
         if self.seconds is None:
             return False
-        if (
-            unseen_seconds is not None
-            and unseen_seconds < self.seconds * SAFE_TTL_FRACTION
-        ):
+        safe_seconds = self.seconds * SAFE_TTL_FRACTION
+        if unseen_seconds is not None and unseen_seconds < safe_seconds:
             return False
         return not any(_is_far_from_expiry(node, self.seconds) for node in seen)
 

@@ -131,7 +131,7 @@ class Client(ClusterClient):
             serializable=serializable,
         )
         message = self._keyspace.encode_get(get)
-        return self._call_gateway(
+        return self._call(
             "kv/range",
             message,
             lambda response: self._keyspace.parse_listing(response, revision),
@@ -192,7 +192,7 @@ class Client(ClusterClient):
         """
         txn = Txn(when=when, then=then, otherwise=otherwise)
         reads = all(isinstance(operation, Get) for operation in (*then, *otherwise))
-        return self._call_gateway(
+        return self._call(
             "kv/txn",
             self._keyspace.encode_txn(txn),
             lambda response: self._keyspace.parse_txn_result(txn, response),
@@ -217,9 +217,7 @@ class Client(ClusterClient):
 
         :raises Compacted: the revision has already been compacted.
         """
-        return self._call_gateway(
-            "kv/compaction", {"revision": revision}, lambda _: None
-        )
+        return self._call("kv/compaction", {"revision": revision}, lambda _: None)
 
     def watch(
         self,
@@ -261,9 +259,7 @@ class Client(ClusterClient):
 
     def members(self) -> Deferred[tuple[Member, ...]]:
         """List the cluster's members."""
-        return self._call_gateway(
-            "cluster/member/list", {}, _parse_members, idempotent=True
-        )
+        return self._call("cluster/member/list", {}, _parse_members, idempotent=True)
 
     def call(
         self, method: str, message: Mapping[str, Any], *, reads: bool = False
@@ -279,11 +275,11 @@ class Client(ClusterClient):
         :return: the decoded JSON response. 64-bit numbers are strings, bytes are
             base64-encoded, and fields that are zero, false or empty are omitted.
         """
-        return self._call_gateway(method, message, dict, idempotent=reads)
+        return self._call(method, message, dict, idempotent=reads)
 
     # -- Internals ---------------------------------------------------------------------
 
-    def _call_gateway(
+    def _call(
         self,
         method: str,
         message: Message,

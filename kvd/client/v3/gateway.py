@@ -60,6 +60,7 @@ class TokenCache:
             return self._token or ""
 
 
+@attrs.define(eq=False, repr=False, slots=False)
 class Gateway:
     """
     Calls v3 methods with endpoint failover and token authentication.
@@ -67,12 +68,11 @@ class Gateway:
     :param auth: a user name and password.
     """
 
-    def __init__(
-        self, failover: Failover, streams: Streams, auth: tuple[str, str] | None
-    ) -> None:
-        self._failover = failover
-        self._streams = streams
-        self._auth = auth
+    _failover: Failover
+    _streams: Streams
+    _auth: tuple[str, str] | None
+
+    def __attrs_post_init__(self) -> None:
         self._tokens = TokenCache(self._authenticate)
 
     @property

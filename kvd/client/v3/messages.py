@@ -319,11 +319,8 @@ class Keyspace:
             raise ValueError("a key cannot be empty")
         message = {"key": self._namespace + first}
         if isinstance(keys, Interval):
-            message["range_end"] = (
-                prefix(self._namespace).end
-                if keys.end == _NO_END
-                else self._namespace + keys.end
-            )
+            end, last = self._namespace + keys.end, prefix(self._namespace).end
+            message["range_end"] = last if keys.end == _NO_END else end
         return message
 
     def encode_get(self, get: Get) -> Message:
@@ -362,12 +359,8 @@ class Keyspace:
         revision = revision or int(message["header"]["revision"])
         succeeded = bool(message.get("succeeded"))
         operations = txn.then if succeeded else txn.otherwise
-        results = tuple(
-            self._parse_result(operation, response, revision)
-            for operation, response in zip(
-                operations, message.get("responses", ()), strict=True
-            )
-        )
+        pairs = zip(operations, message.get("responses", ()), strict=True)
+        results = tuple(self._parse_result(*pair, revision) for pair in pairs)
         return TxnResult(succeeded, results, revision)
 
     def parse_key_value(self, message: Message) -> KeyValue:
@@ -394,12 +387,8 @@ class Keyspace:
         match operation:
             case Put(key=key, value=value, lease=lease):
                 lease_id = lease if isinstance(lease, int) else lease.id if lease else 0
-                put = {
-                    **self.encode_range(key),
-                    "value": _to_bytes(value),
-                    "lease": lease_id,
-                }
-                return {"request_put": put}
+                put = {"value": _to_bytes(value), "lease": lease_id}
+                return {"request_put": {**self.encode_range(key), **put}}
             case Get():
                 return {"request_range": self.encode_get(operation)}
             case Delete(keys=keys):

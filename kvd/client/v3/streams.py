@@ -103,11 +103,8 @@ class ResponseStream(Protocol):
         except KvdError as problem:
             self.end(problem)
         except (ValueError, TypeError, LookupError, AttributeError, RecursionError):
-            self.end(
-                BadResponse(
-                    self.endpoint, "the response is not a valid v3 API response"
-                )
-            )
+            why = "the response is not a valid v3 API response"
+            self.end(BadResponse(self.endpoint, why))
 
     def _disconnect(self) -> None:
         if self.transport is not None:
@@ -174,9 +171,7 @@ class Streams:
             probing.addErrback(lambda failure: failure.trap(ClientError))
 
     async def _probe(self, endpoint: str) -> None:
-        streams = [
-            stream for stream in self._open.items() if stream[0].endpoint == endpoint
-        ]
+        streams = [it for it in self._open.items() if it[0].endpoint == endpoint]
         probe = QuorumProbe(self._failover, self._clock)
         problems = await probe.probe(endpoint)
         known_seconds = probe.last_success_seconds(endpoint)

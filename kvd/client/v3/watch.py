@@ -297,10 +297,8 @@ class Watch(Stream[Change]):
             )
         if message.get("created"):
             self._check_member(message["header"])
-        events = [
-            *self._partial_events,
-            *map(self._parse_event, message.get("events", ())),
-        ]
+        parsed = map(self._parse_event, message.get("events", ()))
+        events = [*self._partial_events, *parsed]
         changes = [
             Changes(tuple(group), revision)
             for revision, group in groupby(events, lambda item: item.kv.mod_revision)

@@ -149,8 +149,5 @@ class Faults:
         status: int = 500,
     ) -> None:
         path = None if key is None else "/v2/keys/" + key.strip("/")
-        self._plan.add(
-            PlannedFault(
-                kind, self._target_member, count, method, path, seconds, status
-            )
-        )
+        member = self._target_member
+        self._plan.add(PlannedFault(kind, member, count, method, path, seconds, status))

@@ -106,26 +106,20 @@ class MemoryNetwork:
 
 
 @implementer(IConnector)
+@attrs.define(eq=False, repr=False, slots=False)
 class Connector:
     """The connector that ``connectTCP`` returns."""
 
-    def __init__(
-        self,
-        reactor: MemoryReactor,
-        net: MemoryNetwork,
-        host: str,
-        port: int,
-        factory: Any,  # noqa: ANN401 -- a ClientFactory of any protocol
-        timeout: float | None,
-    ) -> None:
-        self.factory = factory
+    process: MemoryReactor
+    _net: MemoryNetwork
+    host: str
+    port: int
+    factory: Any  # a ClientFactory of any protocol
+    _timeout: float | None
+
+    def __attrs_post_init__(self) -> None:
         self.transport: Pipe | None = None
         self.state = "disconnected"
-        self.process = reactor
-        self.host = host
-        self.port = port
-        self._net = net
-        self._timeout = timeout
         self._timer: IDelayedCall | None = None
         self._factory_started = False
 

@@ -137,14 +137,12 @@ class World:
         Describe the pending requests, timers, faults and members for a timeout error.
         """
         now = self.timeline.now
+        requests = [
+            f"{it}, for {now - it.start_seconds:.3g} s"
+            for it in self.pending_requests()
+        ]
         lines = [
-            _format_list(
-                "requests in flight",
-                [
-                    f"{item}, for {now - item.start_seconds:.3g} s"
-                    for item in self.pending_requests()
-                ],
-            ),
+            _format_list("requests in flight", requests),
             _format_list("undelivered", self._describe_undelivered()),
             _format_list("pending timers", describe_delayed_calls(self.reactor)),
             _format_list("injected faults", [str(item) for item in self.plan.planned]),
