@@ -154,16 +154,9 @@ class MountedCall:
         connection = response_headers.getRawHeaders(_CONNECTION, [])
         for name in (b"server", b"date", _CONNECTION):
             response_headers.removeHeader(name)
-        fields = [
-            *(
-                field
-                for field in header_lines(headers)
-                if field[0].lower() != _CONNECTION
-            ),
-            *((b"Date", value) for value in dates),
-            *header_lines(late),
-            *((_CONNECTION, value) for value in connection),
-        ]
+        fields = [it for it in header_lines(headers) if it[0].lower() != _CONNECTION]
+        fields += [(b"Date", value) for value in dates] + header_lines(late)
+        fields += [(_CONNECTION, value) for value in connection]
         for name, value in fields:
             response_headers.addRawHeader(name, value)
 

@@ -112,9 +112,8 @@ def certificate_hosts(certificate: x509.Certificate) -> list[str]:
 def _alternative_names(
     certificate: x509.Certificate,
 ) -> x509.SubjectAlternativeName | None:
+    kind = x509.SubjectAlternativeName
     try:
-        return certificate.extensions.get_extension_for_class(
-            x509.SubjectAlternativeName
-        ).value
+        return certificate.extensions.get_extension_for_class(kind).value
     except (x509.ExtensionNotFound, *PARSE_ERRORS):
         return None

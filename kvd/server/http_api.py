@@ -223,8 +223,5 @@ class HttpApi:
 
 def _reject_writes(request: Request) -> Response | None:
     """Return a 405 response unless the method is GET or HEAD."""
-    return (
-        None
-        if parsed(request).method in _READ_METHODS
-        else method_not_allowed(_READ_METHODS)
-    )
+    is_read = parsed(request).method in _READ_METHODS
+    return None if is_read else method_not_allowed(_READ_METHODS)

@@ -57,7 +57,7 @@ if TYPE_CHECKING:
     from kvd.server.autopilot.autopilot import Autopilot
 
 _DRAIN_SECONDS: Final = 5.0  # How long shutdown waits for in-flight responses.
-_CORRUPTION_ADVICE: Final = (
+_REPAIR_ADVICE: Final = (
     "; leave the data directory unchanged and replace this member, or restore the "
     "cluster from a backup if the other members have no quorum; without a recent "
     "backup, kvd salvage builds one from the intact data (docs/recovery.rst, "
@@ -375,9 +375,7 @@ class KvdService(PortService):
             case ClusterIsFull():
                 return describe_discovery_failure(error, self.config)
             case StorageError() | DataLost():
-                advice = (
-                    _CORRUPTION_ADVICE if isinstance(error, CorruptionError) else ""
-                )
+                advice = _REPAIR_ADVICE if isinstance(error, CorruptionError) else ""
                 return [describe_storage_error(self.config, error) + advice]
             case UpgradeRequired():
                 return [str(error)]

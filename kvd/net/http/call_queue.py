@@ -29,9 +29,8 @@ class CallQueue:
         self._port = port
         waiting, self._waiting = self._waiting, {}
         for call in waiting:
-            if (
-                not call.is_finished()
-            ):  # The response to an earlier call may have canceled this one.
+            # The response to an earlier call may have canceled this one.
+            if not call.is_finished():
                 port.submit(call)
 
     def close(self, reason: str = STOPPING) -> None:

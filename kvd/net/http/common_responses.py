@@ -8,10 +8,8 @@ from kvd.net.http.exchange import Response
 from kvd.net.http.json_text import message_json
 from kvd.net.http.request_line import Redirect
 
-_PLAIN = (
-    b"Content-Type: text/plain; charset=utf-8\r\nX-Content-Type-Options: nosniff\r\n"
-)
 PLAIN_TEXT = b"Content-Type: text/plain; charset=utf-8\r\n"
+_PLAIN = PLAIN_TEXT + b"X-Content-Type-Options: nosniff\r\n"
 JSON = b"Content-Type: application/json\r\n"
 RETRY_AFTER = b"Retry-After: 1\r\n"
 METRICS = b"Content-Type: text/plain; version=0.0.4; charset=utf-8\r\n"
@@ -37,11 +35,8 @@ def plain_text(status: int, text: str) -> Response:
 
 def method_not_allowed(allowed: Sequence[str]) -> Response:
     """Build a 405 response that lists the allowed methods in the given order."""
-    return Response(
-        405,
-        b"Allow: %b\r\n%b" % (",".join(allowed).encode("ascii"), _PLAIN),
-        b"Method Not Allowed\n",
-    )
+    allow = b"Allow: %b\r\n" % ",".join(allowed).encode("ascii")
+    return Response(405, allow + _PLAIN, b"Method Not Allowed\n")
 
 
 def sniffed_text(body: bytes) -> Response:

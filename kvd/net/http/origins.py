@@ -26,9 +26,7 @@ class OriginPolicy:
     """
 
     def __init__(self, cors: Sequence[str]) -> None:
-        self._allowed_origins = frozenset(origin.encode("utf-8") for origin in cors) - {
-            b"*"
-        }
+        self._allowed_origins = frozenset(map(str.encode, cors)) - {b"*"}
 
     def is_cross_origin(
         self, origin: bytes, host: bytes, fields: Collection[tuple[bytes, bytes]]

@@ -344,11 +344,7 @@ class HttpPort(Factory):
     def _check_timeouts(self) -> None:
         self._sweep_call = None
         now = self.clock.seconds()
-        late = [
-            connection
-            for connection, deadline in self.deadlines.items()
-            if deadline <= now
-        ]
+        late = [connection for connection, due in self.deadlines.items() if due <= now]
         idle = self._idle.intersection(late)
         for connection in late:
             self.clear_timeout(connection)
@@ -357,9 +353,7 @@ class HttpPort(Factory):
                 connection.drain()
             else:
                 connection.time_out()
-        self._blocked = {
-            connection for connection in self._blocked if connection.charge_unsent(now)
-        }
+        self._blocked = {it for it in self._blocked if it.charge_unsent(now)}
         if self.deadlines or self._blocked:
             self._schedule_timeout_check()
 

@@ -127,11 +127,8 @@ class WebSocket:
         return self
 
     def _call_handler(self, message: bytes) -> None:
-        pending = cast(
-            "Deferred[AnyResponse]",
-            succeed(message).addCallback(partial(self._handler, self)),
-        )
-        self._pending = pending
+        called = succeed(message).addCallback(partial(self._handler, self))
+        self._pending = pending = cast("Deferred[AnyResponse]", called)
         pending.addCallback(self._on_response).addErrback(self._on_failure)
 
     def _on_response(self, response: AnyResponse) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from datetime import datetime
 from typing import Final
 from urllib.parse import urlsplit
@@ -34,11 +34,7 @@ def handshakes_max(config: Config) -> int:
 
 
 def _secure_ports(config: Config) -> int:
-    urls = (
-        *config.client_urls,
-        *config.listen_peer_urls,
-        *config.listen_metrics_urls,
-    )
+    urls = config.client_urls + config.listen_peer_urls + config.listen_metrics_urls
     return sum(urlsplit(url).scheme == "https" for url in urls)
 
 
@@ -174,9 +170,8 @@ class PortTls:
             if not settings.auto_tls_dir:
                 continue
             own, key = port.material.chain[0], port.material.key
-            if own.issuer != own.subject or not isinstance(
-                key, EllipticCurvePrivateKey
-            ):
+            is_self_signed = own.issuer == own.subject
+            if not is_self_signed or not isinstance(key, EllipticCurvePrivateKey):
                 continue  # An operator has replaced the generated certificate.
             if days_left(own.not_valid_after_utc, now=self._now()) <= WARN_DAYS:
                 try:
@@ -220,12 +215,8 @@ class PortTls:
 
     def _hosts(self) -> set[str]:
         config = self._config
-        urls: Sequence[str] = (
-            *config.client_urls,
-            *config.advertise_client_urls,
-            *config.listen_peer_urls,
-            *config.initial_advertise_peer_urls,
-        )
+        urls = config.client_urls + config.advertise_client_urls
+        urls += config.listen_peer_urls + config.initial_advertise_peer_urls
         return {host for host in map(_host_of, urls) if host}
 
 

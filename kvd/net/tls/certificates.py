@@ -120,15 +120,11 @@ def revoke(
         .next_update(now + timedelta(days=days))
     )
     for certificate in certificates:
-        if isinstance(certificate, x509.RevokedCertificate):
-            builder = builder.add_revoked_certificate(certificate)
-            continue
-        builder = builder.add_revoked_certificate(
-            x509.RevokedCertificateBuilder()
-            .serial_number(certificate.serial_number)
-            .revocation_date(now - _BACKDATED)
-            .build()
-        )
+        entry = certificate
+        if not isinstance(entry, x509.RevokedCertificate):
+            new = x509.RevokedCertificateBuilder().serial_number(entry.serial_number)
+            entry = new.revocation_date(now - _BACKDATED).build()
+        builder = builder.add_revoked_certificate(entry)
     signed = builder.sign(authority.key, hashes.SHA256())
     return signed.public_bytes(serialization.Encoding.PEM)
 

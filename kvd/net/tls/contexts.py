@@ -104,21 +104,15 @@ def _base_context(settings: TlsSettings, material: TlsMaterial) -> SSL.Context:
         ) from error
     store = context.get_cert_store()
     if store is not None:
-        for authority in material.authorities:
-            _add_trusted_ca(store, authority, settings)
+        try:
+            for authority in material.authorities:
+                store.add_cert(crypto.X509.from_cryptography(authority))
+        except crypto.Error as error:
+            option, path = settings.option("trusted-ca-file"), settings.trusted_ca_file
+            raise ConfigError(
+                f"{option}: cannot use {path}: {error_text(error)}"
+            ) from error
     return context
-
-
-def _add_trusted_ca(
-    store: crypto.X509Store, authority: x509.Certificate, settings: TlsSettings
-) -> None:
-    try:
-        store.add_cert(crypto.X509.from_cryptography(authority))
-    except crypto.Error as error:
-        option, path = settings.option("trusted-ca-file"), settings.trusted_ca_file
-        raise ConfigError(
-            [f"{option}: cannot use {path}: {error_text(error)}"]
-        ) from error
 
 
 def _verifier(material: TlsMaterial) -> _Verify:

@@ -13,7 +13,6 @@ from cryptography import x509
 from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
-from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from OpenSSL import SSL
 
 from kvd.errors import ConfigError
@@ -111,12 +110,6 @@ def read_fingerprint(settings: TlsSettings, read_file: ReadFile) -> str:
     return reader.digest.hexdigest()
 
 
-def _key_matches(certificate: x509.Certificate, key: PrivateKeyTypes) -> bool:
-    form = (Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
-    ours = key.public_key().public_bytes(*form)
-    return certificate.public_key().public_bytes(*form) == ours
-
-
 class _MaterialReader:
     """Reads the TLS files of one port, and collects an error for each invalid file."""
 
@@ -154,7 +147,7 @@ class _MaterialReader:
         """Read a chain and its key, whose option names start with ``prefix``."""
         chain = self.certificates(f"{prefix}cert-file", cert_path)
         key = self.key(f"{prefix}key-file", key_path)
-        if chain and key is not None and not _key_matches(chain[0], key):
+        if chain and key is not None and chain[0].public_key() != key.public_key():
             why = f"does not match the certificate in {prefix}cert-file"
             self.add_problem(f"{prefix}key-file", key_path, why)
         return chain, key

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import ipaddress
 from collections.abc import Callable
 from datetime import datetime
 from functools import cached_property
-from typing import Final, cast
+from typing import Any, Final, cast
 
 import attrs
 from OpenSSL import SSL
@@ -25,6 +24,7 @@ from twisted.protocols.tls import TLSMemoryBIOFactory, TLSMemoryBIOProtocol
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
+from kvd.base.gocompat.urls import normalize_ip
 from kvd.base.twisted_compat import check_tls_transport
 from kvd.errors import PeerError
 from kvd.net.certificate_names import read_common_name
@@ -179,12 +179,10 @@ class TlsPort:
     ) -> TLSMemoryBIOFactory:
         handshakes = HandshakeFactory(inner, rules)
         self._factories.append(handshakes)
-        factory = _tls_factory(
-            _ConnectionCreator(lambda: self._inbound_connection(speaks_http2)),
-            handshakes,
-            clock=self._clock,
-            is_client=False,
+        creator: Any = _ConnectionCreator(
+            lambda: self._inbound_connection(speaks_http2)
         )
+        factory = TLSMemoryBIOFactory(creator, False, handshakes, self._clock)
         factory.protocol = RecordTransport
         return factory
 
@@ -267,7 +265,7 @@ class TlsPort:
         """
         connection = VerifiedConnection(self._loaded_contexts().outbound)
         connection.set_connect_state()
-        if not _is_address(host):
+        if host == "localhost" or not normalize_ip(host):  # SNI allows no IP address
             connection.set_tlsext_host_name(host.encode("idna"))
         return connection
 
@@ -316,33 +314,26 @@ class TlsEndpoint:
 
         secured: Deferred[IProtocol] = Deferred(cancel)
 
-        def on_failure(_address: str, why: str) -> None:
+        def finish(result: IProtocol | Failure) -> None:
             if not secured.called:
-                secured.errback(HandshakeError(f"TLS handshake failed: {why}"))
+                secured.callback(result)
 
-        def on_success(protocol: IProtocol) -> None:
-            if not secured.called:
-                secured.callback(protocol)
+        def on_failure(_address: str, why: str) -> None:
+            finish(Failure(HandshakeError(f"TLS handshake failed: {why}")))  # type: ignore[no-untyped-call]
 
         rules = self._port.outbound_policy(
-            self._host, on_failure=on_failure, on_success=on_success
+            self._host, on_failure=on_failure, on_success=finish
         )
         # The cast is needed because mypy cannot match a zope interface to InnerFactory.
         handshakes = HandshakeFactory(cast(InnerFactory, protocolFactory), rules)
-        factory = _tls_factory(
-            _ConnectionCreator(lambda: self._port.outbound_connection(self._host)),
-            handshakes,
-            clock=self._clock,
-            is_client=True,
+        creator: Any = _ConnectionCreator(
+            lambda: self._port.outbound_connection(self._host)
         )
+        factory = TLSMemoryBIOFactory(creator, True, handshakes, self._clock)
         factory.protocol = OutboundTransport
 
-        def failed(failure: Failure) -> None:
-            if not secured.called:
-                secured.errback(failure)
-
         attempt = self._plain.connect(factory)
-        attempt.addErrback(failed)
+        attempt.addErrback(finish)
         return secured
 
 
@@ -362,24 +353,6 @@ class _ConnectionCreator:
         return self._connection()
 
     clientConnectionForTLS = serverConnectionForTLS
-
-
-def _tls_factory(
-    creator: object,
-    handshakes: HandshakeFactory,
-    *,
-    clock: IReactorTime,
-    is_client: bool,
-) -> TLSMemoryBIOFactory:
-    return TLSMemoryBIOFactory(creator, is_client, handshakes, clock)  # type: ignore[arg-type]  # zope's interfaces
-
-
-def _is_address(host: str) -> bool:
-    try:
-        ipaddress.ip_address(host)
-    except ValueError:
-        return False
-    return True
 
 
 def peer_names(transport: object) -> tuple[str, ...]:

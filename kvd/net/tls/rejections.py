@@ -126,9 +126,7 @@ def check_host(connection: SSL.Connection, host: str) -> None:
     """
     presented = connection.get_peer_certificate(as_cryptography=True)
     if presented is None or not is_valid_for_host(presented, host):
-        owner = (
-            display_name(presented) if presented is not None else "an unknown server"
-        )
+        owner = display_name(presented) if presented else "an unknown server"
         raise CertificateNotAllowed(
             f"the certificate of {owner} is not valid for host {host}"
         )

@@ -83,10 +83,8 @@ def _settings_of(port: str, prefix: str, config: Config) -> TlsSettings:
     def option_value(name: str) -> Any:  # noqa: ANN401 -- options of the same name have one type
         return getattr(config, name.replace("-", "_"))
 
-    cert_file, key_file = (
-        option_value(f"{prefix}cert-file"),
-        option_value(f"{prefix}key-file"),
-    )
+    cert_file = option_value(f"{prefix}cert-file")
+    key_file = option_value(f"{prefix}key-file")
     old_ca_file, auto_tls_dir = option_value(f"{prefix}ca-file"), ""
     if option_value(f"{prefix}auto-tls") and not (cert_file or key_file):
         auto_tls_dir = os.path.join(os.path.abspath(config.data_dir), _FIXTURES, port)

@@ -76,16 +76,10 @@ class DnsRecords:
         payloads: list[Payload] = [
             record.payload for record in answers if record.type == dns.SRV
         ]
-        targets = [
-            SrvTarget(
-                priority=payload.priority,
-                host=payload.target.name.decode("ascii", "backslashreplace").rstrip(
-                    "."
-                ),
-                port=payload.port,
-            )
-            for payload in payloads
-        ]
+        targets = []
+        for payload in payloads:
+            host = payload.target.name.decode("ascii", "backslashreplace").rstrip(".")
+            targets.append(SrvTarget(payload.priority, host, payload.port))
         found = sorted(target for target in targets if target.host)
         if not found:
             raise LookupFailed("the DNS lookup found no SRV records")

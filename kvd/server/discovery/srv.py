@@ -206,11 +206,8 @@ class SrvDiscovery:
             self._log.warn("{error}", error=error)
             self._last_lookup_error = error
             addresses = frozenset()
-        own_urls = [
-            own[address, target.port]
-            for address in addresses
-            if (address, target.port) in own
-        ]
+        endpoints = ((address, target.port) for address in addresses)
+        own_urls = [own[endpoint] for endpoint in endpoints if endpoint in own]
         if own_urls and urlsplit(own_urls[0]).scheme != scheme:
             raise DiscoveryFailed(
                 f"bootstrap at {url} from DNS has scheme mismatch with expected peer "

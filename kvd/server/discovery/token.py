@@ -215,9 +215,7 @@ class TokenDiscovery:
             raise DiscoveryFailed(f"discovery: invalid URL: {error}") from None
 
     def _own_registration(self, snapshot: RegistrySnapshot) -> Registration | None:
-        own = (
-            entry for entry in snapshot.entries if entry.member_id == self._member_id
-        )
+        own = (it for it in snapshot.entries if it.member_id == self._member_id)
         return next(own, None)
 
     def _log_progress(self, snapshot: RegistrySnapshot, size: int) -> None:

@@ -27,9 +27,7 @@ _DIGITS_MAX: Final = 19
 _DISCOVERY_KEYS: Final = (
     "endpoints request-timeout dial-timeout keepalive-time keepalive-timeout"
 )
-_DISCOVERY_TLS_KEYS: Final = (
-    "cert key cacert insecure-transport insecure-skip-tls-verify"
-)
+_DISCOVERY_TLS: Final = "cert key cacert insecure-transport insecure-skip-tls-verify"
 _TLS_KEYS: Final = (
     "cert-file",
     "key-file",
@@ -70,9 +68,7 @@ SECTIONS: Final = {
         "auth": "discovery-auth",
         **{key: f"discovery-{key}" for key in _DISCOVERY_KEYS.split()},
     },
-    "discovery-secure": {
-        key: f"discovery-{key}" for key in _DISCOVERY_TLS_KEYS.split()
-    },
+    "discovery-secure": {key: f"discovery-{key}" for key in _DISCOVERY_TLS.split()},
     "discovery-auth": {"username": "discovery-user", "password": "discovery-password"},
 }
 

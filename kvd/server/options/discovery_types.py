@@ -8,7 +8,14 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from kvd.server.options.option import Option
-from kvd.server.options.values import Boolean, StringList, Text, ValueType, check_url
+from kvd.server.options.values import (
+    Boolean,
+    StringList,
+    Text,
+    ValueType,
+    check_url,
+    split_list,
+)
 
 _LABEL: Final = r"[A-Za-z0-9_]([A-Za-z0-9_-]{0,61}[A-Za-z0-9_])?"
 _DOMAIN: Final = re.compile(rf"{_LABEL}(\.{_LABEL})*\.?", re.ASCII)
@@ -93,7 +100,7 @@ class NameServers(ValueType):
     metavar = "ADDRESSES"
 
     def read(self, text: str) -> tuple[tuple[str, int], ...]:
-        items = [item.strip() for item in text.split(",") if item.strip()]
+        items = split_list(text)
         if len(items) > _SERVERS_MAX:
             raise ValueError(f"expected at most {_SERVERS_MAX} name servers")
         return tuple(_parse_name_server(item) for item in items)

@@ -63,7 +63,7 @@ _COUNT = Integer(0, 10**18 - 1)
 _DURATION = Milliseconds()
 
 
-def _unsupported_boolean(name: str, why: str, *inert: str) -> UnsupportedOption:
+def _switch(name: str, why: str, *inert: str) -> UnsupportedOption:
     return UnsupportedOption(
         name, why, ("", "false", *inert), boolean=True, kind=Boolean()
     )
@@ -71,7 +71,7 @@ def _unsupported_boolean(name: str, why: str, *inert: str) -> UnsupportedOption:
 
 def _no_op_boolean(name: str, why: str) -> UnsupportedOption:
     """Define a boolean option for which both values are accepted without a warning."""
-    return _unsupported_boolean(name, f"{why}; both values are accepted", "true")
+    return _switch(name, f"{why}; both values are accepted", "true")
 
 
 def _missing_feature(name: str, kind: ValueType, *default: str) -> UnsupportedOption:
@@ -162,10 +162,8 @@ UNSUPPORTED: Final = (
     UnsupportedOption(
         "corrupt-check-time", _USE_STATE_CHECK, ("", "0s"), kind=_DURATION
     ),
-    _unsupported_boolean(
-        "memory-mlock", "kvd does not lock its memory; run it without swap"
-    ),
-    _unsupported_boolean(
+    _switch("memory-mlock", "kvd does not lock its memory; run it without swap"),
+    _switch(
         "peer-skip-client-san-verification",
         "names in the certificates of connecting peers are checked only if a "
         "peer-cert-allowed-* option is set",
@@ -177,9 +175,7 @@ UNSUPPORTED: Final = (
         kind=_COUNT,
     ),
     _no_op_boolean("socket-reuse-address", "kvd always sets SO_REUSEADDR"),
-    _unsupported_boolean(
-        "socket-reuse-port", "kvd does not share a port between processes"
-    ),
+    _switch("socket-reuse-port", "kvd does not share a port between processes"),
     UnsupportedOption(
         "warning-apply-duration", _STALL_WARNING_INSTEAD, ("", "100ms"), kind=_DURATION
     ),
@@ -189,11 +185,9 @@ UNSUPPORTED: Final = (
         ("", "300ms"),
         kind=_DURATION,
     ),
-    _unsupported_boolean(
-        "unsafe-no-fsync", "kvd always fsyncs a write before acknowledging it"
-    ),
-    _unsupported_boolean("enable-pprof", "pprof profiles only Go programs"),
-    _unsupported_boolean("enable-log-rotation", _USE_LOGROTATE),
+    _switch("unsafe-no-fsync", "kvd always fsyncs a write before acknowledging it"),
+    _switch("enable-pprof", "pprof profiles only Go programs"),
+    _switch("enable-log-rotation", _USE_LOGROTATE),
     UnsupportedOption(
         "log-rotation-config-json",
         _USE_LOGROTATE,

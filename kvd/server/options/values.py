@@ -288,7 +288,7 @@ class StringList(ValueType):
             raise ValueError(
                 "expected a comma-separated list in UTF-8 without control characters"
             )
-        return tuple(item.strip() for item in text.split(",") if item.strip())
+        return split_list(text)
 
 
 class CipherSuites(ValueType):
@@ -297,7 +297,7 @@ class CipherSuites(ValueType):
     metavar = "SUITES"
 
     def read(self, text: str) -> tuple[str, ...]:
-        names = tuple(item.strip() for item in text.split(",") if item.strip())
+        names = split_list(text)
         for name in names:
             if name in INSECURE_SUITES:
                 raise UnusableValueError(
@@ -355,7 +355,7 @@ class FeatureGates(ValueType):
 
     def read(self, text: str) -> tuple[tuple[str, bool], ...]:
         gates: dict[str, bool] = {}
-        for item in filter(None, map(str.strip, text.split(","))):
+        for item in split_list(text):
             name, equals, value = item.partition("=")
             if not equals:
                 raise ValueError(f"expected name=true or name=false, not {item!r}")
@@ -372,7 +372,7 @@ class PackageLevels(ValueType):
 
     def read(self, text: str) -> tuple[tuple[str, str], ...]:
         levels: dict[str, str] = {}
-        for item in filter(None, map(str.strip, text.split(","))):
+        for item in split_list(text):
             package, equals, word = item.partition("=")
             level = _LEVELS.get(word.strip().upper())
             if not equals or level is None or not _PACKAGE.fullmatch(package.strip()):
@@ -404,7 +404,7 @@ class Urls(ValueType):
     metavar: str = "URLS"
 
     def read(self, text: str) -> tuple[str, ...]:
-        urls = tuple(item.strip() for item in text.split(",") if item.strip())
+        urls = split_list(text)
         if not urls and not self.empty:
             raise ValueError("expected at least one URL, such as http://127.0.0.1:2379")
         for url in urls:
@@ -430,7 +430,7 @@ class Members(ValueType):
 
     def read(self, text: str) -> tuple[tuple[str, tuple[str, ...]], ...]:
         members: dict[str, list[str]] = {}
-        for item in filter(None, map(str.strip, text.split(","))):
+        for item in split_list(text):
             name, _, url = item.partition("=")
             if not name or not url:
                 raise ValueError(
@@ -509,3 +509,8 @@ def check_unix_url(url: str) -> None:
         check_url(f"http://{path}", bind=False, any_port=True)
     elif path.endswith("/"):
         raise ValueError(f"a Unix socket URL must name a file, not a directory: {url}")
+
+
+def split_list(text: str) -> tuple[str, ...]:
+    """Split a comma-separated list, ignoring blanks and empty items."""
+    return tuple(filter(None, map(str.strip, text.split(","))))

@@ -54,26 +54,21 @@ def decode_members(data: bytes) -> MemberUrls:
     document = _parse_json(data)
     if not isinstance(document, list):
         raise ValueError("expected a JSON list of members")  # noqa: TRY004 -- invalid data
-    return MemberUrls(
-        tuple(
-            url for member in document for url in _string_list_field(member, "peerURLs")
-        ),
-        tuple(
-            url
-            for member in document
-            for url in _string_list_field(member, "clientURLs", required=False)
-        ),
-    )
+    peer_urls: list[str] = []
+    client_urls: list[str] = []
+    for member in document:
+        peer_urls += _string_list_field(member, "peerURLs")
+        client_urls += _string_list_field(member, "clientURLs", required=False)
+    return MemberUrls(tuple(peer_urls), tuple(client_urls))
 
 
 def _parse_json(data: bytes) -> object:
     if len(data) > BYTES_MAX:
         raise ValueError(f"the JSON document is larger than {BYTES_MAX} bytes")
     try:
-        document: object = json.loads(data)
+        return json.loads(data)
     except RecursionError:
         raise ValueError("the JSON document is nested too deeply") from None
-    return document
 
 
 def _string_list_field(

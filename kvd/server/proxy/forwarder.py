@@ -153,10 +153,8 @@ class Forwarder:
             except (RequestNotSentError, ResponseLostError) as problem:
                 self.endpoints.mark_failed(url, str(problem))
                 counts.dropped[label, DropReason.NOT_SENT] += 1
-                if (
-                    isinstance(problem, ResponseLostError)
-                    and upstream_request.method not in SAFE_METHODS
-                ):
+                is_safe = upstream_request.method in SAFE_METHODS
+                if isinstance(problem, ResponseLostError) and not is_safe:
                     counts.dropped[label, DropReason.NO_RESPONSE] += 1
                     return _bad_gateway_response(
                         tried, "; the request may have taken effect"

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from functools import lru_cache
 from typing import Final, TypeAlias
 
@@ -52,12 +52,7 @@ def request_fields(
     :param host: the requested host, or None if an HTTP/1.0 client sent none.
     """
     received = tuple(fields)
-    unwanted = _HOP_BY_HOP | _REGENERATED | _connection_options(received)
-    sent = [
-        (spelled, value)
-        for name, value in received
-        if name not in unwanted and (spelled := _canonical_name(name))
-    ]
+    sent = _end_to_end_fields(received, _REGENERATED)
     route = [value for name, value in received if name == b"x-forwarded-for"]
     if client:
         route.append(client.encode("ascii"))
@@ -79,26 +74,25 @@ def response_fields(
     :param length: the ``Content-Length`` to set, or None to leave it unchanged.
     """
     received = [(name.lower(), value) for name, value in fields]
-    unwanted = _HOP_BY_HOP | _CORS_FIELDS | _connection_options(received)
-    kept = [
-        (spelled, value)
-        for name, value in received
-        if name not in unwanted and (spelled := _canonical_name(name))
-    ]
+    kept = _end_to_end_fields(received, _CORS_FIELDS)
     if length is not None:
         kept = [field for field in kept if field[0] != b"Content-Length"]
         kept.append((b"Content-Length", b"%d" % length))
     return tuple(sorted(kept, key=lambda field: field[0]))
 
 
-def _connection_options(fields: Iterable[tuple[bytes, bytes]]) -> frozenset[bytes]:
-    """Return the field names that the ``Connection`` header marks as hop-by-hop."""
-    return frozenset(
-        token.strip(b" \t").lower()
+def _end_to_end_fields(
+    fields: Sequence[tuple[bytes, bytes]], also_dropped: frozenset[bytes]
+) -> list[tuple[bytes, bytes]]:
+    """Drop hop-by-hop fields, including those that ``Connection`` names."""
+    options = b",".join(value for name, value in fields if name == b"connection")
+    named = {option.strip(b" \t").lower() for option in options.split(b",")}
+    dropped = _HOP_BY_HOP | also_dropped | named
+    return [
+        (spelled, value)
         for name, value in fields
-        if name == b"connection"
-        for token in value.split(b",")
-    )
+        if name not in dropped and (spelled := _canonical_name(name))
+    ]
 
 
 @lru_cache(_NAME_CACHE_SIZE)

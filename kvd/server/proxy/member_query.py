@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, TypeAlias
 
+import attrs
 from twisted.internet.defer import Deferred
 from twisted.internet.defer import TimeoutError as DeferredTimeout
 from twisted.internet.interfaces import IReactorTime
@@ -37,6 +38,7 @@ _MEMBERS: Final = UpstreamRequest(method=b"GET", target=b"/members")
 _Query: TypeAlias = Callable[[Sequence[str]], Awaitable[MemberUrls]]
 
 
+@attrs.define(eq=False, kw_only=True, slots=False)
 class MemberQuery:
     """
     Fetches the member list from a kvd or etcd cluster.
@@ -46,12 +48,11 @@ class MemberQuery:
     :param connect: creates an endpoint for a peer URL.
     """
 
-    def __init__(
-        self, *, connect: Connect, clock: IReactorTime, upstream: MemberClient
-    ) -> None:
-        self._connect = connect
-        self._clock = clock
-        self._upstream = upstream
+    _connect: Connect
+    _clock: IReactorTime
+    _upstream: MemberClient
+
+    def __attrs_post_init__(self) -> None:
         self._queries: list[_Query] = [self._query_kvd, self._query_etcd]
 
     async def fetch_members(self, peer_urls: Sequence[str]) -> MemberUrls:
@@ -74,33 +75,25 @@ class MemberQuery:
 
     async def _query_kvd(self, peer_urls: Sequence[str]) -> MemberUrls:
         facts = await query_members(self._connect, self._clock, peer_urls)
+        # Learners reject most v3 requests.
+        serving = [member for member in facts.members if not member.stays_learner]
         return MemberUrls(
             tuple(url for member in facts.members for url in member.peer_urls),
-            tuple(
-                url
-                for member in facts.members
-                if not member.stays_learner  # learners reject most v3 requests
-                for url in member.client_urls
-            ),
+            tuple(url for member in serving for url in member.client_urls),
         )
 
     async def _query_etcd(self, peer_urls: Sequence[str]) -> MemberUrls:
         problems = []
         for url in peer_urls:
+            fetching = Deferred.fromCoroutine(self._fetch_member_list(url))
             try:
-                return await self._query_etcd_peer(url)
+                return await fetching.addTimeout(QUERY_TIMEOUT_SECONDS, self._clock)
+            except DeferredTimeout:
+                late = f"no response within {QUERY_TIMEOUT_SECONDS:g} seconds"
+                problems.append(f"{url}/members: {late}")
             except PeerError as problem:
                 problems.append(f"{url}/members: {problem}")
         raise PeerError("; ".join(problems) or "no peer URL is known")
-
-    async def _query_etcd_peer(self, url: str) -> MemberUrls:
-        collected = Deferred.fromCoroutine(self._fetch_member_list(url))
-        try:
-            return await collected.addTimeout(QUERY_TIMEOUT_SECONDS, self._clock)
-        except DeferredTimeout:
-            raise PeerError(
-                f"no response within {QUERY_TIMEOUT_SECONDS:g} seconds"
-            ) from None
 
     async def _fetch_member_list(self, url: str) -> MemberUrls:
         try:

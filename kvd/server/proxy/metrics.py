@@ -64,12 +64,8 @@ class ProxyCollector(Collector):
             kvd_event_loop_stalls_total=self.loop.stalls,
             kvd_event_loop_longest_stall_seconds=self.loop.longest_seconds,
         )
+        connections = len(port.connections), port.connections_max
+        bodies = forwarder.bodies.used, port.settings.outbox_bytes_max
         yield from limit_samples(
-            {
-                "connections-max": (len(port.connections), port.connections_max),
-                "outbox-bytes-max": (
-                    forwarder.bodies.used,
-                    port.settings.outbox_bytes_max,
-                ),
-            }
+            {"connections-max": connections, "outbox-bytes-max": bodies}
         )

@@ -94,11 +94,8 @@ class ProxyPort(HttpPort):
             return _reject_write
         if line.method == "OPTIONS":
             return empty
-        if (
-            fields.origin
-            and line.method not in _READS
-            and self.is_cross_origin(line, fields)
-        ):
+        is_write = line.method not in _READS
+        if fields.origin and is_write and self.is_cross_origin(line, fields):
             return reject_cross_origin_write  # the proxy cannot verify credentials
         if line.path == _ENDPOINTS_PATH:
             return self._list_endpoints

@@ -49,14 +49,9 @@ def relay_response(
     """
     length = None if response.length is UNKNOWN_LENGTH else int(response.length)
     bodiless = method == "HEAD" or response.code in _BODILESS
-    fields = response_fields(
-        (
-            (name, value)
-            for name, values in response.headers.getAllRawHeaders()
-            for value in values
-        ),
-        length=None if bodiless else length,
-    )
+    headers = response.headers.getAllRawHeaders()
+    received = ((name, value) for name, values in headers for value in values)
+    fields = response_fields(received, length=None if bodiless else length)
     if bodiless:
         length = 0
     may_end = length is None and (endless or _EVENTS in fields)
