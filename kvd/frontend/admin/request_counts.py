@@ -20,13 +20,7 @@ class RequestCounts:
         watches.
     """
 
-    __slots__ = (
-        "failed",
-        "healthy",
-        "received",
-        "durations",
-        "unhealthy",
-    )
+    __slots__ = ("durations", "failed", "healthy", "received", "unhealthy")
 
     def __init__(self) -> None:
         self.received = dict.fromkeys(METHODS, 0)

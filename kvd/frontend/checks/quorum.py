@@ -23,20 +23,15 @@ def check_quorum(observations: Sequence[Observation]) -> Iterator[Finding]:
 
     :param observations: one per member, including unreachable members.
     """
-    voters = [
-        observation for observation in observations if not _is_learner(observation)
-    ]
+    voters = [seen for seen in observations if not _is_learner(seen)]
     # A reachable member without a learner flag is an etcd that predates learners.
     roles_known = all(
-        observation.is_reachable or _is_learner(observation) is False
-        for observation in voters
+        seen.is_reachable or _is_learner(seen) is False for seen in voters
     )
     yield from _check_majority(voters, roles_known=roles_known)
     yield from _check_members(observations)
     yield from _check_quota_alarm(observations)
-    yield from _check_leader(
-        [observation for observation in observations if observation.is_reachable]
-    )
+    yield from _check_leader([seen for seen in observations if seen.is_reachable])
     if roles_known:
         yield from check_size(len(voters))
     yield from _check_cluster_id_and_versions(observations)
@@ -46,8 +41,8 @@ def check_quorum(observations: Sequence[Observation]) -> Iterator[Finding]:
 
 def _check_authentication(observations: Sequence[Observation]) -> Iterator[Finding]:
     """Warn if authentication is enabled for only one of the v2 and v3 APIs."""
-    for observation in observations:
-        on = observation.by_label("kvd_authentication", "api")
+    for seen in observations:
+        on = seen.by_label("kvd_authentication", "api")
         if set(on.values()) == {0, 1}:
             alone, other = sorted(on, key=lambda api: -on[api])
             yield warning(
@@ -66,12 +61,12 @@ _ADVICE: Final = {
 }
 
 
-def _is_learner(observation: Observation) -> bool | None:
+def _is_learner(seen: Observation) -> bool | None:
     """
     Return whether a member is a learner, by its metric or the member list, or None.
     """
-    own = observation.metric("etcd_server_is_learner")
-    return observation.member.learner if own is None else bool(own)
+    own = seen.metric("etcd_server_is_learner")
+    return seen.member.learner if own is None else bool(own)
 
 
 def _check_majority(
@@ -84,9 +79,7 @@ def _check_majority(
     """
     quorum = len(voters) // 2 + 1
     healthy = [
-        observation
-        for observation in voters
-        if observation.is_reachable and observation.healthy is not False
+        seen for seen in voters if seen.is_reachable and seen.healthy is not False
     ]
     members = "voting members" if roles_known else "members"
     if_all = "" if roles_known else ", assuming none is a learner"
@@ -116,45 +109,45 @@ def _check_majority(
 
 
 def _check_members(observations: Sequence[Observation]) -> Iterator[Finding]:
-    for observation in observations:
-        name = observation.member.shown
-        if not observation.member.started:
-            votes = _is_learner(observation) is False
+    for seen in observations:
+        name = seen.member.shown
+        if not seen.member.started:
+            votes = _is_learner(seen) is False
             counts = ", but it already counts toward the quorum" if votes else ""
             yield warning(
                 "members",
                 f"{name} was added and has never been started{counts} "
-                f"({', '.join(observation.member.peer_urls)})",
+                f"({', '.join(seen.member.peer_urls)})",
                 "start it with --initial-cluster-state existing, or remove it",
             )
-        elif not observation.is_reachable:
+        elif not seen.is_reachable:
             yield warning(
                 "members",
-                f"{name} is unreachable: {observation.problem}",
+                f"{name} is unreachable: {seen.problem}",
                 NOT_REACHED,
             )
-        elif observation.healthy is False:
+        elif seen.healthy is False:
             yield problem(
                 "members",
                 f"{name} reports that it is unhealthy"
-                + ("" if observation.leader else " and has no leader"),
+                + ("" if seen.leader else " and has no leader"),
                 "check its server log, and that it can reach its peers",
             )
-        elif observation.problem:
+        elif seen.problem:
             yield warning(
                 "members",
-                f"{name} returned an incomplete status: {observation.problem}",
+                f"{name} returned an incomplete status: {seen.problem}",
                 _NO_DETAIL,
             )
-        if observation.is_reachable:
-            yield from _check_lag_and_disk_space(observation, observations)
+        if seen.is_reachable:
+            yield from _check_lag_and_disk_space(seen, observations)
 
 
 def _check_quota_alarm(observations: Sequence[Observation]) -> Iterator[Finding]:
     """Report a NOSPACE alarm that is caused by the quota rather than by a full disk."""
     if any(
-        observation.store_is_full and not observation.metric("kvd_out_of_space")
-        for observation in observations
+        seen.store_is_full and not seen.metric("kvd_out_of_space")
+        for seen in observations
     ):
         yield problem(
             "space",
@@ -168,32 +161,32 @@ _NO_DETAIL: Final = "some checks were skipped for this member"
 
 
 def _check_lag_and_disk_space(
-    observation: Observation, observations: Sequence[Observation]
+    seen: Observation, observations: Sequence[Observation]
 ) -> Iterator[Finding]:
-    name = observation.member.shown
-    lag = replication_lag(observation, observations)
+    name = seen.member.shown
+    lag = replication_lag(seen, observations)
     if lag is not None and lag > LAG_ENTRIES_MAX:
         yield warning(
             "members",
             f"{name} is {lag} log entries behind",
             "it needs a snapshot to catch up; check its disk and network",
         )
-    if observation.metric("kvd_out_of_space"):
+    if seen.metric("kvd_out_of_space"):
         yield problem(
             "space",
             f"{name} rejects writes because its disk is full",
             "free up disk space; the member resumes automatically",
         )
         return
-    if observation.metric("kvd_snapshot_lacks_room"):
+    if seen.metric("kvd_snapshot_lacks_room"):
         yield problem(
             "space",
             f"{name} lacks the disk space for a snapshot, which it may need to catch "
             "up with the leader",
             "free up disk space; the member retries within minutes",
         )
-    free = observation.metric("kvd_disk_free_bytes")
-    floor = observation.metric("kvd_disk_floor_bytes")
+    free = seen.metric("kvd_disk_free_bytes")
+    floor = seen.metric("kvd_disk_floor_bytes")
     if free is not None and floor is not None and free < 4 * floor:
         yield warning(
             "space",
@@ -204,15 +197,8 @@ def _check_lag_and_disk_space(
 
 
 def _check_leader(reachable: Sequence[Observation]) -> Iterator[Finding]:
-    leaders = {
-        observation.leader
-        for observation in reachable
-        if observation.leader is not None
-    }
-    names = {
-        observation.member.member_id: observation.member.shown
-        for observation in reachable
-    }
+    leaders = {seen.leader for seen in reachable if seen.leader is not None}
+    names = {seen.member.member_id: seen.member.shown for seen in reachable}
     if not leaders:
         return
     if leaders == {""}:
@@ -224,10 +210,9 @@ def _check_leader(reachable: Sequence[Observation]) -> Iterator[Finding]:
         )
     elif len(leaders) > 1:
         views = ", ".join(
-            f"{observation.member.shown}: "
-            f"{names.get(observation.leader, observation.leader) or 'none'}"
-            for observation in reachable
-            if observation.leader is not None
+            f"{seen.member.shown}: {names.get(seen.leader, seen.leader) or 'none'}"
+            for seen in reachable
+            if seen.leader is not None
         )
         yield warning(
             "leader",
@@ -237,13 +222,7 @@ def _check_leader(reachable: Sequence[Observation]) -> Iterator[Finding]:
         )
     else:
         (leader,) = leaders
-        terms = sorted(
-            {
-                observation.term
-                for observation in reachable
-                if observation.term is not None
-            }
-        )
+        terms = sorted(seen.term for seen in reachable if seen.term is not None)
         of_term = f" in term {terms[-1]}" if terms else ""
         yield ok("leader", f"{names.get(leader, leader)} is the leader{of_term}")
 
@@ -267,29 +246,15 @@ def check_size(voters: int) -> Iterator[Finding]:
 def _check_cluster_id_and_versions(
     observations: Sequence[Observation],
 ) -> Iterator[Finding]:
-    clusters = sorted(
-        {
-            observation.cluster_id
-            for observation in observations
-            if observation.cluster_id
-        }
-    )
+    clusters = sorted({seen.cluster_id for seen in observations} - {""})
     if len(clusters) > 1:
         yield problem(
             "cluster",
             f"the endpoints belong to different clusters: {', '.join(clusters)}",
             "pass the endpoints of a single cluster",
         )
-    versions = sorted(
-        {observation.version for observation in observations if observation.version}
-    )
-    own = sorted(
-        {
-            observation.own_version
-            for observation in observations
-            if observation.own_version
-        }
-    )
+    versions = sorted({seen.version for seen in observations} - {""})
+    own = sorted({seen.own_version for seen in observations} - {""})
     if len(versions) == 1:
         of_kvd = f" (kvd {', '.join(own)})" if own else ""
         yield ok("version", f"members report etcd version {versions[0]}{of_kvd}")
@@ -303,17 +268,9 @@ def _check_data_consistency(
     observations: Sequence[Observation], voters: int
 ) -> Iterator[Finding]:
     """Report data divergence that the members' corruption checks have detected."""
-    names = {
-        observation.member.member_id: observation.member.shown
-        for observation in observations
-    }
-    odd: Counter[str] = Counter()
-    for observation in observations:
-        for member_id, differs in observation.by_label(
-            "kvd_state_differs", "To"
-        ).items():
-            if differs:
-                odd[member_id] += 1
+    names = {seen.member.member_id: seen.member.shown for seen in observations}
+    reports = (seen.by_label("kvd_state_differs", "To") for seen in observations)
+    odd = Counter(id_ for report in reports for id_ in report if report[id_])
     wrong = [names.get(id_, id_) for id_ in odd if odd[id_] > voters // 2]
     if wrong:
         yield problem(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
+from functools import partial
 from itertools import chain, islice
 from typing import TypeVar
 
@@ -101,12 +102,10 @@ class AuthApi:
     def switch(self, request: server.Request) -> RouteResult:
         """Enable (PUT) or disable (DELETE) authentication."""
         http_request = parsed(request)
-        return self._authorization.as_root(
-            http_request,
-            lambda by: self._set_enabled(
-                http_request, by, on=http_request.method == "PUT"
-            ),
+        switch = partial(
+            self._set_enabled, http_request, on=http_request.method == "PUT"
         )
+        return self._authorization.as_root(http_request, switch)
 
     @app.route("/<any(users, roles):kind>", methods=["GET"], strict_slashes=False)
     @endpoint
@@ -117,22 +116,18 @@ class AuthApi:
             http_request, lambda _: self._list(kind, http_request)
         )
 
-    @app.route("/users/<name>", methods=["GET", "PUT", "DELETE"], strict_slashes=False)
+    @app.route(
+        "/<any(users, roles):kind>/<name>",
+        methods=["GET", "PUT", "DELETE"],
+        strict_slashes=False,
+    )
     @endpoint
-    def user(self, request: server.Request, name: str) -> RouteResult:
-        """Show, create, update or delete a user."""
+    def account(self, request: server.Request, kind: str, name: str) -> RouteResult:
+        """Get, create, update or delete a user or a role."""
+        handle = self._handle_user if kind == "users" else self._handle_role
         http_request = parsed(request)
         return self._authorization.as_root(
-            http_request, lambda by: self._handle_user(by, name, http_request)
-        )
-
-    @app.route("/roles/<name>", methods=["GET", "PUT", "DELETE"], strict_slashes=False)
-    @endpoint
-    def role(self, request: server.Request, name: str) -> RouteResult:
-        """Show, create, update or delete a role."""
-        http_request = parsed(request)
-        return self._authorization.as_root(
-            http_request, lambda by: self._handle_role(by, name, http_request)
+            http_request, lambda by: handle(by, name, http_request)
         )
 
     @app.route("/<any(users, roles):kind>/<name>/<path:rest>")
@@ -151,13 +146,11 @@ class AuthApi:
         self._count_get(auth.written)
         if add_query({}, request.query):
             return self._internal_error()
-        documents = (
-            map(self._user_json_parts, auth.user_names())
-            if kind == "users"
-            else map(
-                account_json.role_json_parts, self._existing_roles(auth.role_names())
-            )
-        )
+        if kind == "users":
+            documents = map(self._user_json_parts, auth.user_names())
+        else:
+            roles = self._existing_roles(auth.role_names())
+            documents = map(account_json.role_json_parts, roles)
         return self._json(account_json.list_json_parts(kind, documents))
 
     def _user_json_parts(self, name: str) -> Iterator[str]:
@@ -262,9 +255,8 @@ class AuthApi:
     def _propose_change(
         self, request: Request, by: Principal, change: Change
     ) -> Deferred[AnyResponse]:
-        if self._member.auth.size >= ACCOUNTS_BYTES_MAX and self._grows_accounts(
-            change
-        ):
+        is_full = self._member.auth.size >= ACCOUNTS_BYTES_MAX
+        if is_full and self._grows_accounts(change):
             full = self._message(403, "auth: Users and roles have reached 1 MiB.")
             return succeed(full)
         body = encode_auth_request(AuthRequest(by, change))
@@ -291,11 +283,8 @@ class AuthApi:
             if not change.on:
                 self._log.info("{user} disabled v2 authentication", user=who)
             else:
-                text = (
-                    _ENABLED_MESSAGE
-                    if self._member.v3.accounts.enabled
-                    else _ENABLED_V2_ONLY_MESSAGE
-                )
+                has_v3 = self._member.v3.accounts.enabled
+                text = _ENABLED_MESSAGE if has_v3 else _ENABLED_V2_ONLY_MESSAGE
                 self._log.info(text, user=who, roots=", ".join(self._root_names()))
         match value:
             case AuthResult(account=User() as user, created=created):
@@ -328,10 +317,8 @@ class AuthApi:
         List the first few users with the root role, for the operator to review in the
         log.
         """
-        found = (
-            (name, self._member.auth.user(name))
-            for name in self._member.auth.user_names()
-        )
+        auth = self._member.auth
+        found = ((name, auth.user(name)) for name in auth.user_names())
         roots = (name for name, user in found if user and ROOT in (user.roles or ()))
         return list(islice(roots, _LOGGED_ROOTS_MAX))
 

@@ -101,11 +101,8 @@ class MembersApi:
 
     def machines(self) -> Response:
         """Handle ``/v2/machines``: all client URLs, for old clients."""
-        urls = sorted(
-            url
-            for member in self._member.cluster.members()
-            for url in member.client_urls
-        )
+        members = self._member.cluster.members()
+        urls = sorted(url for member in members for url in member.client_urls)
         return common_responses.sniffed_text(encode(", ".join(urls)))
 
     # -- changes -----------------------------------------------------------------------
@@ -169,19 +166,14 @@ class MembersApi:
         return common_responses.message(status, text, self._member.cluster_header)
 
     def _json(self, status: int, document: str) -> Response:
-        return Response(
-            status,
-            common_responses.JSON + self._member.cluster_header,
-            encode(document),
-        )
+        headers = common_responses.JSON + self._member.cluster_header
+        return Response(status, headers, encode(document))
 
 
 def _describe_failure(error: BaseException) -> str:
     may_be_done = isinstance(error, Unavailable) and error.may_take_effect
-    return (
-        f"{error}; "
-        f"{'it may still take effect' if may_be_done else 'nothing was changed'}"
-    )
+    effect = "it may still take effect" if may_be_done else "nothing was changed"
+    return f"{error}; {effect}"
 
 
 def _member_json(member: MemberRecord) -> str:

@@ -53,11 +53,8 @@ class StatsApi:
         """Handle ``/v2/stats/self``: this member's role and traffic."""
         member = self._member
         status, traffic = member.node.status(), member.node.traffic
-        uptime_ns = 0
-        if status.leader:
-            uptime_ns = round(
-                (member.clock.seconds() - status.leader_since) * _SECOND_NS
-            )
+        seconds = member.clock.seconds() - status.leader_since if status.leader else 0
+        uptime_ns = round(seconds * _SECOND_NS)
         state = "StateLeader" if status.is_leader else "StateFollower"
         leader = f"{status.leader:x}" if status.leader else ""
         return _json(

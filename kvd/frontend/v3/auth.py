@@ -62,20 +62,17 @@ class Auth:
         """
         Check a password and issue a token, retrying if the user changed meanwhile.
         """
-        for attempt in range(1, _TOKEN_ATTEMPTS_MAX + 1):
+        attempts = 0
+        while True:
             principal = await self._check_password(caller, request)
             try:
                 token = await self._tokens.issue(principal)
+                return self._context.respond(pb.AuthenticateResponse(token=token))
             except RequestRejected as rejected:
-                if (
-                    rejected.rejection != rpc_errors.AUTH_OLD_REVISION
-                    or attempt == _TOKEN_ATTEMPTS_MAX
-                ):
+                attempts += 1
+                is_outdated = rejected.rejection == rpc_errors.AUTH_OLD_REVISION
+                if not is_outdated or attempts == _TOKEN_ATTEMPTS_MAX:
                     raise
-            else:
-                break
-        response = pb.AuthenticateResponse(token=token)
-        return self._context.respond(response)
 
     async def _check_password(
         self, caller: Caller, request: pb.AuthenticateRequest
@@ -137,11 +134,7 @@ class Auth:
             _log.info("{user} disabled v3 authentication", user=user)
         if accounts.enabled and not was_enabled:
             _log.info("{user} enabled v3 authentication", user=user)
-            roots = (
-                name
-                for name, account in accounts.users.items()
-                if ROOT in account.roles
-            )
+            roots = (name for name, it in accounts.users.items() if ROOT in it.roles)
             root_names = ", ".join(islice(roots, _LOGGED_ROOTS_MAX))
             _log.info("users with full access to the v3 API: {roots}", roots=root_names)
             if self._v2 is not None and not self._v2.enabled:
@@ -198,32 +191,24 @@ class Auth:
         user = (await self._read_accounts(caller, request)).users.get(request.name)
         if user is None:
             raise RequestRejected(rpc_errors.USER_NOT_FOUND)
-        response = pb.AuthUserGetResponse(roles=list(user.roles))
-        return self._context.respond(response)
+        return self._context.respond(pb.AuthUserGetResponse(roles=list(user.roles)))
 
     async def user_list(
         self, caller: Caller, request: pb.AuthUserListRequest
     ) -> Encoded:
         names = sorted((await self._read_accounts(caller, request)).users)
-        response = pb.AuthUserListResponse(users=names)
-        return self._context.respond(response)
+        return self._context.respond(pb.AuthUserListResponse(users=names))
 
     async def role_get(self, caller: Caller, request: pb.AuthRoleGetRequest) -> Encoded:
         grants = (await self._read_accounts(caller, request)).roles.get(request.role)
         if grants is None:
             raise RequestRejected(rpc_errors.ROLE_NOT_FOUND)
-        if request.role == ROOT:
-            permissions = [
-                pb.Permission(permType=pb.Permission.READWRITE, range_end=b"\0")
-            ]
-        else:
-            permissions = permissions_of(grants)
-        response = pb.AuthRoleGetResponse(perm=permissions)
-        return self._context.respond(response)
+        everything = pb.Permission(permType=pb.Permission.READWRITE, range_end=b"\0")
+        permissions = [everything] if request.role == ROOT else permissions_of(grants)
+        return self._context.respond(pb.AuthRoleGetResponse(perm=permissions))
 
     async def role_list(
         self, caller: Caller, request: pb.AuthRoleListRequest
     ) -> Encoded:
         names = sorted((await self._read_accounts(caller, request)).roles)
-        response = pb.AuthRoleListResponse(roles=names)
-        return self._context.respond(response)
+        return self._context.respond(pb.AuthRoleListResponse(roles=names))

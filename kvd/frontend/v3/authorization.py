@@ -193,11 +193,9 @@ class Authorization:
                 text = rest
             return self._tokens.find(text) or rpc_errors.INVALID_AUTH_TOKEN
         name = next(iter(caller.client.names), None)
-        return (
-            rpc_errors.USER_EMPTY
-            if name is None
-            else Principal(name, _NEVER_STALE_REVISION)
-        )
+        if name is None:
+            return rpc_errors.USER_EMPTY
+        return Principal(name, _NEVER_STALE_REVISION)
 
     def with_principal(self, caller: Caller) -> Caller:
         """Return a per-call copy of a caller, with its authenticated user filled in."""

@@ -69,18 +69,10 @@ class AutoCompaction:
         now = self._context.clock.seconds()
         self._revision_samples.append((now, revision))
         due = now >= self._compacted_at + min(self._period_seconds, HOUR)
-        old = 0
-        while (
-            self._revision_samples
-            and self._revision_samples[0][0] <= now - self._period_seconds
-        ):
-            old = self._revision_samples[0][1]
-            if (
-                len(self._revision_samples) == 1
-                or self._revision_samples[1][0] > now - self._period_seconds
-            ):
-                break
-            self._revision_samples.popleft()
+        samples, cutoff = self._revision_samples, now - self._period_seconds
+        while len(samples) > 1 and samples[1][0] <= cutoff:
+            samples.popleft()  # keep only the newest sample that is old enough
+        old = samples[0][1] if samples[0][0] <= cutoff else 0
         if due and old:
             self._compacted_at = now
             self._compact(old)

@@ -6,6 +6,7 @@ from contextlib import closing
 from functools import lru_cache
 from typing import Final
 
+import attrs
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
 
@@ -67,13 +68,11 @@ class Elections:
         :raises RequestRejected: the candidate's key no longer exists.
         """
         put = pb.PutRequest(key=leader.key, value=value, lease=leader.lease)
-        response = await self._client.transact(
-            caller,
-            pb.TxnRequest(
-                compare=[compare_create_revision(leader.key, leader.rev)],
-                success=[pb.RequestOp(request_put=put)],
-            ),
+        is_leader = compare_create_revision(leader.key, leader.rev)
+        txn = pb.TxnRequest(
+            compare=[is_leader], success=[pb.RequestOp(request_put=put)]
         )
+        response = await self._client.transact(caller, txn)
         if not response.succeeded:
             raise RequestRejected(rpc_errors.ELECTION_NOT_LEADER)
         return response.header
@@ -111,17 +110,17 @@ def _intern_record(record: bytes) -> bytes:
     return record
 
 
+@attrs.define(eq=False, slots=False)
 class _ObserveStream:
     """
     Streams an election's current leader, and each change of the leader or its value.
     """
 
-    def __init__(
-        self, client: ServiceClient, caller: Caller, outlet: ResponseOutlet
-    ) -> None:
-        self._client: Final = client
-        self._caller: Final = caller
-        self._outlet: Final = outlet
+    _client: ServiceClient
+    _caller: Caller
+    _outlet: ResponseOutlet
+
+    def __attrs_post_init__(self) -> None:
         self._running: Deferred[None] | None = None
         self._unblocked: Deferred[None] | None = None
 

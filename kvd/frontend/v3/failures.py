@@ -66,16 +66,19 @@ def translate_error(error: BaseException | None) -> Rejection | None:
     return None
 
 
-def translate_failure(failure: Failure, activity: str) -> Rejection:
+def translate_failure(
+    failure: Failure, activity: str, internal: Rejection = rpc_errors.INTERNAL_ERROR
+) -> Rejection:
     """
     Return the v3 RPC error for any failure, and log the failure if it is a bug.
 
     :param activity: completes the log message "internal error while ...".
+    :param internal: the error for a bug.
     """
     rejection = translate_error(failure.value)
     if rejection is None:
         _log.failure("internal error while {doing}", failure, doing=activity)
-    return rejection or rpc_errors.INTERNAL_ERROR
+    return rejection or internal
 
 
 def raise_as_rpc_error(failure: Failure) -> Failure:

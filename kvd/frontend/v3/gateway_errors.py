@@ -5,18 +5,15 @@ from __future__ import annotations
 from typing import Final
 
 from twisted.internet.defer import TimeoutError as DeferredTimeoutError
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from kvd.frontend.v3.failures import translate_error
+from kvd.frontend.v3.failures import translate_failure
 from kvd.frontend.v3.long_responses import SHED_ERROR
 from kvd.net.http.common_responses import JSON, RETRY_AFTER
 from kvd.net.http.exchange import Response
 from kvd.net.http.json_text import encode, quoted
 from kvd.net.http.response_framing import REASONS
 from kvd.store.mvcc.rpc_errors import Rejection, Status
-
-_log: Final = Logger(__name__)
 
 DEADLINE_EXCEEDED: Final = Rejection(
     Status.DEADLINE_EXCEEDED, "context deadline exceeded"
@@ -76,13 +73,6 @@ def translate_gateway_failure(failure: Failure, path: str) -> Rejection:
     """
     Return the RPC error for a failed gateway call, and log the failure if it is a bug.
     """
-    error = failure.value
-    if isinstance(error, DeferredTimeoutError):
+    if isinstance(failure.value, DeferredTimeoutError):
         return DEADLINE_EXCEEDED
-    rejection = translate_error(error)
-    if rejection is None:
-        _log.failure(
-            "internal error while handling a request for {path}", failure, path=path
-        )
-        return _INTERNAL
-    return rejection
+    return translate_failure(failure, f"handling a request for {path}", _INTERNAL)

@@ -394,15 +394,9 @@ _READERS: Final[dict[int, Callable[[object], object] | None]] = {
 def _field_table(descriptor: Any) -> dict[str, _Field]:  # noqa: ANN401
     """Return a message's fields, keyed by both their protobuf and JSON names."""
     fields = {}
-    for field_descriptor in descriptor.fields:
-        is_enum = field_descriptor.type == FieldDescriptor.TYPE_ENUM
-        field = _Field(
-            field_descriptor.name,
-            field_descriptor.json_name,
-            field_descriptor.default_value == [],
-            _enum_reader(field_descriptor.enum_type)
-            if is_enum
-            else _READERS[field_descriptor.type],
-        )
-        fields[field_descriptor.name] = fields[field_descriptor.json_name] = field
+    for field in descriptor.fields:
+        is_enum = field.type == FieldDescriptor.TYPE_ENUM
+        read = _enum_reader(field.enum_type) if is_enum else _READERS[field.type]
+        entry = _Field(field.name, field.json_name, field.default_value == [], read)
+        fields[field.name] = fields[field.json_name] = entry
     return fields

@@ -551,16 +551,14 @@ class Keys:
         Compact history before a revision. With ``physical``, respond once it is freed.
         """
         done = (
-            self._physical_compaction_response
-            if request.physical
-            else self._compaction_response
+            self._respond_when_freed if request.physical else self._compaction_response
         )
         return self._propose(_COMPACTION, caller, request, done)
 
     def _compaction_response(self, result: ApplyResult) -> Encoded:
         return self._headers.field(result.revision)
 
-    def _physical_compaction_response(self, result: ApplyResult) -> _ResponseResult:
+    def _respond_when_freed(self, result: ApplyResult) -> _ResponseResult:
         return self._scheduler.run_later(self._free_compacted(result))
 
     def _free_compacted(self, result: ApplyResult) -> Generator[None, None, Encoded]:

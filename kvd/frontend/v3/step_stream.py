@@ -61,11 +61,7 @@ class StepStream:
 
     def resume(self) -> None:
         """Schedule the next step, now that the client is reading again."""
-        if (
-            self._steps is not None
-            and not self._is_scheduled
-            and not self._outlet.blocked
-        ):
+        if not (self._steps is None or self._is_scheduled or self._outlet.blocked):
             self._is_scheduled = True
             self._scheduler.later(self._run_step)
 

@@ -210,16 +210,14 @@ class Watches:
         self._last_sent[watcher] = self.clock.seconds()
         if self._notify_timer is None:
             pause = self._progress_seconds / 10
-            self._notify_timer = self.clock.callLater(
-                pause, self._send_progress_notifications
-            )
+            self._notify_timer = self.clock.callLater(pause, self._notify_progress)
 
     def record_activity(self, watcher: _OpenWatcher) -> None:
         """Restart a watcher's idle time, because it was just sent a response."""
         if self._last_sent.pop(watcher, None) is not None:
             self._last_sent[watcher] = self.clock.seconds()
 
-    def _send_progress_notifications(self) -> None:
+    def _notify_progress(self) -> None:
         """
         Send progress notifications to a batch of idle watchers, longest idle first.
         """
@@ -237,9 +235,7 @@ class Watches:
             if len(self._last_sent) > WATCHER_BATCH_MAX:
                 pause = 0.0
         if self._last_sent:
-            self._notify_timer = self.clock.callLater(
-                pause, self._send_progress_notifications
-            )
+            self._notify_timer = self.clock.callLater(pause, self._notify_progress)
 
     def stop(self) -> None:
         """Cancel the progress timers when the member shuts down."""
