@@ -128,9 +128,8 @@ class Housekeeping:
 
     def _propose_expirations(self) -> None:
         if self._is_leader():
-            for machine, body in self._context.applier.due(
-                self._context.wall_time_ns()
-            ):
+            now_ns = self._context.wall_time_ns()
+            for machine, body in self._context.applier.due(now_ns):
                 self._submit(machine, body)
 
     def _publish_member_record(self) -> None:

@@ -104,12 +104,12 @@ def back_up(
             checksum = yield from target.verify(pause)
     finally:
         contents.close()
-    file = contents.snapshot
+    file = contents.snapshot or NO_SNAPSHOT
     return BackupSummary(
         member=contents.identity,
         identity=identity,
-        snapshot_index=file.meta.index if file is not None else 0,
-        snapshot_bytes=file.size if file is not None else 0,
+        snapshot_index=file.meta.index,
+        snapshot_bytes=file.size,
         entries=len(contents.entries),
         entries_bytes=sum(len(entry.data) for entry in contents.entries),
         last_index=contents.last_index,

@@ -138,11 +138,9 @@ class DataDir:
         try:
             reject_etcd_files(self._disk, self.data_dir, self.wal_dir)
             return self._read_identity()
+        except FileNotFoundError as error:
+            raise StorageError("no member data found", path=self.data_dir) from error
         except OSError as error:
-            if isinstance(error, FileNotFoundError):
-                raise StorageError(
-                    "no member data found", path=self.data_dir
-                ) from error
             raise storage_error_from(error, self.identity_path) from error
 
     def write_identity(
@@ -191,11 +189,8 @@ class DataDir:
         """
         Atomically store the directory ID and, if they are known, the initial members.
         """
-        replace_file(
-            self._disk,
-            self.directory_id_path,
-            encode_directory_identity(directory_identity),
-        )
+        data = encode_directory_identity(directory_identity)
+        replace_file(self._disk, self.directory_id_path, data)
 
     def write_registration(self, location: str) -> None:
         """Record the discovery location at which a new member is about to register."""

@@ -222,10 +222,8 @@ class InboundConnection(MessageConnection):
             f"{OLDEST_VERSION} to {PROTOCOL_VERSION} supported"
         )
         if box[amp.COMMAND] == Hello.commandName:
-            rejection = self._reject_hello(
-                HelloRejection(RejectionCode.VERSION, reason)
-            )
-            return succeed(Hello.makeResponse(rejection, self))
+            rejection = HelloRejection(RejectionCode.VERSION, reason)
+            return succeed(Hello.makeResponse(self._reject_hello(rejection), self))
         self.after_dispatch(partial(self.finish, reason))
         empty = {"version": PROTOCOL_VERSION, "size": 0, "piece": b""}
         return succeed(Members.makeResponse(empty, self))
@@ -290,9 +288,7 @@ class InboundConnection(MessageConnection):
             ids = encode_initial_members(state.initial_members.directory_ids)
             # Older releases take any response with ``initial_members`` to mean that
             # bootstrap is done.
-            bootstrap_fields = (
-                {"founders": ids} if state.has_started else {"known": ids}
-            )
+            bootstrap_fields["founders" if state.has_started else "known"] = ids
             bootstrap_fields["level"] = state.initial_members.feature_level
         return {
             "version": version,
@@ -369,20 +365,18 @@ class InboundConnection(MessageConnection):
     def _snapshot_chunk_received(self, content: bytes) -> Deferred[AmpValues]:
         response: Deferred[AmpValues] = Deferred()
         # The stream may decline the chunk and close the connection in one step.
-        self.after_dispatch(
-            partial(self._require_snapshot_stream().add_chunk, content, response)
-        )
+        self.after_dispatch(partial(self._snapshot().add_chunk, content, response))
         return response
 
     @SnapshotEnd.responder
     def _snapshot_ended(self, checksum: bytes) -> Deferred[AmpValues]:
         response: Deferred[AmpValues] = Deferred()
         self.after_dispatch(
-            partial(self._require_snapshot_stream().finish_transfer, checksum, response)
+            partial(self._snapshot().finish_transfer, checksum, response)
         )
         return response
 
-    def _require_snapshot_stream(self) -> SnapshotStream:
+    def _snapshot(self) -> SnapshotStream:
         if self._incoming_snapshot is None:
             raise PeerError(
                 "the peer sent snapshot data before starting a snapshot transfer"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Mapping
 
 import attrs
@@ -111,7 +112,7 @@ class PeerListener:
         self._processes: dict[int, tuple[list[int], int]] = {}
         self._rejections_logged: dict[str, float] = {}
         # Totals for connections that have closed.
-        self._received_bytes: dict[int, int] = {}
+        self._received_bytes: Counter[int] = Counter()
         self.factory = PeerFactory(self._accept)
 
     def start(self) -> None:
@@ -128,7 +129,7 @@ class PeerListener:
 
     def received_bytes(self, member_id: int) -> int:
         """Return the total number of bytes received on a peer's inbound connections."""
-        return self._received_bytes.get(member_id, 0) + sum(
+        return self._received_bytes[member_id] + sum(
             connection.bytes_received
             for connection in self._connections
             if connection.member_id == member_id
@@ -170,10 +171,8 @@ class PeerListener:
                 f"cluster ID mismatch: member {hello.member_id:x} of cluster "
                 f"{hello.cluster_id:x} tried to connect to cluster {ours.cluster_id:x}",
             )
-        if hello.expected != ours.member_id or hello.member_id in {
-            ours.member_id,
-            NOBODY,
-        }:
+        is_impostor = hello.member_id in {ours.member_id, NOBODY}
+        if hello.expected != ours.member_id or is_impostor:
             return HelloRejection(
                 RejectionCode.OTHER_MEMBER,
                 f"member ID mismatch: member {hello.member_id:x} expected member "
@@ -372,10 +371,7 @@ class PeerListener:
         """Clean up after an inbound connection has closed, and log the reason."""
         self._connections.discard(connection)
         if connection.member_id in self._peers:
-            earlier_bytes = self._received_bytes.get(connection.member_id, 0)
-            self._received_bytes[connection.member_id] = (
-                earlier_bytes + connection.bytes_received
-            )
+            self._received_bytes[connection.member_id] += connection.bytes_received
         was_awaiting_hello = connection in self._awaiting_hello
         self._awaiting_hello.pop(connection, None)
         self._snapshot_receiver.abort_transfer(connection, why)
@@ -410,10 +406,8 @@ class PeerListener:
         is_new = why not in self._rejections_logged and (
             connection.rejection_code is RejectionCode.UNKNOWN_MEMBER
         )
-        if (
-            now - self._rejections_logged.get(why, -REJECTION_LOG_SECONDS)
-            < REJECTION_LOG_SECONDS
-        ):
+        logged_at = self._rejections_logged.get(why, -REJECTION_LOG_SECONDS)
+        if now - logged_at < REJECTION_LOG_SECONDS:
             return
         if len(self._rejections_logged) >= REJECTIONS_REMEMBERED_MAX:
             del self._rejections_logged[next(iter(self._rejections_logged))]

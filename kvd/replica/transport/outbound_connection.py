@@ -131,11 +131,8 @@ class OutboundConnection(MessageConnection):
         is_same_cluster = values["cluster"] == self._identity.cluster_id
         is_expected_member = values["member"] == self._expected
         if values["refusal"]:
-            rejection_code = (
-                _parse_rejection_code(values)
-                if is_same_cluster and is_expected_member
-                else None
-            )
+            is_trusted = is_same_cluster and is_expected_member
+            rejection_code = _parse_rejection_code(values) if is_trusted else None
             return HelloRejected(printable(values["reason"]), rejection_code)
         if not is_same_cluster:
             return HelloRejected(
@@ -149,10 +146,7 @@ class OutboundConnection(MessageConnection):
             return HelloRejected(
                 f"the peer chose unsupported protocol version {values['version']}"
             )
-        if (
-            self._expected_directory_id
-            and values["folder"] != self._expected_directory_id
-        ):
+        if self._expected_directory_id not in {0, values["folder"]}:
             return HelloRejected(DIRECTORY_CHANGED_REASON)
         try:
             ids = decode_initial_members(values["founders"] or values["known"] or b"")

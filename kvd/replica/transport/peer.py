@@ -202,20 +202,15 @@ class Peer:
             return
         self._failures += 1
         self._log_failure(failure.getErrorMessage())
-        rejected = failure.value if isinstance(failure.value, HelloRejected) else None
-        if rejected is not None and rejected.rejection_code is RejectionCode.REMOVED:
+        error = failure.value
+        code = error.rejection_code if isinstance(error, HelloRejected) else None
+        if code is RejectionCode.REMOVED:
             self._removed(self.member_id, failure.getErrorMessage())
-        elif (
-            rejected is not None
-            and rejected.rejection_code is RejectionCode.BOOTSTRAPPED
-        ):
+        elif code is RejectionCode.BOOTSTRAPPED:
             self._bootstrapped(failure.getErrorMessage())
-        if self.urls and self._failures % len(self.urls):
-            self._retry_call = self._clock.callLater(0, self._dial)
-        else:
-            self._retry_call = self._clock.callLater(
-                self._backoff_seconds(), self._dial
-            )
+        has_next_url = self.urls and self._failures % len(self.urls)
+        seconds = 0 if has_next_url else self._backoff_seconds()
+        self._retry_call = self._clock.callLater(seconds, self._dial)
 
     def _backoff_seconds(self) -> float:
         """

@@ -97,10 +97,9 @@ class SnapshotSender:
         self, reader: SnapshotReader, connection: OutboundConnection
     ) -> None:
         message = self._message._replace(meta=reader.meta)
+        offer = {"message": encode_message(message), "size": reader.size}
         started = await self._await_response(
-            connection.callRemote(
-                SnapshotStart, message=encode_message(message), size=reader.size
-            )
+            connection.callRemote(SnapshotStart, **offer)
         )
         window = min(started["window"] or DEFAULT_WINDOW_CHUNKS, CHUNKS_IN_FLIGHT_MAX)
         digest = hashlib.sha256()

@@ -56,16 +56,9 @@ class BoltFile:
             (name, bolt.BUCKET.pack(self._root_pages[name], 0), bolt.IS_BUCKET)
             for name, _ in self._buckets
         ]
-        yield b"".join(
-            (
-                *(
-                    _encode_meta_page(number, self.size // PAGE_BYTES)
-                    for number in (0, 1)
-                ),
-                _encode_page(_FREE_LIST_PAGE, bolt.FREE_LIST, 0, b""),
-                _encode_leaf(_ROOT_BUCKET_PAGE, names),
-            )
-        )
+        metas = [_encode_meta_page(page, self.size // PAGE_BYTES) for page in (0, 1)]
+        free_list = _encode_page(_FREE_LIST_PAGE, bolt.FREE_LIST, 0, b"")
+        yield b"".join((*metas, free_list, _encode_leaf(_ROOT_BUCKET_PAGE, names)))
         end = _FIRST_PAGE
         for _, items in self._buckets:
             bucket = _Bucket(end)

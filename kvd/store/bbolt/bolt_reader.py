@@ -46,13 +46,10 @@ class BoltReader:
         meta, checksum = self._data[begin:end], self._data[end : end + _CHECKSUM_BYTES]
         if not checksum or bolt.checksum_of(meta) != checksum:
             return None
-        magic, version, size, _, root, _, _, _, transaction = bolt.META_PAGE.unpack(
-            meta
+        magic, version, size, _, root, *_, transaction = bolt.META_PAGE.unpack(meta)
+        is_valid = (
+            magic == bolt.MAGIC and version == bolt.VERSION and size in _PAGE_SIZES
         )
-        is_valid = (magic, version) == (
-            bolt.MAGIC,
-            bolt.VERSION,
-        ) and size in _PAGE_SIZES
         return (transaction, size, root) if is_valid and at in {0, size} else None
 
     def items(self, bucket: bytes) -> Iterator[tuple[bytes, bytes]]:
@@ -61,14 +58,14 @@ class BoltReader:
         if value is None:
             return
         if len(value) < bolt.BUCKET.size:
-            raise StorageError("corrupt etcd database: a bucket header is truncated")
+            raise _corrupt("a bucket header is truncated")
         page, _ = bolt.BUCKET.unpack_from(value)
         # A small bucket has page number 0, and its only page follows inside the value.
         found = self._walk_pages(page) if page else _leaf_items(value, bolt.BUCKET.size)
         before = b""
         for name, item, is_bucket in self._check_no_overlap(found):
             if name < before:
-                raise StorageError("corrupt etcd database: keys are out of order")
+                raise _corrupt("keys are out of order")
             before = name
             if not is_bucket:
                 yield name, item
@@ -81,7 +78,7 @@ class BoltReader:
         for name, value, is_bucket in items:
             left -= len(name) + len(value)
             if left < 0:
-                raise StorageError("corrupt etcd database: items overlap")
+                raise _corrupt("items overlap")
             yield name, value, is_bucket
 
     def _walk_pages(self, page: int) -> Iterator[_Item]:
@@ -91,26 +88,22 @@ class BoltReader:
         pages = [page]  # A stack of the pages still to read.
         while pages:
             if len(pages) > unread:
-                raise StorageError(
-                    "corrupt etcd database: a page is referenced more than once"
-                )
+                raise _corrupt("a page is referenced more than once")
             unread -= 1
             page = pages.pop()
             begin = page * self._page_bytes
             if begin + bolt.PAGE_HEADER.size > len(data):
-                raise StorageError("corrupt etcd database: the file is truncated")
+                raise _corrupt("the file is truncated")
             number, flags, count, _ = bolt.PAGE_HEADER.unpack_from(data, begin)
             if number != page:
-                raise StorageError(
-                    "corrupt etcd database: a page has the wrong page ID"
-                )
+                raise _corrupt("a page has the wrong page ID")
             if flags != bolt.BRANCH:
                 yield from _leaf_items(data, begin)
                 continue
             begin += bolt.PAGE_HEADER.size
             end = begin + count * bolt.BRANCH_ELEMENT.size
             if end > len(data):
-                raise StorageError("corrupt etcd database: a branch page is truncated")
+                raise _corrupt("a branch page is truncated")
             below = bolt.BRANCH_ELEMENT.iter_unpack(data[begin:end])
             pages += reversed([below_page for *_, below_page in below])
 
@@ -119,18 +112,19 @@ def _leaf_items(data: bytes | mmap, begin: int) -> Iterator[_Item]:
     """Yield (key, value, is_bucket) for each element of a leaf page."""
     end = begin + bolt.PAGE_HEADER.size
     if end > len(data):
-        raise StorageError("corrupt etcd database: the file is truncated")
+        raise _corrupt("the file is truncated")
     _, flags, count, _ = bolt.PAGE_HEADER.unpack_from(data, begin)
     if flags != bolt.LEAF or end + count * bolt.LEAF_ELEMENT.size > len(data):
-        raise StorageError("corrupt etcd database: a leaf page is invalid")
+        raise _corrupt("a leaf page is invalid")
     for at in range(end, end + count * bolt.LEAF_ELEMENT.size, bolt.LEAF_ELEMENT.size):
         kind, to_name, name_bytes, value_bytes = bolt.LEAF_ELEMENT.unpack_from(data, at)
         name = at + to_name
         value = name + name_bytes
-        if value + value_bytes > len(data):
-            raise StorageError("corrupt etcd database: the file is truncated")
-        yield (
-            data[name:value],
-            data[value : value + value_bytes],
-            kind == bolt.IS_BUCKET,
-        )
+        value_end = value + value_bytes
+        if value_end > len(data):
+            raise _corrupt("the file is truncated")
+        yield data[name:value], data[value:value_end], kind == bolt.IS_BUCKET
+
+
+def _corrupt(problem: str) -> StorageError:
+    return StorageError(f"corrupt etcd database: {problem}")

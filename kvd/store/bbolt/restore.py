@@ -79,10 +79,8 @@ def _scan_revisions(
         lease ID were granted again, members would disagree about which keys it deletes.
     """
     meta = dict(database.items(b"meta"))
-    compacted = max(
-        [REVISION_KEY.unpack(meta[name])[0] for name in COMPACTIONS if name in meta]
-        or [0]
-    )
+    compactions = [meta[name] for name in COMPACTIONS if name in meta]
+    compacted = max((REVISION_KEY.unpack(key)[0] for key in compactions), default=0)
     revision = 1
     detached: dict[bytes, int] = {}
     keys: set[bytes] = set()  # Keys changed in the current revision.

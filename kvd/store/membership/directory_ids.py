@@ -101,7 +101,5 @@ class DirectoryIds:
             return True
         record = self._cluster.member(member_id)
         has_run = record is not None and bool(record.client_urls)
-        return (
-            self.initial_members.directory_ids.get(member_id) == folder_id
-            and not has_run
-        )
+        initial_id = self.initial_members.directory_ids.get(member_id)
+        return initial_id == folder_id and not has_run

@@ -227,11 +227,8 @@ class ClusterMachine(InternalWriterMachine):
             )
         self._members[id_] = record
         attributes = {"name": record.name, "clientURLs": list(record.client_urls)}
-        self._writes.append(
-            InternalWrite(
-                "set", f"{_member_key(id_)}/attributes", json.dumps(attributes)
-            )
-        )
+        key = f"{_member_key(id_)}/attributes"
+        self._writes.append(InternalWrite("set", key, json.dumps(attributes)))
         return record
 
     def _raise_version(self, version: str) -> str | RequestError:
@@ -264,14 +261,12 @@ class ClusterMachine(InternalWriterMachine):
     # -- Snapshots ---------------------------------------------------------------------
 
     def snapshot(self) -> Section:
-        data = codec.dump(
-            {
-                "members": [codec.record_as_json(record) for record in self.members()],
-                "removed": [f"{id_:x}" for id_ in sorted(self.removed)],
-                "version": self.version,
-            }
-            | codec.level_as_json(self.feature_level)
-        )
+        document: dict[str, object] = {
+            "members": [codec.record_as_json(record) for record in self.members()],
+            "removed": [f"{id_:x}" for id_ in sorted(self.removed)],
+            "version": self.version,
+        }
+        data = codec.dump(document | codec.level_as_json(self.feature_level))
         chunks = (
             data[at : at + _CHUNK_BYTES] for at in range(0, len(data), _CHUNK_BYTES)
         )

@@ -178,11 +178,9 @@ class Accounts:
             return rpc_errors.USER_EMPTY
         user = self.users.get(principal.user)
         if user is None:
-            return (
-                rpc_errors.USER_NOT_FOUND
-                if requires_root(request)
-                else rpc_errors.PERMISSION_DENIED
-            )
+            if requires_root(request):
+                return rpc_errors.USER_NOT_FOUND
+            return rpc_errors.PERMISSION_DENIED
         if not self.is_current(principal):
             return rpc_errors.AUTH_OLD_REVISION
         lease_keys = LeaseKeyChecker(leases, user.name, user.created)
@@ -238,9 +236,8 @@ class Accounts:
         if permissions is None:
             if len(self._permission_cache) >= _CACHED_PERMISSIONS_MAX:
                 self._permission_cache = {}
-            permissions = self._permission_cache[user.name] = self._compute_permissions(
-                user
-            )
+            permissions = self._compute_permissions(user)
+            self._permission_cache[user.name] = permissions
         return permissions
 
     def _compute_permissions(self, user: User) -> UserPermissions:
@@ -253,12 +250,8 @@ class Accounts:
             user.name,
             user.roles,
             is_root=ROOT in user.roles,
-            read=KeyRanges(
-                [key_range for key_range, kind in granted if kind != _WRITE]
-            ),
-            write=KeyRanges(
-                [key_range for key_range, kind in granted if kind != _READ]
-            ),
+            read=KeyRanges([keys for keys, kind in granted if kind != _WRITE]),
+            write=KeyRanges([keys for keys, kind in granted if kind != _READ]),
         )
 
     # -- Changes to users and roles ----------------------------------------------------
@@ -488,24 +481,14 @@ class Accounts:
     def restore_header(self, data: bytes) -> None:
         """Restore the enabled flag and the auth revisions from a snapshot."""
         header = pb.StoredAccounts.FromString(data)
-        self.enabled, self.revision, self.since = (
-            header.enabled,
-            header.revision,
-            header.since,
-        )
+        self.enabled = header.enabled
+        self.revision, self.since = header.revision, header.since
 
     def restore_user(self, data: bytes) -> None:
         """Restore one user from a snapshot."""
         user = pb.StoredUser.FromString(data)
-        self.put_user(
-            User(
-                user.name,
-                user.password_hash,
-                tuple(user.roles),
-                since=user.since,
-                created=user.created,
-            )
-        )
+        name, hashed, roles = user.name, user.password_hash, tuple(user.roles)
+        self.put_user(User(name, hashed, roles, since=user.since, created=user.created))
 
     def restore_role(self, data: bytes) -> None:
         """Restore a role, or one permission of a restored role, from a snapshot."""

@@ -239,11 +239,9 @@ def _allows_txn(
 def _allows_watch(
     permissions: UserPermissions, request: pb.WatchRequest, leases: LeaseKeyChecker
 ) -> bool:
-    return request.WhichOneof(
-        "request_union"
-    ) != "create_request" or _allows_watch_create(
-        permissions, request.create_request, leases
-    )
+    if request.WhichOneof("request_union") != "create_request":
+        return True
+    return _allows_watch_create(permissions, request.create_request, leases)
 
 
 def _allows_watch_create(
@@ -283,14 +281,8 @@ _RULES: Final[dict[type, _Rule]] = {
     pb.LeaseTimeToLiveRequest: _allows_time_to_live,
     # The lease service checks the keys of all leases itself, in steps.
     pb.LeaseLeasesRequest: lambda _permissions, _request, _leases: True,
-    pb.IssueTokenRequest: lambda permissions, request, _: (
-        request.user == permissions.user
-    ),
-    pb.AuthUserGetRequest: lambda permissions, request, _: (
-        request.name == permissions.user
-    ),
-    pb.AuthRoleGetRequest: lambda permissions, request, _: (
-        request.role in permissions.roles
-    ),
+    pb.IssueTokenRequest: lambda caller, request, _: request.user == caller.user,
+    pb.AuthUserGetRequest: lambda caller, request, _: request.name == caller.user,
+    pb.AuthRoleGetRequest: lambda caller, request, _: request.role in caller.roles,
 }
 """The permission rule for each request type. Types without a rule require root."""

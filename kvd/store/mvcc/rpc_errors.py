@@ -55,112 +55,85 @@ class RequestRejected(KvdError):
 
 
 # Shorthands for the most common status codes.
-_invalid: Final = partial(Rejection, Status.INVALID_ARGUMENT)
-_precondition: Final = partial(Rejection, Status.FAILED_PRECONDITION)
-_unavailable: Final = partial(Rejection, Status.UNAVAILABLE)
+def _server_error(status: Status, text: str) -> Rejection:
+    return Rejection(status, f"etcdserver: {text}")
+
+
+_invalid: Final = partial(_server_error, Status.INVALID_ARGUMENT)
+_precondition: Final = partial(_server_error, Status.FAILED_PRECONDITION)
+_unavailable: Final = partial(_server_error, Status.UNAVAILABLE)
+_out_of_range: Final = partial(_server_error, Status.OUT_OF_RANGE)
+_exhausted: Final = partial(_server_error, Status.RESOURCE_EXHAUSTED)
 _unknown: Final = partial(Rejection, Status.UNKNOWN)
 
-EMPTY_KEY: Final = _invalid("etcdserver: key is not provided")
-KEY_NOT_FOUND: Final = _invalid("etcdserver: key not found")
-VALUE_PROVIDED: Final = _invalid("etcdserver: value is provided")
-LEASE_PROVIDED: Final = _invalid("etcdserver: lease is provided")
-TOO_MANY_OPS: Final = _invalid("etcdserver: too many operations in txn request")
-DUPLICATE_KEY: Final = _invalid("etcdserver: duplicate key given in txn request")
-COMPACTED: Final = Rejection(
-    Status.OUT_OF_RANGE, "etcdserver: mvcc: required revision has been compacted"
-)
-FUTURE_REV: Final = Rejection(
-    Status.OUT_OF_RANGE, "etcdserver: mvcc: required revision is a future revision"
-)
-NO_SPACE: Final = Rejection(
-    Status.RESOURCE_EXHAUSTED, "etcdserver: mvcc: database space exceeded"
-)
-DISK_FULL: Final = _unavailable("etcdserver: the disk is full")
-LEASE_NOT_FOUND: Final = Rejection(
-    Status.NOT_FOUND, "etcdserver: requested lease not found"
-)
-LEASE_EXIST: Final = _precondition("etcdserver: lease already exists")
-LEASE_TTL_TOO_LARGE: Final = Rejection(
-    Status.OUT_OF_RANGE, "etcdserver: too large lease TTL"
-)
-MEMBER_EXIST: Final = _precondition("etcdserver: member ID already exist")
-PEER_URL_EXIST: Final = _precondition("etcdserver: Peer URLs already exists")
+EMPTY_KEY: Final = _invalid("key is not provided")
+KEY_NOT_FOUND: Final = _invalid("key not found")
+VALUE_PROVIDED: Final = _invalid("value is provided")
+LEASE_PROVIDED: Final = _invalid("lease is provided")
+TOO_MANY_OPS: Final = _invalid("too many operations in txn request")
+DUPLICATE_KEY: Final = _invalid("duplicate key given in txn request")
+COMPACTED: Final = _out_of_range("mvcc: required revision has been compacted")
+FUTURE_REV: Final = _out_of_range("mvcc: required revision is a future revision")
+NO_SPACE: Final = _exhausted("mvcc: database space exceeded")
+DISK_FULL: Final = _unavailable("the disk is full")
+LEASE_NOT_FOUND: Final = _server_error(Status.NOT_FOUND, "requested lease not found")
+LEASE_EXIST: Final = _precondition("lease already exists")
+LEASE_TTL_TOO_LARGE: Final = _out_of_range("too large lease TTL")
+MEMBER_EXIST: Final = _precondition("member ID already exist")
+PEER_URL_EXIST: Final = _precondition("Peer URLs already exists")
 MEMBER_NOT_ENOUGH_STARTED: Final = _precondition(
-    "etcdserver: re-configuration failed due to not enough started members"
+    "re-configuration failed due to not enough started members"
 )
-MEMBER_BAD_URLS: Final = _invalid("etcdserver: given member URLs are invalid")
-MEMBER_NOT_FOUND: Final = Rejection(Status.NOT_FOUND, "etcdserver: member not found")
-MEMBER_NOT_LEARNER: Final = _precondition(
-    "etcdserver: can only promote a learner member"
-)
+MEMBER_BAD_URLS: Final = _invalid("given member URLs are invalid")
+MEMBER_NOT_FOUND: Final = _server_error(Status.NOT_FOUND, "member not found")
+MEMBER_NOT_LEARNER: Final = _precondition("can only promote a learner member")
 LEARNER_NOT_READY: Final = _precondition(
-    "etcdserver: can only promote a learner member which is in sync with leader"
+    "can only promote a learner member which is in sync with leader"
 )
-TOO_MANY_LEARNERS: Final = _precondition(
-    "etcdserver: too many learner members in cluster"
-)
-REQUEST_TOO_LARGE: Final = _invalid("etcdserver: request is too large")
-TOO_MANY_REQUESTS: Final = Rejection(
-    Status.RESOURCE_EXHAUSTED, "etcdserver: too many requests"
-)
-ROOT_USER_NOT_EXIST: Final = _precondition("etcdserver: root user does not exist")
-ROOT_ROLE_NOT_EXIST: Final = _precondition(
-    "etcdserver: root user does not have root role"
-)
-USER_ALREADY_EXIST: Final = _precondition("etcdserver: user name already exists")
-USER_EMPTY: Final = _invalid("etcdserver: user name is empty")
-USER_NOT_FOUND: Final = _precondition("etcdserver: user name not found")
-ROLE_ALREADY_EXIST: Final = _precondition("etcdserver: role name already exists")
-ROLE_NOT_FOUND: Final = _precondition("etcdserver: role name not found")
-ROLE_EMPTY: Final = _invalid("etcdserver: role name is empty")
-AUTH_FAILED: Final = _invalid(
-    "etcdserver: authentication failed, invalid user ID or password"
-)
-PERMISSION_DENIED: Final = Rejection(
-    Status.PERMISSION_DENIED, "etcdserver: permission denied"
-)
-ROLE_NOT_GRANTED: Final = _precondition("etcdserver: role is not granted to the user")
-PERMISSION_NOT_GRANTED: Final = _precondition(
-    "etcdserver: permission is not granted to the role"
-)
-AUTH_NOT_ENABLED: Final = _precondition("etcdserver: authentication is not enabled")
-INVALID_AUTH_TOKEN: Final = Rejection(
-    Status.UNAUTHENTICATED, "etcdserver: invalid auth token"
-)
-INVALID_AUTH_MGMT: Final = _invalid("etcdserver: invalid auth management")
-AUTH_OLD_REVISION: Final = _invalid("etcdserver: revision of auth store is old")
-ACCOUNTS_FULL: Final = Rejection(
-    Status.RESOURCE_EXHAUSTED,
-    "etcdserver: users and roles have reached their limit of 1 MiB",
-)
-NO_LEADER: Final = _unavailable("etcdserver: no leader")
-NOT_LEADER: Final = _precondition("etcdserver: not leader")
-NOT_CAPABLE: Final = _precondition("etcdserver: not capable")
-STOPPED: Final = _unavailable("etcdserver: server stopped")
-TIMEOUT: Final = _unavailable("etcdserver: request timed out")
+TOO_MANY_LEARNERS: Final = _precondition("too many learner members in cluster")
+REQUEST_TOO_LARGE: Final = _invalid("request is too large")
+TOO_MANY_REQUESTS: Final = _exhausted("too many requests")
+ROOT_USER_NOT_EXIST: Final = _precondition("root user does not exist")
+ROOT_ROLE_NOT_EXIST: Final = _precondition("root user does not have root role")
+USER_ALREADY_EXIST: Final = _precondition("user name already exists")
+USER_EMPTY: Final = _invalid("user name is empty")
+USER_NOT_FOUND: Final = _precondition("user name not found")
+ROLE_ALREADY_EXIST: Final = _precondition("role name already exists")
+ROLE_NOT_FOUND: Final = _precondition("role name not found")
+ROLE_EMPTY: Final = _invalid("role name is empty")
+AUTH_FAILED: Final = _invalid("authentication failed, invalid user ID or password")
+PERMISSION_DENIED: Final = _server_error(Status.PERMISSION_DENIED, "permission denied")
+ROLE_NOT_GRANTED: Final = _precondition("role is not granted to the user")
+PERMISSION_NOT_GRANTED: Final = _precondition("permission is not granted to the role")
+AUTH_NOT_ENABLED: Final = _precondition("authentication is not enabled")
+INVALID_AUTH_TOKEN: Final = _server_error(Status.UNAUTHENTICATED, "invalid auth token")
+INVALID_AUTH_MGMT: Final = _invalid("invalid auth management")
+AUTH_OLD_REVISION: Final = _invalid("revision of auth store is old")
+ACCOUNTS_FULL: Final = _exhausted("users and roles have reached their limit of 1 MiB")
+NO_LEADER: Final = _unavailable("no leader")
+NOT_LEADER: Final = _precondition("not leader")
+NOT_CAPABLE: Final = _precondition("not capable")
+STOPPED: Final = _unavailable("server stopped")
+TIMEOUT: Final = _unavailable("request timed out")
 TIMEOUT_DUE_TO_LEADER_FAIL: Final = _unavailable(
-    "etcdserver: request timed out, possibly due to previous leader failure"
+    "request timed out, possibly due to previous leader failure"
 )
 TIMEOUT_DUE_TO_CONNECTION_LOST: Final = _unavailable(
-    "etcdserver: request timed out, possibly due to connection lost"
+    "request timed out, possibly due to connection lost"
 )
-UNHEALTHY: Final = _unavailable("etcdserver: unhealthy cluster")
-CORRUPT: Final = Rejection(Status.DATA_LOSS, "etcdserver: corrupt cluster")
-NOT_SUPPORTED_FOR_LEARNER: Final = _precondition(
-    "etcdserver: rpc not supported for learner"
+UNHEALTHY: Final = _unavailable("unhealthy cluster")
+CORRUPT: Final = _server_error(Status.DATA_LOSS, "corrupt cluster")
+NOT_SUPPORTED_FOR_LEARNER: Final = _precondition("rpc not supported for learner")
+BAD_LEADER_TRANSFEREE: Final = _precondition("bad leader transferee")
+INVALID_SORT_OPTION: Final = _invalid("invalid sort option")
+PERMISSION_NOT_GIVEN: Final = _invalid("permission not given")
+INVALID_DOWNGRADE_TARGET_VERSION: Final = _invalid("invalid downgrade target version")
+NO_INFLIGHT_DOWNGRADE: Final = _precondition("no inflight downgrade job")
+CANCELED: Final = _server_error(Status.CANCELLED, "request canceled")
+DEADLINE_EXCEEDED: Final = _server_error(
+    Status.DEADLINE_EXCEEDED, "context deadline exceeded"
 )
-BAD_LEADER_TRANSFEREE: Final = _precondition("etcdserver: bad leader transferee")
-INVALID_SORT_OPTION: Final = _invalid("etcdserver: invalid sort option")
-PERMISSION_NOT_GIVEN: Final = _invalid("etcdserver: permission not given")
-INVALID_DOWNGRADE_TARGET_VERSION: Final = _invalid(
-    "etcdserver: invalid downgrade target version"
-)
-NO_INFLIGHT_DOWNGRADE: Final = _precondition("etcdserver: no inflight downgrade job")
-CANCELED: Final = Rejection(Status.CANCELLED, "etcdserver: request canceled")
-DEADLINE_EXCEEDED: Final = Rejection(
-    Status.DEADLINE_EXCEEDED, "etcdserver: context deadline exceeded"
-)
-INTERNAL_ERROR: Final = Rejection(Status.INTERNAL, "etcdserver: internal error")
+INTERNAL_ERROR: Final = _server_error(Status.INTERNAL, "internal error")
 """The error for a bug in the member. The details are in the server log."""
 
 ELECTION_NOT_LEADER: Final = _unknown("election: not leader")

@@ -213,9 +213,8 @@ class Auth(InternalWriterMachine):
         if name in self._users:
             self._record_failed_write("create", f"/users/{name}")
             return AuthRejection(409, f"auth: User {name} already exists.")
-        user = User(
-            name, change.password_hash, change.roles, self.index + 1
-        ).with_root()
+        since = self.index + 1
+        user = User(name, change.password_hash, change.roles, since).with_root()
         self._adjust_size(user, None)
         self._users[name] = user
         self._record_write("create", f"/users/{name}")
@@ -341,12 +340,8 @@ class Auth(InternalWriterMachine):
             self.written = captured.written
             self.size = size
             accounts = captured.accounts
-            self._users = {
-                entry.name: entry for entry in accounts if isinstance(entry, User)
-            }
-            self._roles = {
-                entry.name: entry for entry in accounts if isinstance(entry, Role)
-            }
+            self._users = {it.name: it for it in accounts if isinstance(it, User)}
+            self._roles = {it.name: it for it in accounts if isinstance(it, Role)}
             self._writes.clear()
 
         return replace

@@ -129,15 +129,12 @@ def _decode_change(op: str, document: Any) -> Change:  # noqa: ANN401
 
 def encode_auth(captured: AuthSnapshot) -> Iterator[bytes]:
     """Encode the auth state lazily as JSON lines, in chunks of about 32 KiB."""
-    lines = [
-        _dump(
-            {
-                "enabled": captured.enabled,
-                "index": captured.index,
-                "written": captured.written,
-            }
-        )
-    ]
+    header = {
+        "enabled": captured.enabled,
+        "index": captured.index,
+        "written": captured.written,
+    }
+    lines = [_dump(header)]
     size = 0
     for account in captured.accounts:
         line = encode_account(account)
