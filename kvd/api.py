@@ -9,12 +9,7 @@ from kvd.base.deprecation import renamed_in_module
 from kvd.base.process.clock import use_monotonic_clock
 from kvd.base.process.host import Embedded, Standalone
 from kvd.config import Config
-from kvd.errors import (
-    ConfigError,
-    InvariantViolated,
-    KvdError,
-    StorageError,
-)
+from kvd.errors import ConfigError, InvariantViolated, KvdError, StorageError
 from kvd.server.options.load import Loaded, load
 from kvd.server.proxy.service import ProxyService
 from kvd.server.service import KvdService

@@ -174,8 +174,7 @@ def _validate_flags(directories: Mapping[str, str], keep: int) -> list[str]:
         problems += [
             (
                 f"{name}: {link} is a symbolic link; use a directory that does not "
-                "exist "
-                "yet"
+                "exist yet"
             )
             for link in (path, path + UNFINISHED)
             if os.path.islink(link)

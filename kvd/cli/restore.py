@@ -89,8 +89,7 @@ def run(context: Context) -> None:
     if os.path.ismount(data_dir):
         raise CommandError(
             f"kvd: data-dir: {data_dir} is a mount point, which restore cannot "
-            "replace; "
-            "use a subdirectory of it",
+            "replace; use a subdirectory of it",
         )
     if not 0 <= bump <= REVISION_MAX:
         raise CommandError(

@@ -165,9 +165,7 @@ class Renewal:
 
 
 async def remove_with_retries(
-    retries: Retries,
-    ttl: int,
-    request: Callable[[], Awaitable[object]],
+    retries: Retries, ttl: int, request: Callable[[], Awaitable[object]]
 ) -> None:
     """
     Remove a key or lease, retrying until its TTL would have expired anyway.

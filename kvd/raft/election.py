@@ -9,13 +9,7 @@ the same term.
 from __future__ import annotations
 
 from kvd.raft import membership, reads, roles, snapshots, transfer
-from kvd.raft.messages import (
-    NOBODY,
-    RequestVote,
-    Role,
-    TimeoutNow,
-    VoteResponse,
-)
+from kvd.raft.messages import NOBODY, RequestVote, Role, TimeoutNow, VoteResponse
 from kvd.raft.quorum import VoteResult, majority, vote_result
 from kvd.raft.state import State
 

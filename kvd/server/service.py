@@ -132,10 +132,7 @@ class KvdService(PortService):
             after_reading=after_reading,
         )
         self._metrics_ports = ListenerGroup(
-            reactor,
-            "listen-metrics-urls",
-            config.listen_metrics_urls,
-            tls.client,
+            reactor, "listen-metrics-urls", config.listen_metrics_urls, tls.client
         )
         # Serves the metrics ports until the components exist.
         self._startup_probes = MetricsPort(

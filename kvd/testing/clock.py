@@ -85,11 +85,7 @@ class Timeline:
         self._sequence = 0
 
     def after(
-        self,
-        seconds: float,
-        function: _Function,
-        *args: object,
-        **kwargs: object,
+        self, seconds: float, function: _Function, *args: object, **kwargs: object
     ) -> Timer:
         timer = Timer(self, self.now + seconds, function, args, kwargs)
         self.push(timer)
@@ -221,23 +217,14 @@ class SimulatedProcess:
         )
 
     def after(
-        self,
-        seconds: float,
-        function: _Function,
-        *args: object,
-        **kwargs: object,
+        self, seconds: float, function: _Function, *args: object, **kwargs: object
     ) -> Timer:
         """Schedule a call in this process after a delay that ignores clock drift."""
         timer = self.timeline.after(seconds, self.run, function, *args, **kwargs)
         timer.process = self
         return timer
 
-    def run(
-        self,
-        function: _Function,
-        *args: object,
-        **kwargs: object,
-    ) -> None:
+    def run(self, function: _Function, *args: object, **kwargs: object) -> None:
         """
         Run a call now. Delay it if the process is paused, or drop it if it exited.
         """

@@ -17,13 +17,7 @@ from urllib.parse import quote
 import attrs
 
 from kvd.base.deprecation import renamed
-from kvd.testing.servers import (
-    HOST,
-    Server,
-    ServerFailed,
-    ServerLocation,
-    free_ports,
-)
+from kvd.testing.servers import HOST, Server, ServerFailed, ServerLocation, free_ports
 
 _STARTS_MAX = 3  # another process may take a port that was just free
 _IN_USE = "in use"  # part of the EADDRINUSE message

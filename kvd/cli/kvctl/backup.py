@@ -18,13 +18,7 @@ from kvd.cli.kvctl.progress import progress_bar
 from kvd.cli.kvctl.transport import Request
 from kvd.errors import StorageError, UpgradeRequired
 from kvd.replica.apply.sections import SectionReader
-from kvd.replica.archive.replay import (
-    LATEST,
-    State,
-    Target,
-    choose_timeline,
-    replay,
-)
+from kvd.replica.archive.replay import LATEST, State, Target, choose_timeline, replay
 from kvd.replica.archive.stores import (
     ArchiveError,
     ObjectStore,

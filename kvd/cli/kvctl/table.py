@@ -10,13 +10,7 @@ from __future__ import annotations
 from importlib import import_module
 from typing import TYPE_CHECKING, Final
 
-from kvd.cli.kvctl import (
-    accounts,
-    certificates,
-    keys,
-    members,
-    watch_commands,
-)
+from kvd.cli.kvctl import accounts, certificates, keys, members, watch_commands
 from kvd.cli.kvctl.command import Command, CommandHandler, parse_commands
 from kvd.cli.kvctl.flags import GLOBAL_FLAGS, parse_flag_declarations
 

@@ -13,12 +13,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
-from kvd.client.errors import (
-    ClientError,
-    Closed,
-    KeyNotFound,
-    LimitExceeded,
-)
+from kvd.client.errors import ClientError, Closed, KeyNotFound, LimitExceeded
 from kvd.client.ownership import with_cleanup
 from kvd.client.recipes.keys import Tree, TreeWatch, normalize_directory, tree_of
 from kvd.client.values import Event, LastEvent, Node, Response

@@ -24,11 +24,7 @@ from kvd.client.recipes.keys import (
     read_linearizable,
     wait_for_change,
 )
-from kvd.client.recipes.renewed_key import (
-    KeyLost,
-    RenewedDirectory,
-    RenewedKey,
-)
+from kvd.client.recipes.renewed_key import KeyLost, RenewedDirectory, RenewedKey
 from kvd.client.values import Event, Node
 
 T = TypeVar("T")

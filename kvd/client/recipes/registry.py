@@ -14,10 +14,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.python.failure import Failure
 
 from kvd.base.deprecation import renamed
-from kvd.client.errors import (
-    ClientError,
-    Closed,
-)
+from kvd.client.errors import ClientError, Closed
 from kvd.client.ownership import Waiters, run_shielded
 from kvd.client.recipes.directory import DirectoryView, LiveDirectory, call_listener
 from kvd.client.recipes.keys import Tree

@@ -147,11 +147,7 @@ class Tree:
         return _to_response(_to_node(listing.kvs[0]), listing.revision)
 
     async def compare_and_delete(
-        self,
-        key: str,
-        *,
-        prev_value: str | None = None,
-        prev_index: int | None = None,
+        self, key: str, *, prev_value: str | None = None, prev_index: int | None = None
     ) -> Response:
         """
         Delete a key if it matches the condition.

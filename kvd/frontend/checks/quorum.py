@@ -122,9 +122,7 @@ def _check_members(observations: Sequence[Observation]) -> Iterator[Finding]:
             )
         elif not seen.is_reachable:
             yield warning(
-                "members",
-                f"{name} is unreachable: {seen.problem}",
-                NOT_REACHED,
+                "members", f"{name} is unreachable: {seen.problem}", NOT_REACHED
             )
         elif seen.healthy is False:
             yield problem(

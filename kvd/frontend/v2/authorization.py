@@ -137,9 +137,7 @@ class Authorization:
         return allowed
 
     def as_root(
-        self,
-        request: Request,
-        handle: Callable[[Principal], RouteResult],
+        self, request: Request, handle: Callable[[Principal], RouteResult]
     ) -> RouteResult:
         """
         Call ``handle`` if the request's user is root or no authentication is required.

@@ -218,10 +218,7 @@ class Keys:
         except RequestError as error:
             return self._error_response(method, error)
         response = self._responses.event(
-            200,
-            self._raft_headers(event.etcd_index),
-            event,
-            bodiless=method == "HEAD",
+            200, self._raft_headers(event.etcd_index), event, bodiless=method == "HEAD"
         )
         self._durations[method].observe(self._seconds() - started_at)
         return response

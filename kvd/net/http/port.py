@@ -262,9 +262,7 @@ class HttpPort(Factory):
         return True
 
     def upgrade_to_http2(
-        self,
-        connection: PortConnection,
-        client: Client,
+        self, connection: PortConnection, client: Client
     ) -> IProtocol | None:
         """
         Replace an HTTP/1 connection with a new HTTP/2 connection, and return it.

@@ -162,12 +162,7 @@ class FrameSender:
         self._flush_if_idle(more)
 
     def send_chunks(
-        self,
-        stream: Stream,
-        chunks: Iterator[bytes],
-        size: int,
-        *,
-        more: bool = False,
+        self, stream: Stream, chunks: Iterator[bytes], size: int, *, more: bool = False
     ) -> None:
         """
         Queue data that an iterator produces lazily, as the client reads it.

@@ -66,8 +66,7 @@ def generate(
     files = _CertificateDirectory(directory)
     files.write(".gitignore", b"*\n")
     authority = files.load_or_create(
-        "ca",
-        partial(make_ca, "kvd example CA", now=now, days=_AUTHORITY_DAYS),
+        "ca", partial(make_ca, "kvd example CA", now=now, days=_AUTHORITY_DAYS)
     )
     certificate = partial(issue, authority, now=now, days=days)
     for name, usage in (("server", SERVER), ("peer", BOTH)):

@@ -66,11 +66,7 @@ def encode_request(request: Request) -> bytes:
     request_id = request.request_id
     name = request.machine.encode("ascii")
     header = _HEADER.pack(
-        _VERSION,
-        request_id.member_id,
-        request_id.sequence,
-        request.time_ns,
-        len(name),
+        _VERSION, request_id.member_id, request_id.sequence, request.time_ns, len(name)
     )
     return b"".join((header, name, request.body))
 

@@ -116,10 +116,7 @@ class WalReplay:
         self, segment: Segment, first: bool, last: bool
     ) -> Generator[str, None, bool]:
         reader = SegmentReader(
-            self._disk,
-            segment,
-            self._identity,
-            may_shrink=self._writable is None,
+            self._disk, segment, self._identity, may_shrink=self._writable is None
         )
         header = reader.header
         if first:

@@ -45,10 +45,7 @@ class _Reactor(Protocol):
     def callFromThread(self, callable: Callable[..., Any], *args: object) -> None: ...
 
     def addSystemEventTrigger(
-        self,
-        phase: str,
-        eventType: str,
-        callable: Callable[..., Any],
+        self, phase: str, eventType: str, callable: Callable[..., Any]
     ) -> object: ...
 
 

@@ -22,12 +22,7 @@ from typing import Any, Final
 from twisted.protocols import amp
 
 from kvd.errors import PeerError
-from kvd.raft.messages import (
-    Heartbeat,
-    HeartbeatResponse,
-    RequestVote,
-    VoteResponse,
-)
+from kvd.raft.messages import Heartbeat, HeartbeatResponse, RequestVote, VoteResponse
 
 _NUMBER = struct.Struct(">Q")
 

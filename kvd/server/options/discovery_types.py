@@ -115,8 +115,7 @@ def _parse_name_server(text: str) -> tuple[str, int]:
         port = 0
     if not port or parts.netloc != text or "@" in text:
         raise ValueError(
-            "expected IPv4 addresses of name servers, such as 10.0.0.2 or "
-            "10.0.0.2:53, "
+            "expected IPv4 addresses of name servers, such as 10.0.0.2 or 10.0.0.2:53, "
             f'not "{text}"'
         )
     return str(address), port

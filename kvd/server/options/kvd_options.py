@@ -231,11 +231,7 @@ KVD_OPTIONS: Final = (
         "mode of the web UI at /ui/ on the client port: off, view (read-only) or "
         "edit; view is not access control, because the API is served on the same port",
     ),
-    kvd_option(
-        "ui-title",
-        Text(),
-        "cluster name shown in the web UI",
-    ),
+    kvd_option("ui-title", Text(), "cluster name shown in the web UI"),
     kvd_option(
         "ui-changes-bytes-max",
         in_bytes(1 << 16, 16 * _GIBIBYTE),

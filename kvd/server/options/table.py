@@ -404,9 +404,8 @@ OPTIONS: Final = (
     Option(
         "bcrypt-cost",
         Integer(4, 31),
-        "the bcrypt cost for hashing new passwords; each increment doubles the "
-        "time of a "
-        "password check",
+        "the bcrypt cost for hashing new passwords; each increment doubles the time of "
+        "a password check",
         difference="For v2 users, etcd always uses 10",
     ),
     Option(

@@ -148,8 +148,7 @@ UNSUPPORTED: Final = (
         "lease checkpoints are always persisted",
     ),
     _no_op_boolean(
-        "experimental-stop-grpc-service-on-defrag",
-        "defragmentation is a no-op in kvd",
+        "experimental-stop-grpc-service-on-defrag", "defragmentation is a no-op in kvd"
     ),
     _no_op_boolean(
         "experimental-initial-corrupt-check",
@@ -189,9 +188,7 @@ UNSUPPORTED: Final = (
     _switch("enable-pprof", "pprof profiles only Go programs"),
     _switch("enable-log-rotation", _USE_LOGROTATE),
     UnsupportedOption(
-        "log-rotation-config-json",
-        _USE_LOGROTATE,
-        ("", _ROTATION_DEFAULT, "{}"),
+        "log-rotation-config-json", _USE_LOGROTATE, ("", _ROTATION_DEFAULT, "{}")
     ),
     *(
         UnsupportedOption(name, _OBSOLETE_IN_ETCD, boolean=True)

@@ -16,17 +16,9 @@ from kvd.base.histogram import Histogram, exponential_bounds
 from kvd.net.admission.shared_limit import SharedLimit
 from kvd.net.http import common_responses
 from kvd.net.http.chunked_body import TOO_LARGE
-from kvd.net.http.exchange import (
-    AnyResponse,
-    Request,
-    Response,
-)
+from kvd.net.http.exchange import AnyResponse, Request, Response
 from kvd.net.http_client import RequestNotSentError, ResponseLostError
-from kvd.server.proxy.client import (
-    SAFE_METHODS,
-    MemberClient,
-    UpstreamRequest,
-)
+from kvd.server.proxy.client import SAFE_METHODS, MemberClient, UpstreamRequest
 from kvd.server.proxy.endpoints import Endpoints
 from kvd.server.proxy.header_fields import request_fields
 from kvd.server.proxy.relay import relay_response

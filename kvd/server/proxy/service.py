@@ -87,10 +87,7 @@ class ProxyService(PortService):
             disk or RealDisk(), os.path.abspath(config.data_dir)
         )
         self._ports = ListenerGroup(
-            reactor,
-            "listen-client-urls",
-            config.client_urls,
-            self._tls.client,
+            reactor, "listen-client-urls", config.client_urls, self._tls.client
         )
         seconds = config.proxy_dial_timeout / 1000
         self._client = self._make_client(

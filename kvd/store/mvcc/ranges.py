@@ -235,10 +235,7 @@ def _key_count_delta(change: bytes, key_range: Interval) -> int:
 
 
 def record_batches(
-    store: Store,
-    revision: int,
-    key_range: Interval,
-    overlay: ChangeMap = _UNCHANGED,
+    store: Store, revision: int, key_range: Interval, overlay: ChangeMap = _UNCHANGED
 ) -> Iterator[list[bytes]]:
     """
     Yield batches of an interval's records at a revision, in key order.

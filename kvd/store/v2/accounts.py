@@ -121,8 +121,7 @@ def apply_user_change(
         new = attrs.evolve(new, password_hash=change.password_hash, since=index)
     if new == old:
         return AuthRejection(
-            400,
-            "auth: User not updated. Use grant/revoke/password to update the user.",
+            400, "auth: User not updated. Use grant/revoke/password to update the user."
         )
     return new
 

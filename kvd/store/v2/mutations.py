@@ -111,10 +111,7 @@ def _insert_node(
     shown = file = None
     if command.dir:
         directory = Directory(
-            created=index,
-            modified=index,
-            expiration_ns=expiration,
-            epoch=store.epoch,
+            created=index, modified=index, expiration_ns=expiration, epoch=store.epoch
         )
         parent.put(name, directory)
     else:

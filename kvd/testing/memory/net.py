@@ -352,10 +352,7 @@ class MemoryReactor(SimulatedProcess):
         return listening
 
     def callFromThread(
-        self,
-        callable: Callable[..., Any],
-        *args: object,
-        **kwargs: object,
+        self, callable: Callable[..., Any], *args: object, **kwargs: object
     ) -> None:
         """Call a function in a later reactor iteration. There is only one thread."""
         self.callLater(0, partial(callable, *args, **kwargs))

@@ -26,10 +26,7 @@ _WARNING: Final = "warning: "
 
 
 def check_configuration(
-    path: str,
-    *,
-    read_file: Callable[[str], bytes],
-    exists: Callable[[str], bool],
+    path: str, *, read_file: Callable[[str], bytes], exists: Callable[[str], bool]
 ) -> Generator[Finding, None, Config | None]:
     """
     Yield findings for a configuration file, and return the ``Config`` (None if

@@ -120,10 +120,7 @@ def _make_writer(
 
 
 def _print_report(
-    context: Context,
-    import_run: ImportRun,
-    count: int,
-    stopped: BaseException | None,
+    context: Context, import_run: ImportRun, count: int, stopped: BaseException | None
 ) -> int:
     """
     Print the outcome counts and how far the import got, and return the exit status.

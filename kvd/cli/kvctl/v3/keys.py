@@ -111,8 +111,7 @@ def key_range_fields(context: Context, args: Sequence[str] | None = None) -> Mes
     if not 1 <= len(args) <= 2:
         raise usage_error(
             f"{context.path[-1].name} command needs one argument as key and an "
-            "optional "
-            "argument as range_end"
+            "optional argument as range_end"
         )
     key, end = (*map(as_bytes, args), b"")[:2]
     if not is_prefix and not is_open:
