@@ -102,12 +102,9 @@ class ClusterClient:
     async def _sync(self) -> tuple[str, ...]:
         self._synced_seconds = self.clock.seconds()
         members = await self._list_members()
-        self._failover.endpoints.set_discovered(
-            url
-            for member in members
-            if not member.is_learner
-            for url in member.client_urls
-        )
+        voters = [member for member in members if not member.is_learner]
+        urls = [url for voter in voters for url in voter.client_urls]
+        self._failover.endpoints.set_discovered(urls)
         return self.endpoints
 
     async def _sync_if_due(self) -> None:

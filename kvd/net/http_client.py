@@ -268,14 +268,8 @@ def _describe_reason(failure: Failure) -> str:
 def _is_before_sending(cause: BaseException | None) -> bool:
     if isinstance(cause, OpenSslError):
         return _REJECTION.search(_describe_openssl_error(cause).lower()) is not None
-    return isinstance(
-        cause,
-        ConnectError
-        | ConnectingCancelledError
-        | DNSLookupError
-        | RequestNotSentError
-        | RequestNotSent,
-    )
+    not_connected = ConnectError | ConnectingCancelledError | DNSLookupError
+    return isinstance(cause, not_connected | RequestNotSentError | RequestNotSent)
 
 
 def _describe_openssl_error(error: OpenSslError) -> str:

@@ -271,14 +271,7 @@ def _step_down(state: State) -> None:
     is writable.
     """
     voters = [state.progress[voter] for voter in state.configuration.voters]
-    best = max(
-        voters,
-        key=lambda voter_progress: (
-            voter_progress.match,
-            voter_progress.writable,
-            voter_progress.member_id,
-        ),
-    )
+    best = max(voters, key=lambda it: (it.match, it.writable, it.member_id))
     state.messages.append(TimeoutNow(best.member_id, state.me, state.term))
     state.notice("stepped_down", reason="removed")
     roles.become_follower(state, state.term, NOBODY)

@@ -157,11 +157,7 @@ def applied(state: State, index: int) -> None:
         state.applied_index <= index <= state.delivered_index,
         "the applied index decreased or passed the last entry handed out",
     )
-    left = [
-        change_index
-        for change_index in state.log.changes
-        if index < change_index <= state.delivered_index
-    ]
+    left = [at for at in state.log.changes if index < at <= state.delivered_index]
     invariant(
         state.pending_changes == len(left),
         "a membership change was neither applied nor skipped",

@@ -215,11 +215,10 @@ class KvdService(PortService):
             self._autopilot = self._create_autopilot()
         autopilot = self._autopilot
         started = self.reactor.seconds()
-        self._opened = opened = await (
-            autopilot.open_storage(self._open_storage)
-            if autopilot is not None
-            else self._open_storage()
-        )
+        if autopilot is not None:
+            self._opened = opened = await autopilot.open_storage(self._open_storage)
+        else:
+            self._opened = opened = await self._open_storage()
         seconds = self.reactor.seconds() - started
         if autopilot is not None and autopilot.is_new(opened):
             identity, log = await autopilot.bootstrap_or_join(opened)

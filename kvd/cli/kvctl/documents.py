@@ -88,8 +88,8 @@ class ErrorResponse(InvalidResponse):
     :ivar status: the HTTP status.
     """
 
-    def __init__(self, text_field: str, status: int) -> None:
-        super().__init__(text_field)
+    def __init__(self, message: str, status: int) -> None:
+        super().__init__(message)
         self.status = status
 
 

@@ -257,16 +257,12 @@ def connect_gateway(context: Context, *formats: str) -> Gateway:
     """
     if context.output not in (formats or ("simple", "json")):
         raise CommandError("Error: unsupported output format", BAD_FEATURE)
-    request_settings = build_settings(context)
+    settings = build_settings(context)
     # A write may use the whole command timeout, but one connection attempt may not.
-    dial_seconds = min(
-        request_settings.dial_seconds, request_settings.request_seconds or inf
-    )
-    transport_settings = request_settings._replace(dial_seconds=dial_seconds)
-    return Gateway(
-        connect(context, sync=False, request_settings=transport_settings),
-        request_settings.auth,
-    )
+    dial_seconds = min(settings.dial_seconds, settings.request_seconds or inf)
+    settings = settings._replace(dial_seconds=dial_seconds)
+    cluster = connect(context, sync=False, request_settings=settings)
+    return Gateway(cluster, settings.auth)
 
 
 def _convert_int64_strings(pairs: list[tuple[str, Any]]) -> Message:
@@ -287,6 +283,6 @@ def prefix_range_end(prefix: bytes) -> bytes:
     return stem[:-1] + bytes([stem[-1] + 1]) if stem else b"\0"
 
 
-def as_bytes(text_field: str) -> bytes:
+def as_bytes(text: str) -> bytes:
     """Encode a command-line argument to its original bytes, even if it is not UTF-8."""
-    return text_field.encode("utf-8", "surrogateescape")
+    return text.encode("utf-8", "surrogateescape")

@@ -333,11 +333,8 @@ class HttpTransport:
         """
         if endpoint.secure and self._tls is None:
             self._tls = self._settings.files.context()
-        return Connection(
-            endpoint,
-            self._tls if endpoint.secure else None,
-            self._settings.files.server_name or endpoint.server_name,
-        )
+        name = self._settings.files.server_name or endpoint.server_name
+        return Connection(endpoint, self._tls if endpoint.secure else None, name)
 
     def _apply_deadline(self, connection: Connection, due: float) -> None:
         """
@@ -356,13 +353,9 @@ class HttpTransport:
         headers = {"User-Agent": "kvctl", **self.credential_headers(request)}
         if request.content_type:
             headers["Content-Type"] = request.content_type
+        target = endpoint.prefix + request.target
         try:
-            connection.request(
-                request.method,
-                endpoint.prefix + request.target,
-                body=request.body,
-                headers=headers,
-            )
+            connection.request(request.method, target, request.body, headers)
         except (BrokenPipeError, ConnectionResetError):
             # The server may have rejected the request before reading all of it.
             with suppress(OSError, HTTPException):

@@ -21,12 +21,8 @@ _CONNECTIONS_MAX = 100  # these come out of the member's reserved file descripto
 
 def metrics_settings(config: Config) -> Config:
     """Return the metrics port's settings: no CORS and no host whitelist, as in etcd."""
-    return attrs.evolve(
-        config,
-        cors=(),
-        host_whitelist=(),
-        connections_max=min(config.connections_max, _CONNECTIONS_MAX),
-    )
+    limit = min(config.connections_max, _CONNECTIONS_MAX)
+    return attrs.evolve(config, cors=(), host_whitelist=(), connections_max=limit)
 
 
 def handle_while_starting(request: Request) -> Response:

@@ -108,10 +108,8 @@ def handle_readyz(
     status = member.node.status()
     differs = any(ALARMS.get(kind) == "CORRUPT" for _, kind in member.v3.alarms)
     # Autopilot keeps surplus members as learners, and they serve all requests.
-    is_learner = (
-        member.node.member_id in status.raft.configuration.learners
-        and not member.config.autopilot
-    )
+    learners = status.raft.configuration.learners
+    is_learner = member.node.member_id in learners and not member.config.autopilot
     checks = {
         "leader": (not status.leader, _NO_LEADER),
         "published": (

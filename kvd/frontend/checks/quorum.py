@@ -143,10 +143,8 @@ def _check_members(observations: Sequence[Observation]) -> Iterator[Finding]:
 
 def _check_quota_alarm(observations: Sequence[Observation]) -> Iterator[Finding]:
     """Report a NOSPACE alarm that is caused by the quota rather than by a full disk."""
-    if any(
-        seen.store_is_full and not seen.metric("kvd_out_of_space")
-        for seen in observations
-    ):
+    full = [seen for seen in observations if seen.store_is_full]
+    if any(not seen.metric("kvd_out_of_space") for seen in full):
         yield problem(
             "space",
             "the v3 API rejects puts: the store has reached quota-backend-bytes",

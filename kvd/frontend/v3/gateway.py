@@ -426,11 +426,8 @@ def _parse_in_steps(kind: type[Message], data: bytes) -> Generator[None, None, M
     """
     Parse a request in steps, because it is large or this iteration's budget is used up.
     """
-    body = (
-        JsonBody(data)
-        if len(data) <= LONG_BYTES
-        else (yield from extract_long_strings(data))
-    )
+    is_long = len(data) > LONG_BYTES
+    body = (yield from extract_long_strings(data)) if is_long else JsonBody(data)
     # The body, except for its long values, is parsed in one step.
     return (yield from body.next_in_steps(kind)) or kind()
 

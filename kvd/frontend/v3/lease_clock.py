@@ -228,11 +228,7 @@ class LeaseClock:
         :returns: a Deferred that fires when all of that is applied, or None if there is
             nothing to wait for, which is the usual case.
         """
-        cleared = {
-            lease_id: 0
-            for lease_id in lease_ids
-            if self._unapplied.checkpoint(lease_id)[0]
-        }
+        cleared = {id_: 0 for id_ in lease_ids if self._unapplied.checkpoint(id_)[0]}
         if cleared:
             return self._member.propose("v3", _encode_checkpoints(cleared))
         if self._any_undecided(lease_ids, index):
@@ -489,11 +485,7 @@ class LeaseClock:
     def _revoke_due(self) -> None:
         now, due = self._now(), self._expired_leases(REVOKES_MAX)
         # A second revocation could hit a new lease that is granted with the same ID.
-        expired = [
-            lease_id
-            for lease_id in due
-            if not self._unapplied.is_being_revoked(lease_id)
-        ]
+        expired = [id_ for id_ in due if not self._unapplied.is_being_revoked(id_)]
         bodies = [
             member_request(pb.Request(lease_revoke=pb.LeaseRevokeRequest(ID=lease_id)))
             for lease_id in expired

@@ -72,16 +72,9 @@ class Applier:
         for machine in machines:
             known = self._all_machines.setdefault(machine.name, machine)
             invariant(known is machine, f"two state machines are named {machine.name}")
-        self._bookkeepers = {
-            name: machine
-            for name, machine in self._all_machines.items()
-            if is_internal_writer(machine)
-        }
-        self._growing = {
-            name: machine
-            for name, machine in self._all_machines.items()
-            if is_feature_level_aware(machine)
-        }
+        named = self._all_machines.items()
+        self._bookkeepers = {name: it for name, it in named if is_internal_writer(it)}
+        self._growing = {name: it for name, it in named if is_feature_level_aware(it)}
         self._feature_level = 0
         # The state machines that are active at the current feature level.
         self._machines: dict[str, StateMachine] = {}

@@ -89,11 +89,8 @@ class ChecksumReports:
                 self.by_member = {}
         elif len(body) == _REPORT.size:
             version, kind, request_index, checksum = _REPORT.unpack(body)
-            if (version, kind, request_index) == (
-                _VERSION,
-                _KIND_REPORT,
-                self.request_index,
-            ):
+            is_report = version == _VERSION and kind == _KIND_REPORT
+            if is_report and request_index == self.request_index:
                 self.by_member[member_id] = checksum
 
 

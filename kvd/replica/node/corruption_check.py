@@ -162,12 +162,8 @@ class CorruptionCheck:
     def _log_differing(self) -> None:
         if self._own_checksum != self._majority:
             return
-        reports = self._checksums.by_member
-        differing = {
-            member
-            for member, checksum in reports.items()
-            if checksum != self._own_checksum
-        }
+        reports, own = self._checksums.by_member, self._own_checksum
+        differing = {member for member, checksum in reports.items() if checksum != own}
         for member_id in sorted(differing - self._logged):
             _log.error(
                 "the data of member {member_id:x} at Raft index {index} differs from "

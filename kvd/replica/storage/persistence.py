@@ -329,10 +329,8 @@ class Storage:
         return free
 
     def _measure_free_space(self) -> int:
-        return min(
-            self._disk.free_bytes(self._data.data_dir),
-            self._disk.free_bytes(self._data.wal_dir),
-        )
+        directories = self._data.data_dir, self._data.wal_dir
+        return min([self._disk.free_bytes(directory) for directory in directories])
 
     def _pin_newest(self) -> SnapshotFile | None:
         newest = self._snapshots.newest

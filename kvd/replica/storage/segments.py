@@ -244,19 +244,15 @@ class SegmentReader:
                 raise self.window.corruption_error(str(error), 0) from error
             self.header, self.salt = _assumed_header(segment, identity), salt
         header = self.header
-        if (header.cluster_id, header.member_id) != (
-            identity.cluster_id,
-            identity.member_id,
-        ):
+        owner = header.cluster_id, header.member_id
+        if owner != (identity.cluster_id, identity.member_id):
             raise self.window.corruption_error(
                 f"this WAL belongs to member {header.member_id:x} of cluster "
                 f"{header.cluster_id:x}",
                 0,
             )
-        if (header.sequence, header.first_index) != (
-            segment.sequence,
-            segment.first_index,
-        ):
+        position = header.sequence, header.first_index
+        if position != (segment.sequence, segment.first_index):
             raise self.window.corruption_error(
                 "the WAL segment's header does not match its file name", 0
             )

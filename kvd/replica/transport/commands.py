@@ -152,6 +152,10 @@ def _malformed_as_peer_error() -> Iterator[None]:
         raise PeerError(f"malformed AMP message from the peer: {problem!r}") from None
 
 
+_VERSIONS: Final = ((b"newest", UInt64()), (b"oldest", UInt64()))
+"""The range of protocol versions, with which every connection starts."""
+
+
 class Hello(Rpc):
     """
     The handshake, which must succeed before a connection carries anything else.
@@ -168,8 +172,7 @@ class Hello(Rpc):
     """
 
     arguments = [
-        (b"newest", UInt64()),
-        (b"oldest", UInt64()),
+        *_VERSIONS,
         (b"cluster", UInt64()),
         (b"member", UInt64()),
         (b"expected", UInt64()),
@@ -200,16 +203,8 @@ class Members(Rpc):
     ``size``, and the chunk at that offset in ``piece``.
     """
 
-    arguments = [
-        (b"newest", UInt64()),
-        (b"oldest", UInt64()),
-        (b"start", UInt64()),
-    ]
-    response = [
-        (b"version", UInt64()),
-        (b"size", UInt64()),
-        (b"piece", amp.String()),
-    ]
+    arguments = [*_VERSIONS, (b"start", UInt64())]
+    response = [(b"version", UInt64()), (b"size", UInt64()), (b"piece", amp.String())]
 
 
 class Survey(Rpc):
@@ -219,7 +214,7 @@ class Survey(Rpc):
     The bodies are encrypted and authenticated (``docs/design/autopilot.rst``).
     """
 
-    arguments = [(b"newest", UInt64()), (b"oldest", UInt64()), (b"body", amp.String())]
+    arguments = [*_VERSIONS, (b"body", amp.String())]
     response = [(b"body", amp.String())]
 
 

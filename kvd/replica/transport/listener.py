@@ -186,23 +186,19 @@ class PeerListener:
             # This member has no peer to dial, so no rejected Hello could reveal the
             # data loss.
             self._bootstrapped(_already_bootstrapped_reason(ours.member_id))
+        is_bootstrap = hello.purpose is ConnectionPurpose.BOOTSTRAP
         if self._is_removed(hello.member_id):
             if self._is_removal_established():
                 return HelloRejection(
                     RejectionCode.REMOVED,
                     f"member {hello.member_id:x} was removed from the cluster",
                 )
-            if (
-                hello.member_id not in self._peers
-                or hello.purpose is ConnectionPurpose.BOOTSTRAP
-            ):
+            if hello.member_id not in self._peers or is_bootstrap:
                 return self._reject_as_unknown(hello)
         if self._has_lost_its_data(hello):
-            return HelloRejection(
-                RejectionCode.BOOTSTRAPPED,
-                _already_bootstrapped_reason(hello.member_id),
-            )
-        if hello.purpose is ConnectionPurpose.BOOTSTRAP:
+            reason = _already_bootstrapped_reason(hello.member_id)
+            return HelloRejection(RejectionCode.BOOTSTRAPPED, reason)
+        if is_bootstrap:
             return None
         peer = self._peers.get(hello.member_id)
         if self._is_recognized(hello) and (peer is not None or self._is_remote(hello)):

@@ -152,14 +152,12 @@ def _timeout_problems(
         yield format_problem(
             given, interval, f"--{interval} must be >0 (set to {heartbeat}ms)"
         )
+    is_known = not unreliable & {timeout, interval}
     if election <= 0:
         yield format_problem(
             given, timeout, f"--{timeout} must be >0 (set to {election}ms)"
         )
-    elif election < _HEARTBEATS_MIN * heartbeat and not unreliable & {
-        timeout,
-        interval,
-    }:
+    elif is_known and election < _HEARTBEATS_MIN * heartbeat:
         yield format_problem(
             given,
             timeout,

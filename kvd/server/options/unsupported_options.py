@@ -69,6 +69,10 @@ def _switch(name: str, why: str, *inert: str) -> UnsupportedOption:
     )
 
 
+def _duration(name: str, why: str, default: str) -> UnsupportedOption:
+    return UnsupportedOption(name, why, ("", default), kind=_DURATION)
+
+
 def _no_op_boolean(name: str, why: str) -> UnsupportedOption:
     """Define a boolean option for which both values are accepted without a warning."""
     return _switch(name, f"{why}; both values are accepted", "true")
@@ -137,11 +141,10 @@ UNSUPPORTED: Final = (
     _missing_feature("discovery-request-timeout", _DURATION, "5s"),
     _missing_feature("discovery-keepalive-time", _DURATION, "2s"),
     _missing_feature("discovery-keepalive-timeout", _DURATION, "6s"),
-    UnsupportedOption(
+    _duration(
         "grpc-keepalive-min-time",
         "clients may ping at any rate below the flood limit",
-        ("", "5s"),
-        kind=_DURATION,
+        "5s",
     ),
     _no_op_boolean(
         "experimental-enable-lease-checkpoint-persist",
@@ -155,12 +158,8 @@ UNSUPPORTED: Final = (
         "WAL records and snapshots are verified whenever they are read",
     ),
     _no_op_boolean("experimental-compact-hash-check-enabled", _USE_STATE_CHECK),
-    UnsupportedOption(
-        "compact-hash-check-time", _USE_STATE_CHECK, ("", "1m"), kind=_DURATION
-    ),
-    UnsupportedOption(
-        "corrupt-check-time", _USE_STATE_CHECK, ("", "0s"), kind=_DURATION
-    ),
+    _duration("compact-hash-check-time", _USE_STATE_CHECK, "1m"),
+    _duration("corrupt-check-time", _USE_STATE_CHECK, "0s"),
     _switch("memory-mlock", "kvd does not lock its memory; run it without swap"),
     _switch(
         "peer-skip-client-san-verification",
@@ -175,15 +174,8 @@ UNSUPPORTED: Final = (
     ),
     _no_op_boolean("socket-reuse-address", "kvd always sets SO_REUSEADDR"),
     _switch("socket-reuse-port", "kvd does not share a port between processes"),
-    UnsupportedOption(
-        "warning-apply-duration", _STALL_WARNING_INSTEAD, ("", "100ms"), kind=_DURATION
-    ),
-    UnsupportedOption(
-        "warning-unary-request-duration",
-        _STALL_WARNING_INSTEAD,
-        ("", "300ms"),
-        kind=_DURATION,
-    ),
+    _duration("warning-apply-duration", _STALL_WARNING_INSTEAD, "100ms"),
+    _duration("warning-unary-request-duration", _STALL_WARNING_INSTEAD, "300ms"),
     _switch("unsafe-no-fsync", "kvd always fsyncs a write before acknowledging it"),
     _switch("enable-pprof", "pprof profiles only Go programs"),
     _switch("enable-log-rotation", _USE_LOGROTATE),

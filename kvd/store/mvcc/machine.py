@@ -277,11 +277,9 @@ class V3:
         steps: Generator[None, None, object], keys: int, size: int = 0
     ) -> object:
         """Run a short request now, or return a long one as an IncrementalApply."""
-        return (
-            run_to_completion(steps)
-            if _is_short(keys, size)
-            else IncrementalApply(steps)
-        )
+        if _is_short(keys, size):
+            return run_to_completion(steps)
+        return IncrementalApply(steps)
 
     def _apply_put(self, put: PutRequest) -> ApplyResult | Rejection:
         transaction = Transaction(self._store, self.leases)
@@ -732,9 +730,7 @@ class V3:
         if revision >= self._store.log.first - 1:
             return self._store
         stores = [
-            store
-            for store in self._stores_with_pending_ranges
-            if revision <= store.revision
+            it for it in self._stores_with_pending_ranges if revision <= it.revision
         ]
         return stores[0] if stores else self._store
 

@@ -139,10 +139,8 @@ class LeaseKeyChecker:
         """True if the user owns a lease, or may write all of its keys."""
         lease = self._leases.get(lease_id)
         owner = None if lease is None else lease.owner
-        if owner is not None and (owner.user, owner.created) == (
-            self._user,
-            self._created,
-        ):
+        caller = self._user, self._created
+        if owner is not None and (owner.user, owner.created) == caller:
             return True
         return self.are_keys_within(permissions.write, lease_id)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from itertools import chain
 
 from kvd.testing.clock import MachineClock, Timeline
 from kvd.testing.memory.errors import WaitTimeout
@@ -122,13 +123,9 @@ class World:
 
     def pending_requests(self) -> list[PendingRequest]:
         """Return the requests that are waiting for a response, oldest first."""
-        parts = [host.parts for host in self.hosts if host.parts is not None]
-        return sorted(
-            request
-            for member_parts in parts
-            if isinstance(member_parts.site, MemorySite)
-            for request in member_parts.site.pending()
-        )
+        sites = [host.parts.site for host in self.hosts if host.parts is not None]
+        pending = (site.pending() for site in sites if isinstance(site, MemorySite))
+        return sorted(chain.from_iterable(pending))
 
     # -- Diagnostics -------------------------------------------------------------------
 

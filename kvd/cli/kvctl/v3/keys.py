@@ -75,11 +75,8 @@ def get(context: Context) -> None:
     response = gateway.call("kv/range", message, reads=True)
     kvs = response.get("kvs", ())
     names = ("value",) if context.is_set("print-value-only") else ("key", "value")
-    print_response(
-        context,
-        response,
-        (decode_base64_text(kv.get(name, "")) for kv in kvs for name in names),
-    )
+    lines = (decode_base64_text(kv.get(name, "")) for kv in kvs for name in names)
+    print_response(context, response, lines)
     if not kvs and not message["range_end"]:
         from kvd.cli.kvctl.other_api import missing_key_hint  # noqa: PLC0415 -- lazy import
 
@@ -121,10 +118,8 @@ def key_range_fields(context: Context, args: Sequence[str] | None = None) -> Mes
             "too many arguments, only accept one argument when `--prefix` or "
             "`--from-key` is set"
         )
-    return {
-        "key": key or b"\0",
-        "range_end": prefix_range_end(key) if is_prefix else b"\0",
-    }
+    end = prefix_range_end(key) if is_prefix else b"\0"
+    return {"key": key or b"\0", "range_end": end}
 
 
 def parse_int64(text: str, problem: str, base: int = 16) -> int:

@@ -64,10 +64,7 @@ def _timetolive(context: Context) -> None:
 def _list(context: Context) -> None:
     response = connect_gateway(context).call("lease/leases", {}, reads=True)
     leases = [{"id": entry["ID"]} for entry in response.get("leases", ())]
-    lines = [
-        f"found {len(leases)} leases",
-        *(f"{entry['id']:016x}" for entry in leases),
-    ]
+    lines = [f"found {len(leases)} leases", *(f"{it['id']:016x}" for it in leases)]
     _print_lease_response(context, response, lines, leases=leases)
 
 

@@ -62,9 +62,7 @@ def _print_events(context: Context, response: Message) -> None:
     events = response.get("events", [])
     canceled, compacted = response.get("canceled"), response.get("compact_revision", 0)
     if events or canceled:
-        numbered = [
-            {**event, "type": 1} if "type" in event else event for event in events
-        ]
+        numbered = [{**it, "type": 1} if "type" in it else it for it in events]
         document = {"Header": response["header"], "Events": numbered}
         document |= {"CompactRevision": compacted, "Canceled": bool(canceled)}
         lines = (
