@@ -228,8 +228,9 @@ ATTACKS = {
 }
 
 
-def run_attack(name: str, port: int, token: str, started) -> None:
-    """Run an attack, and set the event ``started`` first."""
+def run_attack(name: str, port: int, token: str, is_ready, may_start) -> None:
+    """Set the event ``is_ready``, wait for ``may_start``, and run an attack."""
+    is_ready.set()
+    may_start.wait()
     attacker = Attacker(port, token)
-    started.set()
     ATTACKS[name].run(attacker)

@@ -155,8 +155,14 @@ class OrdinaryClient:
             self.latencies.append(time.monotonic() - self._put_at[event.kv.value])
             self._seen.add(event.kv.value)
 
-    def run(self, seconds: float, *, large_writes: bool) -> None:
-        """Run for some time, and then wait for the outstanding responses and events."""
+    def run(
+        self, seconds: float, start_attack: Callable, *, large_writes: bool
+    ) -> None:
+        """
+        Run for some time, and then wait for the outstanding responses and events.
+
+        :param start_attack: called once the watch exists.
+        """
         session, has_ended = self._session, threading.Event()
 
         def renewals() -> Iterator[pb.Message]:
@@ -176,6 +182,7 @@ class OrdinaryClient:
         writers = [threading.Thread(target=load) for load in loads]
         for thread in readers + writers:
             thread.start()
+        start_attack()
         time.sleep(seconds)
         self._stopping.set()
         for thread in writers:
@@ -276,16 +283,17 @@ def measure(servers: list[Server], name: str, seconds: float, *, auth: bool) -> 
         term, iterations = _term(leader), _iterations(servers)
         rss_bytes = leader.resident_bytes()
         context = multiprocessing.get_context("spawn")  # gRPC does not survive a fork
-        started = context.Event()
+        is_ready, may_start = context.Event(), context.Event()
         attacker = context.Process(
-            target=attacks.run_attack, args=(name, leader.port, token, started)
+            target=attacks.run_attack,
+            args=(name, leader.port, token, is_ready, may_start),
         )
         attacker.start()
         try:
-            started.wait(60)
+            is_ready.wait(60)
             session.request("Lease/LeaseGrant", ID=LEASE, TTL=LEASE_TTL)
             client = OrdinaryClient(session)
-            client.run(seconds, large_writes=attack.needs_large_writes)
+            client.run(seconds, may_start.set, large_writes=attack.needs_large_writes)
             if attacker.exitcode:
                 raise SystemExit(f"the attack {name!r} failed")
         finally:
