@@ -18,7 +18,7 @@ from kvd.frontend.ui.endpoints import EndpointResult, Query, require_v3_keys
 from kvd.frontend.ui.readable_keys import ReadableKeys, prefix_interval
 from kvd.frontend.ui.v3_tree import decode_key
 from kvd.frontend.ui.values import PREVIEW_CHARACTERS, as_text
-from kvd.net.admission.scheduler import Scheduler
+from kvd.net.admission.control import AdmissionControl
 from kvd.store.mvcc.machine import V3
 from kvd.store.mvcc.records import lease_of, revisions_and_version, value_view
 
@@ -29,6 +29,8 @@ KEYS_EXAMINED_MAX: Final = 100
 """Maximum number of keys that are examined for each lease."""
 QUEUE_MAX: Final = 1_000
 """Maximum number of keys under a lock's name for which its holder is determined."""
+LISTING_BYTES: Final = 1 << 20
+"""Approximate memory of a listing at these limits, while it is being collected."""
 _KEY_BYTES_MAX: Final = 512  # longer keys are skipped
 _STEP_LEASES: Final = 8
 _KEYS_SHOWN: Final = 3
@@ -49,12 +51,22 @@ class LeasesEndpoint:
     """
 
     _store: V3
-    _scheduler: Scheduler
+    _admission: AdmissionControl
     _lease_ttl: Callable[[int], Coroutine[Any, Any, Row]]
 
     async def handle(self, query: Query) -> EndpointResult:
         """List the leases and locks whose ID or key contains the text ``match``."""
-        result = await self._scheduler.run_later(self._collect(query))
+        admission = self._admission
+        flow = query.request.client.flow or admission.scheduler.flow
+        memory = admission.ledger.reserve(flow, None, is_response=True)
+        try:
+            await memory.acquire(LISTING_BYTES)
+            return await self._list(query)
+        finally:
+            memory.close()
+
+    async def _list(self, query: Query) -> Row:
+        result = await self._admission.scheduler.run_later(self._collect(query))
         rows = result["leases"]
         requests = [self._lease_ttl(int(row["id"], 16)) for row in rows]
         ttls = await gatherResults(map(Deferred.fromCoroutine, requests))

@@ -95,7 +95,7 @@ class UiApi:
         self._scheduler = scheduler = port.scheduler
         self._cluster = cluster
         self._keys = KeysEndpoints(member, scheduler, changes, lease_seconds, client_of)
-        self._leases = LeasesEndpoint(member.v3, scheduler, self._keys.lease_ttl)
+        self._leases = LeasesEndpoint(member.v3, port.admission, self._keys.lease_ttl)
         self._events = EventsEndpoint(changes, scheduler, member.wall_time_ns)
         self._search = SearchEndpoint(member.v2, scheduler)
         self._streams = LiveUpdateStreams(member, scheduler, changes, cluster)

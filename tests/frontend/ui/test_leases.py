@@ -85,3 +85,11 @@ def test_lease_list_shows_only_what_the_viewer_may_read(users):  # noqa: F811
     assert len(listed(users, **as_user("cat"))["leases"]) == 3
     assert users.request_api("leases", root="v3", **as_user("dan")).status == 403
     assert users.request_api("leases", root="v3").status == 401
+
+
+def test_lease_list_is_charged_while_it_is_collected(page, monkeypatch):
+    ledger, used = page.admission.ledger, []
+    monkeypatch.setattr(leases, "_lock_name", lambda *_: used.append(ledger.used_bytes))
+    grant(page, 1, "a")
+    listed(page)
+    assert (used, ledger.used_bytes) == ([leases.LISTING_BYTES], 0)
