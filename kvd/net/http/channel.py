@@ -58,7 +58,7 @@ _log: Final = Logger(__name__)
 _READ_AHEAD_MAX: Final = 16 << 10  # pause the transport beyond this many unparsed bytes
 # A stream's queued data is charged after its client has been blocked for this long.
 # Watchers share their events, so a brief pause in a large fan-out retains little.
-_BLOCKED_SECONDS: Final = 1.0
+BLOCKED_SECONDS: Final = 1.0
 _SERVICE_UNAVAILABLE = "503 Service Unavailable"
 
 
@@ -261,7 +261,7 @@ class Connection:
         since = self._unsent_memory.progress_at
         if since is None:
             return False
-        if self._stream is not None and now - since >= _BLOCKED_SECONDS:
+        if self._stream is not None and now - since >= BLOCKED_SECONDS:
             size = self._buffer.written_bytes + self._stream.held_bytes
             self._unsent_memory.resize(size + SMALL_BYTES)
         return True

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING, Protocol, cast
 
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IAddress, IDelayedCall, IProtocol, IReactorTime
@@ -27,6 +27,14 @@ from kvd.net.http.response_framing import ResponseEncoder
 
 if TYPE_CHECKING:
     from twisted.web import server
+
+
+class BlockedClient(Protocol):
+    """An HTTP/1 connection or an HTTP/2 stream whose client is not reading."""
+
+    def charge_unsent(self, now: float) -> bool:
+        """Charge the data that is queued; return False if the client reads again."""
+
 
 _SWEEP_SECONDS = 1.0
 _LINGER_SECONDS = 2.0
@@ -95,7 +103,7 @@ class HttpPort(Factory):
         )
         self.scheduler = self.admission.scheduler
         # HTTP/1 connections whose clients have stopped reading.
-        self._blocked: set[Connection] = set()
+        self._blocked: set[BlockedClient] = set()
         self._sweep_call: IDelayedCall | None = None
         self._drained: Deferred[None] | None = None
         self._drain_call: IDelayedCall | None = None
@@ -324,7 +332,7 @@ class HttpPort(Factory):
         """Limit how long a client may take to read the data sent before a close."""
         self._set_deadline(connection, self.settings.body_timeout / 1000)
 
-    def client_blocked(self, connection: Connection) -> None:
+    def client_blocked(self, connection: BlockedClient) -> None:
         """Measure a connection's unsent data periodically until its client reads."""
         self._blocked.add(connection)
         self._schedule_timeout_check()

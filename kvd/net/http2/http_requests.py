@@ -5,7 +5,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from kvd.net.admission.control import SHED
+from kvd.net.admission.ledger import Reservation
 from kvd.net.http.calls import Call, CallRequest, body_bytes_max, header_lines
+from kvd.net.http.channel import BLOCKED_SECONDS
 from kvd.net.http.common_responses import RETRY_AFTER, plain_error
 from kvd.net.http.exchange import Client, Response
 from kvd.net.http.headers import HOST
@@ -59,6 +61,9 @@ class _HttpRequest(StreamReceiver):
         self._body = bytearray()
         self._body_max = 0
         self._producer_bytes = 0  # charged until the stream ends
+        self._blocked_at: float | None = None
+        # The rest of a producer's memory, once its client has stalled.
+        self._backlog_memory: Reservation | None = None
         self._call: Call | None = None
         self._bodiless = stream.head.method == b"HEAD"
 
@@ -114,11 +119,13 @@ class _HttpRequest(StreamReceiver):
 
     def resumed(self, stream: Stream) -> None:  # noqa: ARG002 -- one stream per receiver
         """Resume a streamed response, because the client is reading again."""
+        self._release_backlog()
         if self._call is not None:
             self._call.resume()
 
     def closed(self, stream: Stream) -> None:  # noqa: ARG002 -- one stream per receiver
         """Cancel the call, because the stream was reset or the connection was lost."""
+        self._release_backlog()
         call, self._call = self._call, None
         if call is not None:
             call.cancel()
@@ -181,9 +188,34 @@ class _HttpRequest(StreamReceiver):
         if size > self._producer_bytes:
             self._stream.layer.retain(self._stream, size - self._producer_bytes)
             self._producer_bytes = size
+        if self._blocked_at is None:
+            self._blocked_at = self._owner.server.clock.seconds()
+            self._owner.server.client_blocked(self)
+
+    def charge_unsent(self, now: float) -> bool:
+        """Charge a stalled producer's whole backlog, as an HTTP/1 connection does."""
+        since, call = self._blocked_at, self._call
+        if since is None or call is None:
+            return False
+        if now - since >= BLOCKED_SECONDS:
+            size = max(call.held_bytes - self._producer_bytes, 0)
+            memory = self._backlog_memory
+            if memory is None:
+                stream = self._stream
+                self._backlog_memory = stream.layer.bodies.hold(stream, size)
+            else:
+                memory.resize(size)
+        return True
+
+    def _release_backlog(self) -> None:
+        self._blocked_at = None
+        memory, self._backlog_memory = self._backlog_memory, None
+        if memory is not None:
+            memory.close()
 
     def finish(self) -> None:
         """End the stream after its queued data."""
+        self._release_backlog()
         self._call = None
         self._stream.layer.end(self._stream)
 

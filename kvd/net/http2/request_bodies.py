@@ -74,7 +74,7 @@ class RequestBodies:
             memory.resize(size)
 
     def hold(self, stream: Stream, size: int) -> Reservation:
-        """Charge a message of a streaming call until the caller closes the result."""
+        """Charge other memory of a stream, until the caller closes the result."""
         memory = self._ledger.reserve(self._flow, stream.cancel)
         memory.resize(size)
         return memory
