@@ -116,7 +116,7 @@ class ClientPort(HttpPort):
             self.gateway = Gateway(
                 rpcs, self, {calls.method.path: calls for calls in self.services.counts}
             )
-        authenticate = partial(Authentication, config, checks, secret)
+        authenticate = partial(Authentication, config, checks, self.scheduler, secret)
         self.authentication = authenticate(
             member.auth.password_hash, lambda: member.auth.index
         )

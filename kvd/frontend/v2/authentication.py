@@ -19,6 +19,8 @@ from kvd.frontend.admin.passwords import (
     hash_password,
     matches,
 )
+from kvd.net.admission.principals import Flow
+from kvd.net.admission.scheduler import Scheduler
 from kvd.store.v2.commands import Principal
 
 _SCHEME = b"basic "
@@ -59,7 +61,7 @@ def read_credentials(value: bytes) -> Credentials | None:
 class _PendingCheck:
     """A password check in flight, and the requests that are waiting for it."""
 
-    waiters: list[Deferred[Principal | None]] = attrs.field(factory=list)
+    waiters: dict[Deferred[Principal | None], Flow] = attrs.field(factory=dict)
     result: Deferred[Principal | None] | None = None
 
 
@@ -80,6 +82,7 @@ class Authentication:
         self,
         config: Config,
         checks: PasswordChecks,
+        scheduler: Scheduler,
         secret: bytes,
         hash_of: Callable[[str], str],
         auth_index: Callable[[], int] = lambda: 0,
@@ -89,6 +92,7 @@ class Authentication:
         self._find_hash = hash_of
         self._auth_index = auth_index
         self._checks = checks
+        self._scheduler = scheduler
         self._cost = config.bcrypt_cost  # the cost of hashing new passwords
         self._unknown_user_hash = dummy_hash(self._cost)
         # The caches are keyed by the whole ``Authorization`` header rather than the
@@ -136,14 +140,14 @@ class Authentication:
         check = self._in_flight.get(field) or _PendingCheck()
 
         def forget(waiter: Deferred[Principal | None]) -> None:
-            if waiter in check.waiters:
-                check.waiters.remove(waiter)
+            if check.waiters.pop(waiter, None) is None:
+                return  # The check has finished.
             if not check.waiters and check.result is not None:
                 self._in_flight.pop(field, None)
                 check.result.cancel()
 
         waiter: Deferred[Principal | None] = Deferred(forget)
-        check.waiters.append(waiter)
+        check.waiters[waiter] = self._scheduler.flow
         if check.result is None:
             self._in_flight[field] = check
             checking = self._check(field, credentials, address)
@@ -171,11 +175,25 @@ class Authentication:
     def _on_check_done(
         self, result: Principal | Failure | None, field: bytes, check: _PendingCheck
     ) -> None:
+        """Resume the waiting requests in their flows. There may be thousands."""
         self._in_flight.pop(field, None)
-        waiters, check.waiters = check.waiters, []
-        for waiter in waiters:
+        user = result.user if isinstance(result, Principal) else ""
+        password_hash, scheduler = self._hash_of(user), self._scheduler
+
+        def resume(waiter: Deferred[Principal | None]) -> None:
             if not waiter.called:
-                waiter.callback(result)
+                # The password may have changed while the request was queued.
+                is_current = self._hash_of(user) == password_hash
+                waiter.callback(result if is_current else None)
+
+        waiters, check.waiters = check.waiters, {}
+        for waiter, flow in waiters.items():
+            if scheduler.may_run():
+                previous = scheduler.switch(flow)
+                resume(waiter)
+                scheduler.switch(previous)
+            else:
+                scheduler.later(partial(resume, waiter), flow)
 
 
 def _hash(password: str, cost: int) -> str:
