@@ -170,11 +170,21 @@ class BucketStore:
     def _connected(self) -> Iterator[S3Store]:
         try:
             yield self._client
-        except Exception as error:  # noqa: BLE001 -- obstore raises many types
+        except (KeyboardInterrupt, SystemExit):
+            raise
+        except BaseException as error:  # noqa: BLE001 -- a Rust panic is no Exception
             # Start over next time, in case the credentials file has been replaced.
             vars(self).pop("_client", None)
             # The body of an error response can quote the request's credentials.
             summary = _ERROR_BODY.split(str(error), maxsplit=1)[0].rstrip(": ")
+            if "@" in summary.partition("://")[2]:  # a password in AWS_ENDPOINT_URL
+                before, _, rest = summary.partition("://")
+                summary = f"{before}://...@{rest.rpartition('@')[2]}"
+            if not isinstance(error, Exception):
+                summary += (
+                    "; check that AWS_ENDPOINT_URL is a complete URL, and that no AWS "
+                    "variable contains a newline"
+                )
             codes = _ERROR_CODE.findall(str(error))
             raise ArchiveError(": ".join([summary, *codes[:1]])) from None
 

@@ -54,3 +54,23 @@ def test_malformed_credentials_file_is_not_quoted(tmp_path):
     environ = {"AWS_SHARED_CREDENTIALS_FILE": str(tmp_path / "file")}
     with pytest.raises(ArchiveError, match=r"not a valid AWS credentials file$"):
         open_store("s3://bucket", environ).directories()
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "message"),
+    [
+        ("AWS_ENDPOINT_URL", "http://id:hunter2@127.0.0.1:9", r"//\.\.\.@127"),
+        ("AWS_ENDPOINT_URL", "minio:9000", "AWS_ENDPOINT_URL is a complete URL"),
+        ("AWS_SESSION_TOKEN", "hunter2\n", "contains a newline"),
+    ],
+)
+def test_bad_aws_variable_is_an_archive_error_without_credentials(
+    monkeypatch, name, value, message
+):
+    monkeypatch.setenv("AWS_ENDPOINT_URL", "http://127.0.0.1:9")
+    monkeypatch.setenv("AWS_ACCESS_KEY_ID", "id")
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "hunter2")
+    monkeypatch.setenv(name, value)
+    with pytest.raises(ArchiveError, match=message) as caught:
+        open_store("s3://bucket").put("directory", "name", b"")
+    assert "hunter2" not in str(caught.value)
