@@ -347,6 +347,7 @@ class Components:
             retention_seconds=self.config.backup_retention / 1000,
             log_worker=worker(name="kvd-backup-log"),
             base_worker=worker(name="kvd-backup-base"),
+            is_forced=self.config.force_new_cluster,
             randbelow=self.environment.randbelow,
         )
 

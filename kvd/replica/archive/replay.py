@@ -104,6 +104,11 @@ def choose_timeline(timelines: Sequence[Timeline], target: Target) -> Timeline:
         # intact one instead would silently lose writes.
         best = max(timelines, key=lambda it: (it.end[:2], it.is_intact, it.end))
         rivals = [it for it in timelines if it.end.time_ns >= best.start.time_ns]
+        # An empty cluster that started after a disaster can overtake the lost one.
+        own = [it for it in timelines if it.cluster_id == best.cluster_id]
+        for one, other in product(timelines, own):
+            if _is_behind(other.start, one.end):
+                rivals += one, other
     else:
         rivals = [
             it
@@ -135,9 +140,14 @@ def _are_different_histories(one: Timeline, other: Timeline) -> bool:
     A cluster that is bootstrapped again from the same configuration has the same ID.
     """
     return one.cluster_id != other.cluster_id or any(
-        later.time_ns > earlier.time_ns + _CLOCK_SKEW_NS and later < earlier
+        _is_behind(later, earlier)
         for earlier, later in product((one.start, one.end), (other.start, other.end))
     )
+
+
+def _is_behind(later: Point, earlier: Point) -> bool:
+    """Return whether a point has less history than another, but at a later time."""
+    return later.time_ns > earlier.time_ns + _CLOCK_SKEW_NS and later < earlier
 
 
 def replay(

@@ -177,6 +177,7 @@ class BaseWriter:
         self.size = 0
         self._store = store
         self._parts = 0
+        self._may_be_complete = False
         self._checksum = hashlib.sha256(self.link.name.encode())
 
     def write(self, chunks: Sequence[bytes]) -> None:
@@ -190,17 +191,30 @@ class BaseWriter:
     def finish(self) -> None:
         """Mark the snapshot as complete."""
         manifest = f"kvd-base 1 {self._parts} {self._checksum.hexdigest()}\n"
+        self._may_be_complete = True  # even if the upload reports a failure
         self._store.put(self.timeline, self.link.name, manifest.encode())
+
+    def discard(self) -> None:
+        """Delete the parts of an unfinished snapshot, which nothing can use."""
+        if not self._may_be_complete:
+            names = self._store.names(self.timeline)
+            parts = [name for name in names if name.endswith(".part")]
+            self._store.delete(self.timeline, parts)
 
 
 def _name_prefix(time_ns: int) -> str:
     return time.strftime("%Y%m%dT%H%M%SZ", time.gmtime(time_ns // 10**9))
 
 
-def read_base(store: ObjectStore, timeline: Timeline) -> Iterator[bytes]:
+def read_base(
+    store: ObjectStore,
+    timeline: Timeline,
+    map_parts: Callable[[Callable[[int], bytes], range], Iterator[bytes]] = prefetch,
+) -> Iterator[bytes]:
     """
     Yield the parts of a base snapshot.
 
+    :param map_parts: ``prefetch``, or ``map`` to hold only one part at a time.
     :raises ArchiveError: the base is missing, or, after the last part, is corrupt.
     """
     if not timeline.chain:
@@ -210,7 +224,7 @@ def read_base(store: ObjectStore, timeline: Timeline) -> Iterator[bytes]:
     if manifest is None:
         raise ArchiveError(f"{name} is corrupt, or from a newer kvd release")
     checksum = hashlib.sha256(name.encode())
-    for part in prefetch(
+    for part in map_parts(
         lambda number: store.get(timeline.name, f"{number:08}.part"),
         range(int(manifest[1])),
     ):
@@ -218,6 +232,24 @@ def read_base(store: ObjectStore, timeline: Timeline) -> Iterator[bytes]:
         yield part
     if checksum.hexdigest().encode() != manifest[2]:
         raise ArchiveError("its base snapshot does not match its checksum")
+
+
+def has_all_parts(store: ObjectStore, timeline: Timeline) -> bool:
+    """Return whether a timeline has a base, and no part of it is missing."""
+    if not timeline.chain:
+        return False
+    manifest = _MANIFEST.fullmatch(store.get(timeline.name, timeline.chain[0].name))
+    parts = sum(name.endswith(".part") for name in store.names(timeline.name))
+    return manifest is not None and parts >= int(manifest[1])
+
+
+def _has_valid_base(store: ObjectStore, timeline: Timeline) -> bool:
+    """Download and verify a base, one part at a time to bound the memory."""
+    try:
+        deque(read_base(store, timeline, map), maxlen=0)
+    except ArchiveError:
+        return False
+    return True
 
 
 def append_entries(
@@ -273,16 +305,22 @@ def delete_expired(store: ObjectStore, cluster_id: int, cutoff_ns: int) -> None:
     Delete a cluster's timelines that no restore to ``cutoff_ns`` or later needs.
 
     A timeline is deleted only if it ended before the cutoff, and a later one with a
-    base had started by then. The last backup before an outage therefore survives.
+    valid base had started by then. The last backup before an outage therefore survives.
     """
     has_successor = False
+    unverified: list[Timeline] = []
     for name in reversed(timeline_names(store)):
         if name >= _name_prefix(cutoff_ns) or f"-{cluster_id:x}-" not in name:
             continue
         timeline = read_timeline(store, name)
-        if has_successor and timeline.end.time_ns < cutoff_ns:
+        is_expired = timeline.end.time_ns < cutoff_ns
+        # Verifying a base is expensive, so do it only if a deletion depends on it.
+        while is_expired and unverified and not has_successor:
+            has_successor = _has_valid_base(store, unverified.pop())
+        if is_expired and has_successor:
             # The base goes first, so that an interrupted deletion leaves no timeline
             # that looks restorable.
             store.delete(name, [link.name for link in timeline.chain[:1]])
             store.delete(name, store.names(name))
-        has_successor |= timeline.is_intact
+        elif timeline.is_intact:
+            unverified.append(timeline)

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 from itertools import pairwise
 from typing import Final
 
 import attrs
+from twisted.internet import defer
 from twisted.internet.defer import Deferred, DeferredLock
 from twisted.internet.interfaces import IReactorTime
 from twisted.internet.task import deferLater
@@ -31,6 +33,8 @@ HEARTBEAT_SECONDS: Final = 60.0
 RETRY_SECONDS: Final = 5.0
 """The pause after a failed base snapshot, or after repeated failures of a segment."""
 MAINTENANCE_SECONDS: Final = 600.0
+PART_SECONDS_MAX: Final = 120.0
+"""The timeout for one part of a base, whose snapshot keeps old history in memory."""
 STOP_SECONDS: Final = 2.0
 # A timeline is replaced at any of these limits, which bound the time of a restore.
 TIMELINE_SECONDS_MAX: Final = 86_400.0
@@ -94,6 +98,8 @@ class Uploader:
     snapshot does not delay the entries. While a base is being uploaded, entries go to
     both the old timeline and the new one.
 
+    :param is_forced: True after ``force-new-cluster``. The original cluster has the
+        same ID and history, and may still be appending to its timeline.
     :ivar failures: the number of failed attempts.
     :ivar last_success_ns: the time of the last point that this member has archived.
     """
@@ -104,6 +110,7 @@ class Uploader:
     _log_worker: Worker
     _base_worker: Worker
     _randbelow: Callable[[int], int]
+    _is_forced: bool
 
     def __attrs_post_init__(self) -> None:
         self._node, self._clock = self._source.node, self._source.clock
@@ -112,6 +119,7 @@ class Uploader:
         self._cursors: list[_Cursor] = []  # oldest first
         self._term = 0  # in which this member leads, or 0
         self._may_resume = False
+        self._abandoned: BaseWriter | None = None
         self._synced_at = self._upload_at = self._manage_at = self._maintain_at = 0.0
         self._is_failing = False
         self.failures = self.last_success_ns = 0
@@ -141,7 +149,7 @@ class Uploader:
     def _check_leadership(self) -> None:
         term = self._node.term if self._node.is_leader else 0
         if term != self._term:
-            self._term, self._may_resume = term, True
+            self._term, self._may_resume = term, not self._is_forced
             self._synced_at = self._clock.seconds()
             self._set_cursors([])
 
@@ -227,10 +235,11 @@ class Uploader:
         try:
             if self._may_resume:
                 await self._resume()
+            elif self._abandoned is not None:
+                await self._clean_up(self._abandoned)
             elif not self._cursors or self._is_full(self._cursors[0]):
                 await self._start_timeline()
             elif self._clock.seconds() >= self._maintain_at:
-                self._maintain_at = self._clock.seconds() + MAINTENANCE_SECONDS
                 await self._maintain(self._cursors[0])
         except ArchiveError:
             self._manage_at = self._clock.seconds() + RETRY_SECONDS
@@ -260,6 +269,9 @@ class Uploader:
                 tip, links = timeline.chain[-1], len(timeline.chain)
                 cursor = _Cursor(name, timeline.start, tip, links, has_base=True)
                 self._set_cursors([cursor])
+                self._maintain_at = 0.0  # Check at once that its base is complete.
+            # A timeline with a successor may be that of the original of a forced copy.
+            if timeline.chain:
                 break
         self._may_resume = term != self._term
 
@@ -301,26 +313,27 @@ class Uploader:
         cursor = _Cursor(base.timeline, point, base.link)
         self._set_cursors([*self._cursors, cursor])
         try:
-            await self._upload_base(base, self._source.applier.snapshot(), cursor)
+            await self._upload_base(base, cursor)
         finally:
+            self._abandoned = None if cursor.has_base else base
             # Bring the old timeline up to the new one, so that no time is left out.
             if cursor.has_base and len(self._cursors) > 1:
                 await self._flush()
             self._set_cursors([it for it in self._cursors if it.has_base][-1:])
         if cursor.has_base:
+            self._is_forced = False
             _log.info("started backup timeline {name}", name=base.timeline)
             self._succeeded(cursor.tip.point, max(now, self._synced_at))
 
-    async def _upload_base(
-        self, base: BaseWriter, chunks: Iterator[bytes], cursor: _Cursor
-    ) -> None:
+    async def _upload_base(self, base: BaseWriter, cursor: _Cursor) -> None:
         """Encode one chunk per reactor iteration, unless the cursor is dropped."""
         part, size = [], 0
-        for chunk in chunks:
+        # No variable holds the snapshot, or a traceback would keep it in memory.
+        for chunk in self._source.applier.snapshot():
             part.append(chunk)
             size += len(chunk)
             if size >= OBJECT_BYTES:
-                await self._base_worker.call(partial(base.write, part))
+                await self._upload_part(partial(base.write, part))
                 part, size = [], 0
             await deferLater(self._clock, 0)
             if cursor not in self._cursors:
@@ -328,20 +341,47 @@ class Uploader:
         for step in (partial(base.write, part), base.finish):
             if cursor not in self._cursors:
                 return
-            await self._base_worker.call(step)
+            await self._upload_part(step)
         cursor.has_base = True
         cursor.bytes_left += base.size
 
+    async def _upload_part(self, job: Callable[[], None]) -> None:
+        try:
+            await self._base_worker.call(job).addTimeout(PART_SECONDS_MAX, self._clock)
+        except defer.TimeoutError:
+            raise ArchiveError("uploading a base snapshot timed out") from None
+
+    async def _clean_up(self, base: BaseWriter) -> None:
+        """
+        Free space after a base was abandoned, in case the archive is full.
+
+        This also waits for a hung thread, before another snapshot is captured.
+        """
+        self._abandoned = None
+        with suppress(ArchiveError):  # The next base must be tried regardless.
+            await self._base_worker.call(base.discard)
+            if self._clock.seconds() >= self._maintain_at:
+                self._maintain_at = self._clock.seconds() + MAINTENANCE_SECONDS
+                await self._delete_expired()
+
     async def _maintain(self, cursor: _Cursor) -> None:
         """Check that the current timeline still exists, and delete expired ones."""
+        self._maintain_at = self._clock.seconds() + MAINTENANCE_SECONDS
         store, tip, call = self._store, cursor.tip, self._base_worker.call
         timeline = await call(partial(timelines.read_timeline, store, cursor.timeline))
+        has_base = await call(partial(timelines.has_all_parts, store, timeline))
         if cursor not in self._cursors:
             return
-        if not timeline.chain or timeline.chain[-1].point < tip.point:
-            _log.error("backup timeline {name} has lost objects", name=timeline.name)
+        if not has_base or tip not in timeline.chain:
+            _log.error(
+                "backup timeline {name} has lost objects, or has another writer",
+                name=timeline.name,
+            )
             self._set_cursors([])
             return
+        await self._delete_expired()
+
+    async def _delete_expired(self) -> None:
         cutoff_ns = self._source.wall_time_ns() - int(self._retention_seconds * 1e9)
-        cluster_id = self._node.cluster_id
-        await call(partial(timelines.delete_expired, store, cluster_id, cutoff_ns))
+        delete = partial(timelines.delete_expired, self._store, self._node.cluster_id)
+        await self._base_worker.call(partial(delete, cutoff_ns))

@@ -147,6 +147,17 @@ def test_unrelated_histories_in_one_archive_are_never_chosen_silently(other, tar
         choose_timeline([PRODUCTION, other], target)
 
 
+@pytest.mark.parametrize("cluster", ["a", "b"])
+def test_empty_cluster_that_overtook_a_lost_one_is_not_the_latest_state(cluster):
+    first = timeline(cluster, (200, 300), (1, 80))
+    second = timeline(cluster, (310, 400), (85, 90))
+    for found in ([PRODUCTION, first], [PRODUCTION, first, second]):
+        with pytest.raises(ArchiveError, match="different histories"):
+            choose_timeline(found, LATEST)
+    restored = timeline("c", (500, 600), (9000, 9050))
+    assert choose_timeline([PRODUCTION, first, second, restored], LATEST) is restored
+
+
 def stored(store, start, end, *, cluster=1, has_base=True):
     base = BaseWriter(store, Point(1, 1, start * SECOND), cluster_id=cluster, nonce=0)
     base.write([b"snapshot"])
@@ -173,3 +184,17 @@ def test_expired_timeline_is_deleted_only_after_an_intact_successor(
     old, new = stored(store, 10, old_end), stored(store, **successor)
     delete_expired(store, 1, cutoff_ns=100 * SECOND)
     assert timeline_names(store) == [foreign, *[old] * (not is_deleted), new]
+
+
+@pytest.mark.parametrize("suffix", [".part", ".base"])
+@pytest.mark.parametrize("damage", DAMAGE)
+def test_retention_spares_a_timeline_whose_successor_has_a_bad_base(
+    store, suffix, damage
+):
+    old, new = stored(store, 10, 20), stored(store, 30, 200)
+    (key,) = (it for it in store.objects if it[0] == new and it[1].endswith(suffix))
+    store.objects[key] = DAMAGE[damage](store.objects[key])
+    if damage == "missing":
+        del store.objects[key]
+    delete_expired(store, 1, cutoff_ns=100 * SECOND)
+    assert timeline_names(store) == [old, new]

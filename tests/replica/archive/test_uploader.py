@@ -1,5 +1,6 @@
 """The archive follows the cluster through failovers, outages and new timelines."""
 
+from functools import partial
 from random import Random
 
 import pytest
@@ -13,6 +14,7 @@ from kvd.replica.node import driver
 from kvd.store.mvcc.intervals import EVERYTHING
 from kvd.store.mvcc.messages import KeyValue
 from kvd.store.mvcc.ranges import record_batches
+from kvd.testing.memory import host
 from tests.replica.archive.conftest import checksum
 
 
@@ -186,6 +188,91 @@ def test_leader_starts_over_if_its_timeline_is_deleted(start, store, monkeypatch
     live.write()
     live.advance(4)
     assert checksum(store.recover()) == checksum(live.leader)
+
+
+def test_leader_starts_over_if_a_part_of_its_base_is_deleted(start, store, monkeypatch):
+    monkeypatch.setattr(uploader, "MAINTENANCE_SECONDS", 2)
+    live = start()
+    store.delete(read_timelines(store)[0].name, ["00000000.part"])
+    live.write()
+    live.advance(4)
+    assert checksum(store.recover()) == checksum(live.leader)
+
+
+def test_forced_cluster_does_not_continue_the_timeline_of_the_original(
+    start, store, monkeypatch
+):
+    live = start()
+    live.write()
+    live.advance(1.2)
+    (original,) = read_timelines(store)
+    member = live.cluster.leader
+    member.stop()
+    expected = checksum(store.recover())
+    usual = host.Config
+    for config in (partial(usual, force_new_cluster=True), usual):
+        monkeypatch.setattr(host, "Config", config)
+        member.restart()
+        live.advance(5)
+    found = {it.name: it for it in read_timelines(store)}
+    assert checksum(replay(store, found[original.name], Target())) == expected
+    assert checksum(store.recover()) == checksum(live.leader)
+
+
+def test_leader_leaves_a_timeline_in_which_another_writer_is_ahead(
+    start, store, monkeypatch
+):
+    monkeypatch.setattr(uploader, "MAINTENANCE_SECONDS", 2)
+    live = start()
+    (shared,) = read_timelines(store)
+    ahead = shared.end._replace(revision=9000)
+    timelines.append_entries(store, shared.name, shared.chain[-1], (), ahead)
+    live.write()
+    live.advance(4)
+    (own,) = (it for it in read_timelines(store) if it.name != shared.name)
+    assert checksum(replay(store, own, Target())) == checksum(live.leader)
+
+
+def test_hung_base_upload_releases_its_snapshot(start, store, latency, monkeypatch):
+    monkeypatch.setattr(uploader, "OBJECT_BYTES", 1)
+    monkeypatch.setattr(uploader, "PART_SECONDS_MAX", 2)
+    live, events = start(), []
+
+    def snapshot():
+        events.append("captured")
+        try:
+            yield from (b"first", b"second")
+        finally:
+            events.append("released")
+
+    monkeypatch.setattr(live.leader.applier, "snapshot", snapshot)
+    latency["kvd-backup-base"] = 1e6
+    monkeypatch.setattr(uploader, "TIMELINE_LINKS_MAX", 1)
+    live.advance(15)
+    assert events == ["captured", "released"]
+    assert live.leader.uploader.failures == 1
+
+
+def test_failed_bases_leave_no_parts_and_do_not_stop_retention(
+    start, store, monkeypatch
+):
+    monkeypatch.setattr(uploader, "MAINTENANCE_SECONDS", 1)
+    monkeypatch.setattr(uploader, "RETRY_SECONDS", 1)
+    monkeypatch.setattr(uploader, "OBJECT_BYTES", 1)
+    live = start(backup_retention=8_000)
+    live.advance(6)
+    _, current = read_timelines(store)
+    put = store.put
+
+    def put_until_full(directory, name, data):
+        if name == "00000001.part":
+            raise ArchiveError("no space left on device")
+        put(directory, name, data)
+
+    store.put = put_until_full
+    live.advance(15)
+    assert [it.name for it in read_timelines(store) if it.chain] == [current.name]
+    assert len({parent for parent, name in store.objects if "part" in name}) <= 2
 
 
 def test_retention_keeps_exactly_the_timelines_of_its_period(start, store, monkeypatch):
