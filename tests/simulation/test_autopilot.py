@@ -191,6 +191,33 @@ def test_a_slow_survey_does_not_make_a_deposed_leader_pass_for_a_quorum():
     assert not corrupt.disk.copies()
 
 
+def test_corrupt_data_is_not_set_aside_for_a_different_cluster(waiting):
+    earlier = running_cluster(seed=1).machines[0]
+    earlier.corrupt_wal()
+    cluster = running_cluster(seed=2)
+    cluster.machines[0].attach(earlier.disk)
+    cluster.run(10)
+    assert not earlier.disk.copies()
+    assert "leads a different cluster" in waiting()
+
+
+def test_a_host_at_a_stale_address_does_not_stand_in_for_an_initial_member(waiting):
+    cluster = AutopilotCluster()
+    absent, second, third, spare, _ = cluster.machines
+    # The spare machine now has the address at which the others expect the first one.
+    spare.address = absent.address
+    own_url = f"http://{spare.address}:2390"
+    spare.options = {
+        "listen_peer_urls": (absent.peer_url, own_url),
+        "initial_advertise_peer_urls": (own_url,),
+    }
+    for machine in (second, third, spare):
+        machine.start()
+    cluster.run(5)
+    assert not cluster.cluster_id
+    assert "initial-cluster does not list m4" in waiting()
+
+
 def test_autopilot_sets_aside_the_volume_of_a_replaced_member_when_it_returns():
     cluster = running_cluster(uses_dns=True)
     machine = cluster.machines[1]

@@ -10,6 +10,7 @@ from kvd.replica.storage.data_dir import (
     TEMPORARY,
     DataDir,
     StorageSettings,
+    decode_identity,
     storage_error_from,
     take_lock,
 )
@@ -19,11 +20,22 @@ from kvd.replica.storage.segments import SET_ASIDE, WAL_SUFFIX
 COPIES_MAX: Final = 3
 """The most copies to keep. A failing disk would otherwise fill up with them."""
 
+_IDENTITY_BYTES_MAX: Final = 4096
+
 
 def set_aside_copies(disk: Disk, directory: str) -> list[str]:
     """Return the names of the copies that were set aside in a directory."""
     path = f"{directory}/{SET_ASIDE}"
     return disk.list(path) if disk.exists(path) else []
+
+
+def stored_cluster_id(disk: Disk, settings: StorageSettings) -> int | None:
+    """Return the cluster ID of unusable data, or None if that is unreadable too."""
+    try:
+        data = disk.read(DataDir(disk, settings).identity_path, 0, _IDENTITY_BYTES_MAX)
+        return decode_identity(data)[0].cluster_id
+    except (OSError, ValueError):
+        return None
 
 
 def set_aside(disk: Disk, settings: StorageSettings, why: str) -> str:

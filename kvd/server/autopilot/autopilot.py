@@ -18,7 +18,7 @@ from kvd.net.listeners.listeners import ListenerGroup
 from kvd.replica.storage.data_dir import Identity
 from kvd.replica.storage.disk import Disk
 from kvd.replica.storage.open import OpenedStorage
-from kvd.replica.storage.set_aside import set_aside, set_aside_copies
+from kvd.replica.storage.set_aside import set_aside, set_aside_copies, stored_cluster_id
 from kvd.replica.storage.worker import Worker
 from kvd.replica.transport.survey import SurveyPort
 from kvd.server.autopilot.newcomer import Newcomer, describe_missing_leader
@@ -123,14 +123,21 @@ class Autopilot:
         """Wait until a leader has lasted longer than it could without a quorum."""
         seconds = _QUORUM_ELECTIONS * self._config.election_timeout / 1000
         leaderless_at = checked_at = self._clock.seconds()
+        cluster_id = stored_cluster_id(self._disk, self._settings)
 
         async def check(survey: Survey) -> Survey | str:
             nonlocal leaderless_at, checked_at
             # A survey can take seconds, so its reports may be as old as the last check.
             reported_at, checked_at = checked_at, self._clock.seconds()
-            if not any(report.is_leader for report in survey.reports):
+            leaders = [report for report in survey.reports if report.is_leader]
+            if not any(cluster_id in {None, it.cluster_id} for it in leaders):
                 leaderless_at = checked_at
                 missing = describe_missing_leader(survey)
+                if leaders:
+                    missing = (
+                        f"{leaders[0].record.name} leads a different cluster "
+                        "(docs/recovery.rst, Split brain)"
+                    )
                 return f"the data is unusable ({why}), and {missing}"
             if reported_at - leaderless_at < seconds:
                 return f"the data is unusable ({why}); checking for a quorum without it"

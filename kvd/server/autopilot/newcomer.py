@@ -133,6 +133,12 @@ class Newcomer:
         # Without a fixed list, each process that is found may be an initial member.
         found = survey.configured if config.initial_cluster else survey.reports
         records = [item.record for item in found if not item.record.stays_learner]
+        for record in records:
+            if not self._is_listed(record):  # rule 1
+                return (
+                    f"initial-cluster does not list {record.name}, which responds at "
+                    "the URL of an initial member"
+                )
         directory_ids = {self._id_of(record): record.directory_id for record in records}
         names = {record.name for record in records}
         expected = max(len(config.initial_cluster), config.intended_voters)
@@ -151,6 +157,14 @@ class Newcomer:
         level = min(record.feature_level for record in records)
         await self._store_list(InitialMembers(directory_ids, level))
         return "the initial members have not all agreed to bootstrap yet"
+
+    def _is_listed(self, record: MemberRecord) -> bool:
+        """Return False if ``initial-cluster`` has neither a process's name nor URL."""
+        listed = self._config.initial_cluster
+        return not listed or any(
+            name == record.name or {*urls} & {*record.peer_urls}
+            for name, urls in listed
+        )
 
     def _may_store(self, member_ids: Iterable[int]) -> bool:
         """Return False if a list with other members is stored (rule 2)."""

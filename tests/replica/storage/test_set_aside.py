@@ -7,7 +7,7 @@ import pytest
 
 from kvd.errors import Quarantined, StorageError
 from kvd.replica.storage.data_dir import DataDir, Identity, StorageSettings
-from kvd.replica.storage.set_aside import COPIES_MAX, set_aside
+from kvd.replica.storage.set_aside import COPIES_MAX, set_aside, stored_cluster_id
 from kvd.testing.clock import SimulatedCrash
 from kvd.testing.disk import SimulatedDisk
 
@@ -56,3 +56,13 @@ def test_data_that_another_process_uses_is_not_set_aside():
     DataDir(disk, SETTINGS).open()
     with pytest.raises(StorageError, match="in use"):
         set_aside(disk, SETTINGS, "")
+
+
+def test_cluster_id_of_quarantined_data_is_known_unless_its_identity_is_unreadable():
+    disk = add_member(SimulatedDisk(Random(0)))
+    DataDir(disk, SETTINGS).quarantine("corrupt")
+    assert stored_cluster_id(disk, SETTINGS) == 2
+    disk.remove("/data/member/identity")
+    assert stored_cluster_id(disk, SETTINGS) is None
+    disk.create("/data/member/identity").append(b"garbage")
+    assert stored_cluster_id(disk, SETTINGS) is None
