@@ -21,8 +21,8 @@ CLIENT_CERTIFICATE_OPTION: Final = "kvd-client-certificate"
 The ``Connection`` option by which a client states that the TLS certificate is its own.
 
 Browsers present their certificate on behalf of any page, and proxies on behalf of any
-client. Neither can be made to send this option: scripts may not set ``Connection``
-(Fetch standard, "forbidden request-header"), and proxies remove it (RFC 9110 7.6.1).
+client. Scripts may not set ``Connection`` (Fetch standard, "forbidden request-header"),
+and proxies must remove it (RFC 9110 7.6.1), although HAProxy does not.
 """
 
 _NOT_IN_VALUE = bytes((*range(0x09), *range(0x0A, 0x20), 0x7F))
