@@ -23,7 +23,8 @@ from kvd.net.http.long_responses import BodyWriter
 from kvd.replica.archive.uploader import BackupSource
 from kvd.store.state_machine import ChecksumSteps
 
-# A stream keeps compacted history in memory, so both of these are limited.
+# A backup stream keeps compacted history in memory, so both the number of streams and
+# their duration are limited.
 STREAMS_MAX: Final = 4
 SECONDS_MAX: Final = 3600.0
 _HELD_BYTES: Final = 1 << 20
@@ -42,7 +43,8 @@ class BackupApi:
         """Capture a state that includes every acknowledged write, and stream it."""
         source = self._source
         try:
-            # Catch up first, in case authentication has just been enabled.
+            # Apply all committed entries before checking permissions, in case
+            # authentication has just been enabled.
             await source.node.read_index()
             if not await self._is_permitted(request):
                 return plain_error(401, "a backup needs a user with the root role")
@@ -80,7 +82,7 @@ class BackupApi:
 
 
 def _checksum_chunks(steps: ChecksumSteps) -> Iterator[bytes]:
-    """Yield an empty chunk for each step, and then the checksum."""
+    """Yield empty chunks while the checksum is being computed, then the checksum."""
     try:
         while True:
             next(steps)

@@ -47,7 +47,8 @@ _TOKENS: Final = "/new"
 _LOG_LEVEL: Final = "/config/local/log"
 _PATHS_OF_V2: Final = ("/v2/", _TOKENS)
 
-# The longest paths without a key contain the name of a user or a role.
+# Maximum length of a URL path that contains no key. The longest such paths contain the
+# name of a user or a role.
 _PATH_LENGTH_MAX: Final = 64 << 10
 # Maximum body sizes by method and path prefix. They are enforced while a body arrives,
 # which is before Klein sees the request. The bodies of other requests are discarded.
@@ -141,7 +142,11 @@ class ClientPort(HttpPort):
         self._foreign_write = self._audited(reject_cross_origin_write)
 
     def request_latencies(self) -> list[Histogram]:
-        """Return the latencies of v2 key requests and v3 calls, except long waits."""
+        """
+        Return the latency histograms of v2 key requests and v3 calls.
+
+        Calls that may wait indefinitely, such as ``Lock``, are excluded.
+        """
         calls = self.services.counts
         return [
             *self.counts.durations.values(),
@@ -172,8 +177,8 @@ class ClientPort(HttpPort):
         their Klein routes directly. ``docs/design/http.rst`` has the measurements.
         """
         path = line.path
-        # The flag is tested inline because it usually suffices, and a method call would
-        # cost as much as the rest of the routing.
+        # Test any_host inline, because it is usually true and a method call would cost
+        # as much as the rest of the routing.
         rejecting_handler = (
             None if self.any_host else self.disallowed_host_handler(line, fields)
         )
@@ -204,13 +209,19 @@ class ClientPort(HttpPort):
     def route_mounted(
         self, line: RequestLine, fields: HeaderBlock, web_request: server.Request
     ) -> tuple[str, Handler, int]:
-        """Like :meth:`route`, but without the fast path and without the bridge."""
+        """
+        Route a request that an enclosing ``twisted.web`` site received.
+
+        Unlike :meth:`route`, this never bypasses Klein, and it reuses the site's
+        request object.
+        """
         path, handler, limit = self.route(line, fields)
         render = partial(self.render, web_request=web_request)
         if handler is self._render_audited:
             handler = self._audited(render)
         elif handler is self.keys or (self.gateway and handler == self.gateway.handle):
-            handler = render  # These operations write their own audit records.
+            # The keys API and the JSON gateway write their own audit records.
+            handler = render
         return path, handler, limit
 
     def render(
@@ -230,7 +241,8 @@ class ClientPort(HttpPort):
         if len(request.path) > _PATH_LENGTH_MAX and not has_key:
             return NOT_FOUND
         if request.path.startswith("//"):
-            # werkzeug would strip the slashes, and match a path that route() never saw.
+            # werkzeug would strip the leading slashes, and then match a path that
+            # route() has not checked.
             return NOT_FOUND
         await self.member.late_imports.wait()
         size = len(request.path) + len(request.body)

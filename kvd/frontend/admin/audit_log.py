@@ -39,19 +39,35 @@ from kvd.replica.storage.worker import Worker
 
 _log: Final = Logger(__name__)
 WAITING_BYTES_MAX: Final = 16 << 20
-"""Maximum size of the buffered lines of successful requests; further ones are lost."""
+"""Maximum buffered audit bytes for successful requests. Further lines are dropped."""
 
 BACKLOG_BYTES_MAX: Final = 256 << 20
-"""Memory for large changes that are still being written; one is always accepted."""
+"""
+Memory limit for multi-line changes that are waiting to enter the audit buffer.
+
+A change that exceeds the limit is still accepted if no other change is waiting.
+"""
 
 ERROR_BYTES_MAX: Final = 1 << 20
-"""Buffer size for unsuccessful requests; while it is full, they are only counted."""
+"""
+Maximum buffered audit bytes for unsuccessful requests.
+
+While that buffer is full, such requests are counted instead of logged.
+"""
 
 ERROR_BYTES_PER_SECOND: Final = 8 << 10
-"""Rate limit for each combination of user, address and result other than ``ok``."""
+"""
+Audit bytes per second allowed for one client's unsuccessful requests.
+
+The limit applies to each combination of user, address and result other than ``ok``.
+"""
 
 ERROR_CLIENTS_MAX: Final = 64
-"""Number of clients per second that have a rate limit and a summary of their own."""
+"""
+Maximum number of clients whose unsuccessful requests are rate-limited separately.
+
+Any further clients in the same second share one rate limit and one summary line.
+"""
 
 SUMMARY_SECONDS: Final = 1.0
 
@@ -59,16 +75,24 @@ TEXT_MAX: Final = 1000
 """Keys and names are truncated to this many characters, followed by ``...``."""
 
 NAMES_BYTES_MAX: Final = 8 << 10
-"""Once a line's key list reaches this size, further keys are replaced by ``more``."""
+"""Maximum size of an audit line's key list. A truncated list is marked ``more``."""
 
 CLIENTS_MIN: Final = 16_384
-"""The writers of at least this many revisions are kept, and at most twice as many."""
+"""
+Minimum number of recent v3 revisions whose writing client is remembered.
+
+At most twice as many are remembered.
+"""
 
 CLIENT_CHARACTERS_MAX: Final = 64
-"""Stored user names and addresses are cut to this length, to stay within 32 MiB."""
+"""
+Maximum length of the user name and the address remembered for each revision.
+
+Truncating them keeps the revision-to-client table within 32 MiB.
+"""
 
 LINE_BYTES_MAX: Final = 48 << 10
-"""Maximum line size that the other limits allow. journald accepts no longer lines."""
+"""The largest audit line that the limits above allow. journald accepts no more."""
 
 _LINE_BYTES: Final = 49  # memory overhead of a buffered line
 _OTHER_FIELDS_BYTES: Final = 100  # size of a line without request fields and user
@@ -131,7 +155,7 @@ _ErrorKey: TypeAlias = tuple[str, str, AuditResult]  # user, address and result
 
 
 class _ErrorAllowance:
-    """The unsuccessful requests of one client since the last summary."""
+    """Tracks one client's rate limit for audit lines about unsuccessful requests."""
 
     def __init__(self) -> None:
         self.size = 0  # bytes logged since the last summary
@@ -165,12 +189,14 @@ class AuditLog:
         self._lines: list[bytes] = []
         self._new_bytes = 0  # size of self._lines
         self._batch = b""  # the lines that are being written
-        # Bytes of successful and of unsuccessful requests: in the batch, and in total.
+        # Buffered bytes for successful and for unsuccessful requests, counted first for
+        # the batch being written and then for the whole buffer.
         self._batch_bytes = self._batch_error_bytes = 0
         self._waiting_bytes = self._error_bytes = 0
         self._errors: dict[_ErrorKey, _ErrorAllowance] = {}
         self._summary_call: IDelayedCall | None = None
-        # The arguments of write_remaining, oldest first.
+        # Multi-line changes waiting to enter the buffer, oldest first. Each item holds
+        # the arguments of a write_remaining() call.
         self._backlog: deque[tuple[Iterator[str], int, str, str]] = deque()
         self._backlog_bytes = 0
         self._drain_call: IDelayedCall | None = None
@@ -183,10 +209,11 @@ class AuditLog:
         self._user = self._address = self._result = self._end = ""
         self._client = ("", "")
         self.lost = 0
-        # Bytes of the batch that were written before an error; a stream gets the rest
-        # later.
+        # How much of the batch was written before a write error. On stdout or stderr,
+        # the retry continues from this offset.
         self._taken_bytes = 0
-        # User and address by revision, in two generations; the older is dropped whole.
+        # The user and address that wrote each recent revision. When the newer dict is
+        # full, it replaces the older one.
         self._clients: dict[int, tuple[str, str]] = {}
         self._older_clients: dict[int, tuple[str, str]] = {}
 
@@ -270,14 +297,15 @@ class AuditLog:
             self._write_early()
 
     def _write_early(self) -> None:
-        """Write a burst without the usual delay, before it fills the buffer."""
+        """Write the buffered lines now, so that a burst does not fill the buffer."""
         if self._call is not None and not (self._is_failing or self._is_closed):
             self._call.reset(0)
 
     def _admits_error(self, client: _ErrorKey, size: int) -> bool:
         """True if an unsuccessful request gets a line; otherwise it is only counted."""
         if client not in self._errors and len(self._errors) >= ERROR_CLIENTS_MAX:
-            client = ("", "", client[2])  # all further clients share one allowance
+            # Too many clients are tracked, so all further ones share one rate limit.
+            client = ("", "", client[2])
         if self._summary_call is None and not self._is_closed:
             self._summary_call = self._clock.callLater(SUMMARY_SECONDS, self._summarize)
         errors = self._errors.setdefault(client, _ErrorAllowance())
@@ -291,7 +319,7 @@ class AuditLog:
         return self._error_bytes < ERROR_BYTES_MAX
 
     def _summarize(self) -> None:
-        """Write the counts of suppressed lines, and renew the clients' allowances."""
+        """Log how many lines each client had suppressed, and reset the rate limits."""
         self._summary_call = None
         if not (self._has_space_for_errors() or self._is_closed):
             self._summary_call = self._clock.callLater(SUMMARY_SECONDS, self._summarize)
@@ -323,7 +351,7 @@ class AuditLog:
         self._drain_backlog()
 
     def _drain_backlog(self) -> None:
-        """Move lines from the backlog to the buffer, leaving half of it free."""
+        """Move lines of large changes into the write buffer until it is half full."""
         deadline = self._clock.seconds() + _DRAIN_SECONDS
         delay = WRITE_SECONDS
         while self._backlog and self._waiting_bytes < self._waiting_bytes_max // 2:
@@ -367,10 +395,12 @@ class AuditLog:
             if timer is not None:
                 timer.cancel()
         self._summarize()
-        self._waiting_bytes_max += 2 * BACKLOG_BYTES_MAX  # let the whole backlog in
+        # Raise the buffer limit, so that all waiting lines of large changes fit.
+        self._waiting_bytes_max += 2 * BACKLOG_BYTES_MAX
         self._drain_backlog()
         last = b"".join(self._lines)
-        if self._call is not None:  # otherwise the worker is writing the batch
+        # Without a pending timer, the worker thread is already writing the batch.
+        if self._call is not None:
             self._call.cancel()
             last = self._batch + last
         if last:
@@ -462,9 +492,10 @@ class AuditLog:
                 left = left[written_bytes:]
             self._taken_bytes = 0
         except OSError:
-            # Truncate a partial batch in a file. A stream may have other writers.
+            # Remove the partly written batch from the file. This is not done for stdout
+            # or stderr, which may have other writers.
             if self._output not in _STREAMS:
                 self._taken_bytes = 0
-                with suppress(OSError):  # the path may be a pipe
+                with suppress(OSError):  # a named pipe cannot be truncated
                     os.ftruncate(self._descriptor, before)
             raise

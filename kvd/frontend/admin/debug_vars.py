@@ -40,7 +40,8 @@ def _raft_status_json(status: RaftStatus) -> str:
         f'{state.capitalize()}"}}'
         for member_id, (match, after, state) in sorted(progress.items())
     )
-    role = status.role.name.title().replace("_", "")  # as in Go: PreCandidate
+    # Spell the Raft role as etcd does, such as "PreCandidate".
+    role = status.role.name.title().replace("_", "")
     return (
         f'{{"id":"{status.member_id:x}","term":{status.term},'
         f'"vote":"{status.vote:x}","commit":{status.commit},'

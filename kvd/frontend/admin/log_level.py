@@ -17,7 +17,7 @@ _NOT_IMPLEMENTED = common_responses.message(
 
 
 def put_log_level(member: ServedMember, request: Request) -> Response:
-    """Handle a request with a body like ``{"Level":"DEBUG"}``."""
+    """Set the log level from a request body like ``{"Level":"DEBUG"}``."""
     if request.form_problem:
         return _INVALID_BODY
     try:

@@ -23,7 +23,7 @@ from kvd.store.membership.members import (
 _SECOND_NS: Final = 1_000_000_000
 
 MembershipResult: TypeAlias = MemberRecord | RejectedChange
-"""The member after the change (or before its removal), or why it was rejected."""
+"""The outcome of a membership change: the affected member's record, or a rejection."""
 
 
 @attrs.frozen(kw_only=True)
@@ -44,7 +44,9 @@ class Membership:
     _observer: ApplyObserver | None = None
 
     def observed_by(self, observer: ApplyObserver | None) -> Membership:
-        """Return a copy that reports its applied changes to an observer."""
+        """
+        Return a copy that notifies ``observer`` of each applied membership change.
+        """
         return attrs.evolve(self, observer=observer)
 
     def add(

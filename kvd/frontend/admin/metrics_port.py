@@ -16,7 +16,9 @@ from kvd.net.http.request_line import RequestLine
 
 PATHS = frozenset(("/metrics", "/health", "/livez", "/readyz"))
 _CHECKS = ("/livez/", "/readyz/")
-_CONNECTIONS_MAX = 100  # these come out of the member's reserved file descriptors
+# Metrics connections use file descriptors from the member's reserve, so their limit is
+# low.
+_CONNECTIONS_MAX = 100
 
 
 def metrics_settings(config: Config) -> Config:

@@ -53,7 +53,8 @@ class LowPriorityThreads:
     def _run_at_low_priority(self, call: Callable[[], _T]) -> _T:
         if not hasattr(self._lowered, "done"):
             self._lowered.done = True
-            # On Linux, this affects only the current thread. Elsewhere it may fail.
+            # Lower this thread's priority. On Linux, setpriority() affects only the
+            # given thread. On other systems, the call may fail.
             with contextlib.suppress(OSError):
                 os.setpriority(os.PRIO_PROCESS, threading.get_native_id(), _NICENESS)
         return call()
@@ -132,7 +133,7 @@ class PasswordChecks:
         self._shares.update(_identities(key))
         self._start_pending_checks()
         if dropped is not None:
-            # Do this last, because the errback may queue another check.
+            # Fail the evicted check last, because its errback may queue another check.
             dropped.deferred.errback(_queue_full_error())
         return deferred
 
@@ -176,16 +177,22 @@ class PasswordChecks:
             del self._queues[key]
 
     def _eviction_rank(self, key: QueueKey) -> tuple[bool, int]:
-        """Return a queue's sort key for eviction. The highest loses a check first."""
+        """Rank a password-check queue. The highest-ranked one loses a check first."""
         return self._had_recent_failure(key), max(
             self._shares[identity] for identity in _identities(key)
         )
 
     def _evict_pending_check(self, key: QueueKey) -> _PendingCheck | None:
-        """Remove a check from the worst queue, unless the new check ranks no better."""
+        """
+        Evict a waiting password check to make space for a new one from ``key``.
+
+        Return None instead if the new check's own queue would be the first to lose one.
+        """
         suspected, share = self._eviction_rank(key)
         if suspected and share + 1 >= max(self._shares.values()):
-            return None  # no queue ranks worse; this avoids a scan during a flood
+            # Reject the new check without scanning all queues: its client had a failed
+            # login and already has about the most waiting checks.
+            return None
         worst = max(self._queues, key=self._eviction_rank)
         if self._eviction_rank(worst) <= (suspected, share + 1):
             return None

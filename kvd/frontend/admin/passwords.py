@@ -9,7 +9,8 @@ from typing import Final
 import bcrypt
 
 _KEY_BYTES: Final = 32
-_BYTES_MAX: Final = 72  # bcrypt ignores further bytes, in etcd too
+# bcrypt ignores password bytes beyond this length, as it does in etcd.
+_BYTES_MAX: Final = 72
 
 
 class PasswordCache:

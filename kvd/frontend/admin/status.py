@@ -67,7 +67,8 @@ class StatusEndpoints:
         return read_index.addCallbacks(self._healthy_response, self._on_read_failed)
 
     def _healthy_response(self, _index: int) -> Response:
-        self._member.v2.stats.count_get(ok=True)  # etcd's check reads a key
+        # Count a v2 get, because etcd's health check reads a key.
+        self._member.v2.stats.count_get(ok=True)
         self._counts.healthy += 1
         return common_responses.sniffed_text(b'{"health":"true"}')
 
@@ -130,8 +131,8 @@ def handle_readyz(
 
     if not status.leader:
         return respond(_NO_LEADER)
-    # Wait as long as any request may, as etcd does. With a shorter timeout, one slow
-    # disk would take every member out of a load balancer at once.
+    # Give the linearizable read the full request timeout, as etcd does. With a shorter
+    # timeout, one slow disk would take every member out of a load balancer at once.
     read_index = member.node.read_index()
     return read_index.addCallbacks(lambda _: "", _describe_read_failure).addCallback(
         respond

@@ -1,4 +1,4 @@
-"""The etcd versions reported to clients, some of which select features by them."""
+"""The etcd version numbers that kvd reports. Some clients select features by them."""
 
 from __future__ import annotations
 
@@ -9,7 +9,11 @@ from kvd.net.http.json_text import encode, quoted
 from kvd.store.membership.machine import ClusterMachine
 
 SERVER_VERSION: Final = Config().reported_etcd_version
-"""The default server version. ``make tables`` updates the pages that show it."""
+"""
+The etcd version that kvd reports by default.
+
+``make tables`` updates the documentation pages that show it.
+"""
 
 _V3_LEVEL: Final = 2  # the first feature level that serves the v3 API
 

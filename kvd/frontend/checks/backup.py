@@ -17,7 +17,7 @@ _LAST_SUCCESS: Final = "kvd_backup_last_success_timestamp_seconds"
 
 
 def check_backup(observations: Sequence[Observation]) -> Iterator[Finding]:
-    """Rate the backup lag. There is no finding if no member has a ``backup-url``."""
+    """Check the continuous backup's lag, if any member has a ``backup-url``."""
     if all(observed.metric(_LAG) is None for observed in observations):
         return
     last = max(observed.metric(_LAST_SUCCESS) or 0 for observed in observations)

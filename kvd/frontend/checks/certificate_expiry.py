@@ -24,7 +24,7 @@ def check_reported_certificates(
 
 
 def check_days_left(what: str, days: float) -> Finding:
-    """Rate a certificate that expires in ``days``, which is negative if it has."""
+    """Return the finding for a certificate with ``days`` left (negative if expired)."""
     if days < 0:
         return problem(f"{what} expired {-days:.0f} days ago", "renew it")
     if days <= WARN_DAYS:

@@ -112,7 +112,8 @@ def check_members_disks(observations: Sequence[Observation]) -> Iterator[Finding
     """Rate each member's disk by its p99 WAL fsync latency since startup."""
     for observation in observations:
         name = observation.member.shown
-        buckets = observation.by_label(_FSYNC, "le")  # counts by upper bound
+        # cumulative fsync counts by bucket bound
+        buckets = observation.by_label(_FSYNC, "le")
         count = max(buckets.values(), default=0)
         if count >= PROBE_WRITES:
             wanted = count * 99 / 100
@@ -131,7 +132,8 @@ def _latency_finding(seen: str, seconds: float) -> Finding:
             "move data-dir or wal-dir to a faster disk; every write waits for fsync, "
             "and a slow disk can trigger leader elections",
         )
-    # Histogram buckets double in size, so the one that contains 10 ms ends at 16 ms.
+    # Warn above 16 ms rather than 10 ms, because the latency may be a histogram
+    # bucket's upper bound, and the bucket that contains 10 ms ends at 16 ms.
     if seconds > 1.6 * SLOW_SECONDS:
         return warning(
             seen, "use a faster or dedicated disk; every write waits for fsync"

@@ -85,7 +85,11 @@ class Observation:
 
 
 def parse_metrics(text: str) -> Metrics:
-    """Parse Prometheus text into values by name and sorted labels; empty if invalid."""
+    """
+    Parse Prometheus text into a dict keyed by (metric name, sorted labels).
+
+    Invalid text results in an empty dict.
+    """
     try:
         return {
             (sample.name, tuple(sorted(sample.labels.items()))): sample.value

@@ -9,7 +9,8 @@ from typing import Final
 from kvd.frontend.checks.findings import Finding, ok, problem, warning
 from kvd.frontend.checks.observations import Observation, format_bytes, replication_lag
 
-# A leader retains this many Raft entries after a snapshot.
+# A leader retains this many Raft entries after a snapshot, so a follower that lags by
+# more may need a snapshot to catch up.
 LAG_ENTRIES_MAX: Final = 5_000
 NOT_REACHED: Final = (
     "check that the member is running and that its client URLs are reachable from here"
@@ -24,7 +25,8 @@ def check_quorum(observations: Sequence[Observation]) -> Iterator[Finding]:
     :param observations: one per member, including unreachable members.
     """
     voters = [seen for seen in observations if not _is_learner(seen)]
-    # A reachable member without a learner flag is an etcd that predates learners.
+    # A reachable member that does not report whether it is a learner runs an etcd
+    # release without learners, so it must be a voter.
     roles_known = all(
         seen.is_reachable or _is_learner(seen) is False for seen in voters
     )
@@ -62,9 +64,7 @@ _ADVICE: Final = {
 
 
 def _is_learner(seen: Observation) -> bool | None:
-    """
-    Return whether a member is a learner, by its metric or the member list, or None.
-    """
+    """Return whether a member is a learner, or None if that is unknown."""
     own = seen.metric("etcd_server_is_learner")
     return seen.member.learner if own is None else bool(own)
 

@@ -10,9 +10,14 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
 TICK_SECONDS: Final = 0.1
 EXPIRE_BATCH_MAX: Final = 16
-"""Calls expired per reactor iteration. Expiring a lock call costs a transaction."""
+"""
+Maximum number of gRPC calls that are expired in one reactor iteration.
 
-# One hour of ticks. A call with a later deadline is rescheduled after that time.
+The limit is low because expiring a ``Lock`` call costs a transaction.
+"""
+
+# Timers are set at most this many ticks (one hour) ahead. A call with a later deadline
+# is rescheduled when its timer fires.
 _TICKS_MAX: Final = 36_000
 
 
@@ -36,11 +41,12 @@ class Deadlines:
         self._clock = clock
         # The timer tick and the exact deadline of each call.
         self._calls: dict[ExpiringCall, tuple[int, float]] = {}
-        self._due: dict[int, dict[ExpiringCall, None]] = {}  # calls by tick
+        # The gRPC calls whose deadlines fall in each timer tick.
+        self._due: dict[int, dict[ExpiringCall, None]] = {}
         self._ticks: list[int] = []  # a heap of the keys of _due
         self._tick_call: IDelayedCall | None = None
         self._next = 0  # the tick for which _tick_call is scheduled
-        # due calls; some may have been removed
+        # Calls whose tick has passed. Some may have been removed from _calls since.
         self._overdue: deque[ExpiringCall] = deque()
 
     def add(self, call: ExpiringCall, seconds: float) -> None:
@@ -102,7 +108,7 @@ class Deadlines:
             call = self._overdue.popleft()
             known = self._calls.pop(call, None)
             if known is None:
-                continue  # already removed
+                continue  # the call's deadline was already removed
             _, deadline = known
             if deadline > now:
                 self._add(call, now, deadline)

@@ -13,21 +13,24 @@ Maximum number of fields in a request, including nested messages. A transaction 
 operations and 128 comparisons has 2,000. A million fields take 0.2 s to parse.
 """
 
-# A request up to this size cannot have enough fields to matter, so they are not
-# counted.
+# Fields are not counted in requests up to this size, which cannot have enough fields to
+# be slow to parse.
 _SMALL_BYTES: Final = 16 << 10
 _VARINT_BYTES_MAX: Final = 10
 _TRANSACTION: Final = "TxnRequest"
-# Maximum unused bytes that a long-lived call may retain with its request.
+# Maximum size of the unknown or overwritten protobuf fields that a long-lived call may
+# keep in memory. Larger requests are copied to drop such fields.
 _PADDING_BYTES_MAX: Final = 512
 
 
 class MessageShape:
     """
-    The field numbers of a message type that can contain further values.
+    Lists the submessage fields and packed fields of a protobuf message type.
 
-    :ivar messages: the submessage fields, with their shapes.
-    :ivar packed: the packed repeated fields.
+    This is all that is needed to count the fields of an encoded message.
+
+    :ivar messages: the shape of each submessage field, by field number.
+    :ivar packed: the numbers of the packed repeated fields.
     """
 
     def __init__(self) -> None:
@@ -39,7 +42,7 @@ def shape_of(
     descriptor: Any,  # noqa: ANN401 -- protobuf has no type for descriptors
     known: dict[str, MessageShape] | None = None,
 ) -> MessageShape:
-    """Build the shape of a protobuf message type, which may be recursive."""
+    """Build the :class:`MessageShape` of a possibly recursive protobuf type."""
     shapes = {} if known is None else known
     shape = shapes.get(descriptor.full_name)
     if shape is None:

@@ -186,7 +186,9 @@ class StreamingCall(StreamReceiver):
             self._fail(Failure())
         finally:
             self._is_reading = False
-            self._reader.release()  # an idle stream must not keep its last request
+            # Free the read buffer, so that an idle stream does not keep its last
+            # request in memory.
+            self._reader.release()
 
     def _read_all(self) -> None:
         reader = self._reader

@@ -65,7 +65,7 @@ class UnaryMethod(StreamReceiver):
         self._seconds = services.seconds
         self.counts = counts
 
-    # The stream is not needed for counting.
+    # The ``stream`` argument is unused, because this only updates a counter.
     def opened(self, stream: Stream) -> None:  # noqa: ARG002
         """Count a new call."""
         self.counts.started += 1
@@ -85,7 +85,7 @@ class UnaryMethod(StreamReceiver):
             stream.receiver = _MultiFrameRequest(self, stream)
             stream.receiver.received(stream, data, ended)
 
-    # The stream is not needed for counting.
+    # The ``stream`` argument is unused, because this only updates a counter.
     def closed(self, stream: Stream) -> None:  # noqa: ARG002
         """Count a call that was canceled before its request was complete."""
         self.counts.count_failed(Status.CANCELLED)
@@ -195,7 +195,9 @@ class _MultiFrameRequest(StreamReceiver):
                 stream, TRUNCATED_MESSAGE if reader.unread else MISSING_REQUEST
             )
         else:
-            if stream.request_memory is None:  # a single compressed frame
+            # The request came in one compressed frame, so its memory is not reserved
+            # yet.
+            if stream.request_memory is None:
                 stream.layer.retain(stream, len(self._body))
             stream.layer.bodies.complete(stream, len(self._body))
             self._method.call(stream, self._body)

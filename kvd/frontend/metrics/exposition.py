@@ -135,7 +135,8 @@ class ProcessMetricsCollector(Collector):
 def _family(described: MetricDescription, samples: Iterable[Sample]) -> Metric:
     name = described.name
     if described.kind == "counter":
-        name = name.removesuffix(_TOTAL)  # prometheus_client adds the suffix again
+        # prometheus_client appends "_total" to a counter's name itself.
+        name = name.removesuffix(_TOTAL)
     family = Metric(name, f"{described.meaning}.", described.kind)
     for sample in samples:
         labels = dict(zip(described.labels, sample.labels, strict=True))

@@ -52,13 +52,17 @@ DRAIN_CHANGES_MAX: Final = 2000
 
 TOP: Final = "/"
 _DIRECTORY_BYTES: Final = 1200  # memory overhead of an empty directory queue
-_EVICTION_BYTES_MAX: Final = 1 << 20  # maximum extra memory freed by one eviction
+# Maximum number of bytes that one eviction frees beyond what the history's size limit
+# requires.
+_EVICTION_BYTES_MAX: Final = 1 << 20
 _STEP_CHANGES: Final = 512  # changes that a query scans per scheduler step
 _SHORT_QUEUE_LENGTH: Final = 64
 
 FeedItem: TypeAlias = HistoryEvent | RevisionSummary | MissedChanges
 Listener: TypeAlias = Callable[[Root, Sequence[Change], int], None]
-"""Callback that receives a store's new changes in order, and the number missed."""
+"""
+A callback that receives a store's name, its new changes, and a count of missed ones.
+"""
 
 _index: Final = itemgetter(0)
 
@@ -116,8 +120,8 @@ class StoreHistory:
         self.queues: dict[str, _DirectoryQueue] = {}
         self.evicted_until_ms = 0
         self.lost = 0
-        # When the next timestamp is due. It starts at 1, so that an unknown time (0) is
-        # never recorded.
+        # The time at which the next index-to-time pair is recorded. It starts at 1, so
+        # that an unknown time (0) is never recorded.
         self._due_ms = 1
         self._is_after_gap = False
 
@@ -206,7 +210,8 @@ class StoreHistory:
         elif path in {TOP, ""}:
             return list(self.queues.values())
         else:
-            names = [TOP, path[:NAME_MAX]]  # a top-level key or directory
+            # The path may name either a top-level key or a top-level directory.
+            names = [TOP, path[:NAME_MAX]]
         return [queue for name in names if (queue := self.queues.get(name))]
 
 
@@ -222,7 +227,8 @@ class ChangeHistory:
         self._clock = clock
         self._bytes_max = bytes_max
         self._timers = Timers(clock, self._on_error)
-        self._call: IDelayedCall | None = None  # continues an unfinished drain
+        # The timer that continues processing the feed if one batch was not enough.
+        self._call: IDelayedCall | None = None
         self._listener: Listener | None = None
         self._stores: dict[Root, StoreHistory] = {
             "v2": StoreHistory(),
@@ -235,18 +241,16 @@ class ChangeHistory:
         return sum([store_history.bytes for store_history in self._stores.values()])
 
     def start(self) -> None:
-        """Start draining the feed periodically."""
+        """Start the timer that moves the stores' new changes into the history."""
         self._timers.every(DRAIN_INTERVAL_SECONDS, self._on_timer)
 
     def _on_error(self, failure: Failure) -> None:
-        """
-        Log an unexpected error and restart the timer, or the feed would keep growing.
-        """
+        """Log an unexpected error and restart the timer, so changes do not pile up."""
         _log.failure("error while recording key changes for the web UI", failure)
         self.start()
 
     def stop(self) -> None:
-        """Stop draining the feed."""
+        """Stop the timer that moves the stores' new changes into the history."""
         self._timers.stop()
         if self._call is not None:
             self._call.cancel()
@@ -261,7 +265,7 @@ class ChangeHistory:
     # -- Queries -----------------------------------------------------------------------
 
     def store_history(self, root: Root) -> StoreHistory:
-        """Drain the feed, then return the history of one store."""
+        """Record the pending changes, then return the history of one store."""
         while self.feed:
             self._drain_batch()
         return self._stores[root]
@@ -384,7 +388,7 @@ class ChangeHistory:
     # -- Draining the feed -------------------------------------------------------------
 
     def flush(self) -> None:
-        """Drain the feed and notify the listener now, before a new subscriber joins."""
+        """Record and deliver all pending changes, before a new subscriber joins."""
         while self.feed:
             self._drain_batch()
         self._notify_listener()
@@ -409,7 +413,7 @@ class ChangeHistory:
                 self._listener(root, undelivered, missed)
 
     def _drain_batch(self) -> None:
-        """Record as many feed items as fit into one reactor iteration."""
+        """Record as many pending store changes as fit into one reactor iteration."""
         v2, v3 = self._stores["v2"], self._stores["v3"]
         number = taken = 0
         for number, item in enumerate(self.feed, start=1):  # noqa: B007 -- read below

@@ -10,7 +10,7 @@ SECONDS_KEPT: Final = 300
 BUSY_SECONDS: Final = 60
 _SPAN_SECONDS: Final = 5
 DIRECTORIES_MAX: Final = 500
-"""Maximum number of directories that are counted in one five-second span."""
+"""Maximum number of directories with a change counter in each five-second period."""
 
 NAME_MAX: Final = 200
 """Only this many leading characters of a path are used to identify its directory."""

@@ -18,13 +18,13 @@ from kvd.frontend.ui.metric_rings import SampledMetric, Samples
 from kvd.frontend.ui.timelines import Leadership, TimelineSpan, TimelineState
 
 NEAR_MS: Final = 15_000
-"""Maximum time between an event and an incident or sample that is attributed to it."""
+"""How close in time a cause, such as a slow fsync, must be to a cluster event."""
 TOGETHER_MS: Final = 60_000
 """Snapshots by several members within this time are reported as one event."""
 SLOW_MS: Final = 500
-"""A stall of this length may cause a leader to lose leadership."""
+"""An fsync or event-loop stall this long may explain a loss of leadership."""
 GAP_MS: Final = 500
-"""Shorter periods without a leader are not mentioned."""
+"""Periods without a leader that are shorter than this are not mentioned in events."""
 
 
 @attrs.frozen
@@ -97,7 +97,11 @@ _INCIDENT_MESSAGES: Final = {
     Incident.PROMOTED: ("back", "{0} was promoted to a voting member."),
     Incident.DEMOTED: ("lost", "{0} was demoted to a learner."),
 }
-"""Event kind and message per incident. The arguments are a member name and a size."""
+"""
+The icon kind and the message template for each type of incident.
+
+The template's arguments are a member name and a size.
+"""
 
 
 def _election_events(
@@ -149,13 +153,12 @@ _REASONS: Final = {
 
 
 def _longest_duration_near(time: int, samples: Samples, metric: SampledMetric) -> float:
-    """
-    Return the longest sampled duration in ms that overlaps or is close to ``time``.
-    """
+    """Return the longest fsync or event-loop stall around ``time``, in ms."""
     step_ms = samples.step_seconds * 1000
     slowest = 0.0
     for slot, duration_ms in enumerate(samples.column(metric), samples.first):
-        # The latest time at which the measured duration may have ended.
+        # The fsync or stall ended within this sample's interval, so at the latest at
+        # the end of that interval.
         end = (slot + 1) * step_ms
         if (
             duration_ms > slowest

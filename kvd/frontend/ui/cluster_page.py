@@ -1,4 +1,4 @@
-"""The ``cluster`` endpoint: health, members, timelines, metrics and cluster events."""
+"""The ``cluster`` endpoint: health, member states over time, metrics and events."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ HOUR_MS: Final = 3_600_000
 SURVEY_SECONDS: Final = 5.0
 """Maximum interval between polls of the members while the web UI is open."""
 BASELINE_AGE_SECONDS: Final = 60.0
-"""Maximum age of the earlier poll against which round-trip times are averaged."""
+"""Maximum period over which the round-trip times between members are averaged."""
 CLUSTER_EVENTS_MAX: Final = 50
 
 
@@ -156,7 +156,9 @@ class ClusterPage:
 
     def _cached_overview(self) -> ClusterOverview:
         """
-        Build an overview from cached reports, and refresh stale ones in the background.
+        Build the cluster overview from the members' cached status reports.
+
+        If the reports are stale, this also starts a new poll in the background.
         """
         age = self._member.clock.seconds() - self._survey.polled_at
         if age >= SURVEY_SECONDS and not self._survey.lock.locked:

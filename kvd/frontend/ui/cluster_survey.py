@@ -45,7 +45,7 @@ REPORT: Final = "page-report"
 SAMPLES: Final = "page-samples"
 RESPONSE_TIMEOUT_SECONDS: Final = 2.0
 CACHE_SECONDS: Final = 1.0
-"""Browser tabs that poll within this time share the result of one survey."""
+"""Browser tabs that refresh within this time share one poll of the members."""
 CLOCK_TOLERANCE_MS: Final = 1_000
 """Clock offsets between members below this value are ignored."""
 
@@ -88,7 +88,9 @@ class ClusterSurvey:
     known: dict[int, MemberReport] = attrs.field(init=False, factory=dict)
 
     def start(self) -> None:
-        """Start serving report and sample requests from other members."""
+        """
+        Start serving other members' requests for status reports and metric samples.
+        """
         self._member.node.register_peer_rpc(REPORT, self._serve_report)
         self._member.node.register_peer_rpc(SAMPLES, self._serve_samples)
 
@@ -128,7 +130,7 @@ class ClusterSurvey:
     async def _query_member(
         self, member_id: int, window: SampleWindow
     ) -> SurveyResponse:
-        """Fetch one member's report and its metric samples for ``window``."""
+        """Fetch one member's status report and its metric samples for ``window``."""
         try:
             report = decode_report(await self._send_request(member_id, REPORT, b""))
             ahead = report.now - self._member.now_ms
@@ -176,7 +178,8 @@ class ClusterSurvey:
     # -- Serving requests from peers ---------------------------------------------------
 
     def _serve_report(self, _body: bytes) -> Deferred[bytes]:
-        imported = self._member.late_imports.wait()  # the report needs the metrics code
+        # Building a status report needs the lazily imported metrics modules.
+        imported = self._member.late_imports.wait()
         return imported.addCallback(lambda _: encode_report(self._own()))
 
     def _serve_samples(self, body: bytes) -> Deferred[bytes]:

@@ -161,8 +161,9 @@ class EventStream:
     """
     An endpoint result that is streamed as server-sent events.
 
-    :ivar begin: called with the response's outlet in the reactor iteration that sends
-        the headers. It returns the stream, which the HTTP layer stops later.
+    :ivar begin: called with the response's ``BodySink`` in the reactor iteration that
+        sends the headers. It returns the body's producer, which the HTTP layer stops
+        later.
     """
 
     begin: Callable[[BodySink], BodyProducer]

@@ -21,12 +21,13 @@ from kvd.frontend.ui.viewer import ReadableTree
 from kvd.net.admission.scheduler import Scheduler
 
 LINES_PER_SECOND: Final = 10
-"""Maximum number of lines that one second's changes are folded into."""
+"""Maximum number of event-list lines that summarize one second's key changes."""
 
 _LIMIT_MAX: Final = 200
 _TEXT_MAX: Final = 1 << 20  # approximate limit on value characters per response
 _DIRECTORIES_MAX: Final = 8
-_WAITING_MAX: Final = 1000  # number of pending changes that triggers folding
+# Pending changes are merged into summary lines once there are this many.
+_WAITING_MAX: Final = 1000
 
 
 @attrs.frozen
@@ -187,7 +188,7 @@ def _display_path(root: Root, name: str) -> str:
 
 class LineCollector:
     """
-    Collects the lines of an event list, folding the changes of each second.
+    Collects the lines of the Events screen, summarizing each second's key changes.
 
     :ivar found: the finished lines, newest first.
     """
@@ -203,12 +204,13 @@ class LineCollector:
         self._has_more = False
 
     def add(self, changes: list[Change]) -> bool:
-        """Add the next, older changes. Return False once the limit is reached."""
+        """Add a batch of older changes. Return False once there are enough lines."""
         for change in changes:
             if self._kinds and classify_change(change) not in self._kinds:
                 continue
             second = 0 if self._single else change[1] // 1000
-            # Unfolded changes and changes without a time are grouped by index.
+            # Group changes by index instead of by second if they have no timestamp, or
+            # if the viewer asked to see each change separately.
             if not second:
                 second = -change[0]
             if second != self._second:
@@ -223,9 +225,7 @@ class LineCollector:
         return True
 
     def complete(self) -> bool:
-        """
-        Fold the pending changes, and return whether more lines exist than were kept.
-        """
+        """Finish the list of lines, and return whether any lines were left out."""
         self._flush_second()
         found = self.found
         count = count_names_that_fit((len(path_of(line)) for line in found), len(found))

@@ -1,6 +1,4 @@
-"""
-Runs the cluster checks of ``kvctl check`` on the members' reports, for the web UI.
-"""
+"""Runs the checks of ``kvctl check`` on the members' status reports, for the web UI."""
 
 from __future__ import annotations
 
@@ -27,8 +25,9 @@ def findings(cluster: ClusterOverview, *, cluster_id: int) -> list[Finding]:
     found = [
         item
         for item in _run_checks(observations)
-        # The health summary already covers unreachable members. This advice is about
-        # client URLs, which the web UI does not use to reach them.
+        # Omit findings about unreachable members, which the health summary already
+        # covers. Their advice is about client URLs, but the web UI reaches members
+        # through their peer URLs.
         if item.level is not Level.OK and item.advice != NOT_REACHED
     ]
     if cluster.has_lost_majority:
@@ -40,7 +39,7 @@ def findings(cluster: ClusterOverview, *, cluster_id: int) -> list[Finding]:
 
 
 _QUORUM_LOSS_SYMPTOMS: Final = frozenset({"quorum", "leader", "members"})
-"""Topics of the findings that are only symptoms when the quorum is lost."""
+"""Topics of the findings that merely follow from a loss of quorum."""
 
 
 def _quorum_loss_advice(cluster: ClusterOverview) -> Iterator[Finding]:
@@ -71,7 +70,7 @@ def _run_checks(observations: Sequence[Observation]) -> Iterator[Finding]:
 def _observation_from_report(
     cluster: ClusterOverview, record: MemberRecord, *, cluster_id: int
 ) -> Observation:
-    """Convert a member's report to the observation that ``kvctl check`` would make."""
+    """Convert a member's status report to the input of the ``kvctl check`` checks."""
     member = Member(
         f"{record.member_id:x}",
         record.name,

@@ -16,7 +16,8 @@ from typing import Final, TypeAlias
 
 from kvd.frontend.ui.changes import Change, Root, change_json, classify_change
 
-LEVELS_MAX: Final = 6  # maximum number of directory levels that folding ascends
+# Maximum number of directory levels that changes are moved up to be summarized.
+LEVELS_MAX: Final = 6
 
 
 class FoldedChanges:
@@ -65,22 +66,22 @@ Line: TypeAlias = Change | FoldedChanges
 
 
 def index_of(line: Line) -> int:
-    """Return the highest index that a line covers, which is its sort key."""
+    """Return the highest store index in a change or summary line, for sorting."""
     return line.last if isinstance(line, FoldedChanges) else line[0]
 
 
 def first_index_of(line: Line) -> int:
-    """Return the lowest index that a line covers."""
+    """Return the lowest store index in a change or summary line."""
     return line.first if isinstance(line, FoldedChanges) else line[0]
 
 
 def count_of(line: Line) -> int:
-    """Return the number of changes that a line covers."""
+    """Return the number of key changes that a change or summary line represents."""
     return line.kinds.total() if isinstance(line, FoldedChanges) else 1
 
 
 def path_of(line: Line) -> str:
-    """Return the key or directory that a line refers to."""
+    """Return the key or directory that a change or summary line refers to."""
     return line.path if isinstance(line, FoldedChanges) else line[3]
 
 
@@ -131,7 +132,7 @@ def fold_changes(root: Root, lines: Sequence[Line], *, lines_max: int) -> list[L
 def _fold_one_level(
     lines: list[tuple[str, Line]], lines_max: int
 ) -> list[tuple[str, Line]]:
-    """Fold the directories with the most lines until at most ``lines_max`` remain."""
+    """Summarize the busiest directories until at most ``lines_max`` lines remain."""
     groups: dict[str, list[Line]] = {}
     for directory, line in lines:
         groups.setdefault(directory, []).append(line)

@@ -7,10 +7,10 @@ from bisect import bisect_right
 from typing import Final
 
 PAIRS_MAX: Final = 2048
-"""Maximum number of 16-byte pairs per table. Both stores together use 64 KB."""
+"""Maximum number of 16-byte (index, time) pairs per table, or 64 KB for both stores."""
 
 STEP_MS: Final = 60_000
-# Old pairs are downsampled until their spacing is their age divided by this number.
+# Old (index, time) pairs are thinned to a spacing of their age divided by this.
 _AGE_DIVISOR: Final = 128
 
 
@@ -33,7 +33,11 @@ class IndexTimes:
         return self._times[0] if self._times else None
 
     def add(self, index: int, time_ms: int) -> None:
-        """Append a pair. Indexes must increase, and times be about a minute apart."""
+        """
+        Append an (index, time) pair, about a minute later than the previous one.
+
+        Indexes must increase.
+        """
         self._times.append(time_ms)
         self._indexes.append(index)
         if len(self._times) >= PAIRS_MAX:
@@ -50,7 +54,7 @@ class IndexTimes:
         return self._times[at - 1] if at else None
 
     def _downsample(self, now_ms: int) -> None:
-        """Drop the pairs that are close to their predecessor, relative to their age."""
+        """Thin out the table, keeping fewer (index, time) pairs the older they are."""
         indexes, times = array("q"), array("q")
         for index, time_ms in zip(self._indexes, self._times, strict=True):
             step = max(STEP_MS, (now_ms - time_ms) // _AGE_DIVISOR)

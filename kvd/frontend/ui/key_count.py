@@ -16,7 +16,7 @@ from kvd.store.v2.tree import Directory, expand_node
 CACHE_SECONDS: Final = 60.0
 STEP_NAMES: Final = 8_192
 _DIRECTORY_NAMES: Final = 8
-"""Cost of entering a directory, as the equivalent number of names to count."""
+"""Entering a directory takes about as long as counting this many keys."""
 
 
 class KeyCounter:
@@ -81,7 +81,7 @@ class KeyCounter:
 
 
 def _iter_key_counts(directory: Directory) -> Iterator[int | Directory]:
-    """Yield the key count of each bucket of a directory, and its subdirectories."""
+    """Yield a directory's subdirectories, and its key count in several parts."""
     for part in directory.parts():
         nodes = [
             expand_node(node) for node in part.values() if not isinstance(node, bytes)

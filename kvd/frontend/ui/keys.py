@@ -92,7 +92,8 @@ class KeysEndpoints:
                     change["by"] = self.client_of(cast(int, change["index"]))
         try:
             description = tree.key(path)
-        except QueryError as error:  # show the history of a deleted key
+        # The key may have been deleted, so include its history in the error.
+        except QueryError as error:
             error.details["changes"] = changes
             raise
         result = self._with_history(query, path, tree.store.revision, description) | {
@@ -117,7 +118,8 @@ class KeysEndpoints:
         if not (description["dir"] or readable.can_read(path)):
             raise forbidden(query.viewer, path)
         result = self._with_history(query, path, index, description)
-        # the directory may once have been an unreadable key
+        # Hide the path's history, because the directory may once have been a key that
+        # the viewer may not read.
         if not readable.can_read(path):
             result["changes"] = []
         return result
@@ -158,7 +160,9 @@ class KeysEndpoints:
 
     def _v3_history_start(self, path: str) -> int | None:
         """
-        Return the time since which a v3 key's history is complete; None if it all is.
+        Return the time since which a v3 key's history is complete.
+
+        Return None if no part of the key's history is missing.
         """
         remembered = self.history.since("v3", path)
         compacted = self.member.v3.compacted_revision

@@ -28,15 +28,15 @@ LEASES_EXAMINED_MAX: Final = 10_000
 KEYS_EXAMINED_MAX: Final = 100
 """Maximum number of keys that are examined for each lease."""
 QUEUE_MAX: Final = 1_000
-"""Maximum number of keys under a lock's name for which its holder is determined."""
+"""The holder of a lock is determined only if its queue has at most this many keys."""
 LISTING_BYTES: Final = 1 << 20
 """Approximate memory of a listing at these limits, while it is being collected."""
-_KEY_BYTES_MAX: Final = 512  # longer keys are skipped
+_KEY_BYTES_MAX: Final = 512  # Leased keys that are longer than this are not shown.
 _STEP_LEASES: Final = 8
 _KEYS_SHOWN: Final = 3
 _WAITERS_SHOWN: Final = 5
 
-Row: TypeAlias = dict[str, Any]  # JSON
+Row: TypeAlias = dict[str, Any]  # a JSON object for one table row
 
 
 @attrs.frozen

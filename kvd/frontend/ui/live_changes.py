@@ -29,8 +29,8 @@ from kvd.frontend.ui.folding import (
 )
 
 BYTES_PER_SECOND: Final = 50_000
-_TICKS: Final = 10  # ticks in one second
-# Maximum burst size after a quiet period.
+_TICKS: Final = 10  # live updates per second
+# Maximum number of bytes that may be sent at once after a quiet period.
 _BURST_BYTES: Final = 100_000
 _LINE_BYTES: Final = 250
 # Maximum size of a character in JSON, apart from rare surrogate pairs (12 bytes).
@@ -38,7 +38,7 @@ _CHARACTER_BYTES: Final = 6
 
 
 class LiveChanges:
-    """Folds the new changes in one scope and encodes them as rate-limited messages."""
+    """Summarizes and encodes the new key changes below one path, with a rate limit."""
 
     def __init__(self, scope: Scope) -> None:
         self._scope = scope
@@ -65,11 +65,17 @@ class LiveChanges:
         )
         lines = self._lines(changes)
         encoded = self._encode(lines, changes, index=index, missed=missed)
-        self._budget_bytes -= len(encoded)  # may go negative until it is refilled
+        # The bandwidth budget may go negative until it is refilled.
+        self._budget_bytes -= len(encoded)
         return encoded
 
     def _lines(self, changes: list[Change]) -> list[Line]:
-        """Return the new lines and this second's updated summaries, newest first."""
+        """
+        Return the lines for a live update, newest first.
+
+        These are the new changes, and the summaries of the current second that have
+        grown.
+        """
         if not changes:
             return []
         root = self._scope.root
@@ -111,7 +117,8 @@ class LiveChanges:
         budget = (
             self._budget_bytes - _LINE_BYTES * len(lines) - _CHARACTER_BYTES * paths
         )
-        if budget < 0:  # even the paths alone exceed the budget
+        # The lines exceed the byte budget even without values, so send one summary.
+        if budget < 0:
             summary = FoldedChanges(self._scope.path)
             for change in changes:
                 summary.add(change)

@@ -32,11 +32,15 @@ class LocalReportBuilder:
     _metrics: Callable[[], Metrics]
 
     def __call__(self) -> MemberReport:
-        """Build the full report, including all metrics."""
+        """Build this member's full status report, including all metrics."""
         return self._build_report(self._metrics(), resident_bytes())
 
     def brief(self) -> MemberReport:
-        """Build a cheap report for once-a-second use. A full one takes milliseconds."""
+        """
+        Build a reduced status report that is cheap enough to build every second.
+
+        A full report takes milliseconds.
+        """
         status = self._member.node.status()
         metrics: dict[tuple[str, tuple[tuple[str, str], ...]], float] = {
             ("kvd_out_of_space", ()): status.out_of_space,
@@ -56,7 +60,8 @@ class LocalReportBuilder:
         return MemberReport(
             now=now,
             began=self._sampler.history.began,
-            role=raft.role.value.replace("-", ""),  # etcd's spelling
+            # etcd spells Raft roles without a hyphen.
+            role=raft.role.value.replace("-", ""),
             leader=status.leader,
             term=raft.term,
             commit=raft.commit,

@@ -1,4 +1,4 @@
-"""A member's record of past leaders, peer connectivity and its own incidents."""
+"""A member's record of past leaders, peer connectivity and events such as snapshots."""
 
 from __future__ import annotations
 
@@ -23,7 +23,9 @@ class PeerState(Enum):
 
 class Incident(Enum):
     """
-    The kinds of point-in-time events. Comments give the meaning of their ``number``.
+    The kinds of one-time events that a member records, such as writing a snapshot.
+
+    The comments say what ``IncidentRecord.number`` means for each kind.
     """
 
     SNAPSHOT = "snapshot"  # the snapshot's size in bytes
@@ -33,7 +35,8 @@ class Incident(Enum):
     RECONNECTED = "back"  # the follower's lag in entries when it reconnected
     CAUGHT_UP = "caught-up"
     REMOVED = "removed"
-    ADDED = "added"  # this and the next two are recorded only with autopilot
+    # ADDED, PROMOTED and DEMOTED are recorded only if autopilot is enabled.
+    ADDED = "added"
     PROMOTED = "promoted"
     DEMOTED = "demoted"
 
@@ -122,7 +125,7 @@ class MemberHistory:
 
     @property
     def spans(self) -> Sequence[StateSpan]:
-        """All recorded intervals, with the open ones last."""
+        """All recorded member-state intervals, with those that have not ended last."""
         present = [
             StateSpan(*key, begin=begin) for key, begin in self._open_spans.items()
         ]

@@ -43,7 +43,7 @@ METRICS: Final = frozenset(
         "kvd_watches",
     }
 )
-"""The metrics that reports include, for the cluster checks and the member table."""
+"""The metrics in a status report, needed by the cluster checks and the member table."""
 
 
 @attrs.frozen(kw_only=True)
@@ -81,7 +81,7 @@ class MemberReport:
     notes: Sequence[IncidentRecord] = attrs.field(default=(), repr=False)
 
     def metric(self, name: str, **labels: str) -> float | None:
-        """Return the value of a metric, or None if the report lacks it."""
+        """Return the value of a metric, or None if this status report lacks it."""
         return self.metrics.get((name, tuple(sorted(labels.items()))))
 
     def int_metric(self, name: str) -> int | None:
@@ -90,9 +90,7 @@ class MemberReport:
         return None if value is None else int(value)
 
     def adjust_for_clock_offset(self, ahead: int) -> MemberReport:
-        """
-        Shift all times to the local clock, given a sender that is ``ahead`` ms fast.
-        """
+        """Convert all times to the local clock. The sender's is ``ahead`` ms ahead."""
         if not ahead:
             return self
         return attrs.evolve(

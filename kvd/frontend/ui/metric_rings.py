@@ -33,13 +33,17 @@ class SampledMetric(IntEnum):
     BEHIND_MEMBER = 4  # identifies the slowest follower; see member_code
     LEADS = 5  # 1 if the member was the leader
     REQUESTS = 6  # successful client requests per second
-    REQUEST_MS = 7  # their mean latency
+    REQUEST_MS = 7  # mean latency of successful client requests
 
 
 _RATES: Final = (SampledMetric.WRITES, SampledMetric.REQUESTS)
 
 RINGS: Final = {1: 600, 10: 2160, 60: 1440}
-"""Ring length by sample interval in seconds: 4,200 samples of 32 bytes, or 134 KB."""
+"""
+Maps each sample interval in seconds to the length of its ring buffer.
+
+Together, the rings hold 4,200 samples of 32 bytes, or 134 KB.
+"""
 
 CHUNK_SAMPLES_MAX: Final = 500
 """Maximum number of samples in one request to a peer (16 KB)."""
@@ -126,8 +130,10 @@ class _Ring:
     def __init__(self, step_seconds: int, length: int) -> None:
         self.step_seconds = step_seconds
         self._length = length
-        self._newest = 0  # in intervals since the epoch
-        self._seconds = 0  # seconds aggregated into the newest slot
+        # The time of the newest sample, in sample intervals since the epoch.
+        self._newest = 0
+        # The number of one-second samples that were merged into the newest slot.
+        self._seconds = 0
         empty = [nan] * length
         self._columns = [array("f", empty) for _ in SampledMetric]
 
@@ -172,7 +178,9 @@ class _Ring:
 
     def _advance_to(self, slot: int) -> None:
         """
-        Move to a new slot, clearing skipped slots (or later ones if time went back).
+        Make ``slot`` the newest slot of the ring, and clear the slots in between.
+
+        ``slot`` precedes the previous newest slot if the clock was set back.
         """
         low, high = sorted((slot, self._newest + 1))
         for column in self._columns:

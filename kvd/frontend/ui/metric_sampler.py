@@ -82,7 +82,8 @@ class MetricSampler:
         written = self._member.v2.index + self._member.v3.revision
         before, self._written = self._written, written
         sample = [nan] * len(SampledMetric)
-        if before is not None and written >= before:  # a snapshot can lower it
+        # Restoring a snapshot can lower the write counter.
+        if before is not None and written >= before:
             sample[SampledMetric.WRITES] = written - before
         sync = self._sync()
         sample[SampledMetric.SYNC_MS] = _milliseconds(sync.take() if sync else None)
@@ -120,7 +121,8 @@ class MetricSampler:
     def _observe(self, status: MemberStatus) -> None:
         configuration = status.raft.configuration
         others = configuration.voters | configuration.learners
-        # Without a leader, a removal may be an old one that is being replayed.
+        # Record member removals only while there is a leader. Without one, the removal
+        # may be an old log entry that is being replayed.
         if status.leader:
             for gone in self._members - others:
                 self._record_incident(Incident.REMOVED, about=gone)
@@ -207,7 +209,7 @@ def _follower_lags(status: MemberStatus) -> dict[int, int]:
 
 
 def _slowest_follower(status: MemberStatus) -> tuple[float, float]:
-    """Return the lag and the member code of the slowest connected follower."""
+    """Return the slowest connected follower's lag and its truncated member ID."""
     lags = _follower_lags(status) if status.is_leader else {}
     if not lags:
         return nan, nan

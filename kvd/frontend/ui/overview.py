@@ -1,4 +1,4 @@
-"""Combines the members' reports into a point-in-time overview of the cluster."""
+"""Combines the members' status reports into a point-in-time cluster overview."""
 
 from __future__ import annotations
 

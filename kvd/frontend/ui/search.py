@@ -29,10 +29,16 @@ from kvd.store.v2.tree import Directory, expand_node
 HITS_MAX: Final = 200
 _STEP_WORK: Final = 2048
 _DIRECTORY_WORK: Final = 16
-_PASSED_WORK: Final = 512  # cost of scanning one bucket of a directory
+# The work, in units of one scanned name, of scanning one hash bucket of a v2 directory
+# for subdirectories.
+_PASSED_WORK: Final = 512
 _BATCH_KEYS: Final = 256
 _PATHS_SIZE_MAX: Final = 1 << 20
-"""Approximate limit on the total size of all result paths, also within one v3 key."""
+"""
+Approximate limit on the total size of the paths that one search returns.
+
+It also limits the matching parent directories that are listed for a single v3 key.
+"""
 _PROGRESS_NAMES: Final = 50_000
 _BREADTH_MAX: Final = 10_000
 
@@ -172,7 +178,11 @@ def search_v2(store: V2, wanted: str, path: str, readable: ReadableTree) -> Sear
 def _directories_in(
     directory: Directory, visible: VisibleNames
 ) -> Iterator[tuple[str, Directory | None]]:
-    """Yield the visible subdirectories, and a None marker after each bucket."""
+    """
+    Yield the subdirectories that the viewer may see.
+
+    A None directory follows each batch of children, so that the caller can pause.
+    """
     for part in directory.parts():
         for name, kept in part.items():
             if isinstance(kept, bytes) or name[:1] == "_":

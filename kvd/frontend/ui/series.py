@@ -16,9 +16,9 @@ from kvd.frontend.ui.metric_rings import (
 )
 
 POINTS_MAX: Final = 720
-"""Charts that would have more points use a coarser resolution, if there is one."""
+"""A chart that would exceed this many points uses a coarser resolution, if any."""
 UNFINISHED_MS: Final = 1_500
-"""The most recent period is omitted, because not every member has sampled it yet."""
+"""Charts end this long before now, because some members have no newer samples yet."""
 
 
 def choose_sample_window(begin: int, end: int, *, now: int) -> SampleWindow:
@@ -75,7 +75,8 @@ def build_chart_series(
             continue
         at = worst.index(peak)
         member_id = next(item for item in known if known[item][at] == peak)
-        # the leader's sample identifies the follower
+        # The leader measures follower lag, so look up which follower its sample is
+        # about.
         if metric is SampledMetric.BEHIND:
             code = samples[member_id].column(SampledMetric.BEHIND_MEMBER)[at]
             member_id = next((item for item in names if member_code(item) == code), 0)
@@ -109,7 +110,7 @@ def _write_rates(samples: Sequence[Samples]) -> list[float]:
 
 
 def _request_rates(samples: Sequence[Samples]) -> list[float]:
-    """Return the total request rate per sample, of the members that report one."""
+    """Return the sum of all members' known request rates at each sample time."""
     columns = [item.column(SampledMetric.REQUESTS) for item in samples]
     known = [[*filterfalse(isnan, rates)] for rates in zip(*columns, strict=True)]
     return [sum(rates) if rates else _UNKNOWN for rates in known]

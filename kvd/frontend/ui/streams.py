@@ -38,7 +38,8 @@ CAUGHT_UP_LINES: Final = 200
 
 _CAUGHT_UP_TEXT: Final = 200
 _KEY_TEXT: Final = 400
-_KEY_CHANGES: Final = 3  # maximum changes of one key that are sent per tick
+# Maximum number of changes to the displayed key in one live update.
+_KEY_CHANGES: Final = 3
 
 
 Key: TypeAlias = tuple[Root, str]
@@ -164,7 +165,9 @@ class LiveUpdateStreams:
 
     def _evict_from_busiest_client(self, address: str) -> bool:
         """
-        Evict a stream of the busiest client, if it has at least two more than
+        Close the oldest live update stream of the client address that has the most.
+
+        Return False instead unless that address has at least two more streams than
         ``address``.
         """
         counts = Counter(tab.address for tab in self._tabs)
@@ -265,7 +268,8 @@ class LiveUpdateStreams:
         """Send a store's new changes to the subscribed tabs."""
         self._close_all_if_permissions_changed()
         index = self._memory.store_history(root).index
-        # Most scopes have no changes, which one substring search can rule out.
+        # Most subscribed paths have no new changes. Joining the changed paths lets one
+        # substring search rule that out for each subscription.
         paths = "\n".join(["", *[change[3] for change in changes]])
         for scope, (live, tabs) in list(self._groups.items()):
             if scope.root != root:
@@ -303,9 +307,7 @@ class LiveUpdateStreams:
     # -- Reconnecting tabs -------------------------------------------------------------
 
     def _catch_up(self, tab: TabStream, scope: Scope, after: int) -> None:
-        """
-        Send a reconnecting tab its missed changes in steps, then subscribe it.
-        """
+        """Send a reconnecting tab the changes that it missed, then subscribe it."""
         steps = self._send_history(tab, scope, after)
         caught_up = self._scheduler.run_later(steps)
         caught_up.addCallback(partial(self._subscribe, tab, scope))

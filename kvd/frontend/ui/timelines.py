@@ -22,7 +22,11 @@ Peers that a member has not connected to this soon after startup do not count as
 
 
 class TimelineState(Enum):
-    """A member's state on its timeline. If reports conflict, the first listed wins."""
+    """
+    A member's state in the web UI's chart of member states over time.
+
+    If members observed conflicting states, the one that is listed first here wins.
+    """
 
     LEADS = "leads"
     FOLLOWS = "follows"
@@ -36,7 +40,7 @@ _STATES: Final = tuple(TimelineState)
 @attrs.frozen
 class TimelineSpan:
     """
-    One interval of a member's timeline, in milliseconds since the epoch.
+    A period in which a member had one state, in milliseconds since the epoch.
 
     :ivar term: the Raft term if the member was the leader, otherwise 0.
     """
@@ -134,7 +138,7 @@ def build_timelines(
 def clip_timeline(
     timeline: Sequence[TimelineSpan], begin: int, end: int
 ) -> list[TimelineSpan]:
-    """Return the part of a timeline between ``begin`` and ``end``."""
+    """Return the part of a member's state history between ``begin`` and ``end``."""
     return [
         attrs.evolve(span, begin=max(span.begin, begin), end=min(span.end, end))
         for span in timeline
@@ -143,7 +147,11 @@ def clip_timeline(
 
 
 _View: TypeAlias = tuple[int, int, TimelineState, int]
-"""A timeline interval as seen by one member. A tuple, because there are hundreds."""
+"""
+A period in one member's state history, as observed by one member.
+
+This is a tuple because hundreds of them are created.
+"""
 
 
 def _merge_views(views: Iterable[_View]) -> list[TimelineSpan]:

@@ -21,7 +21,7 @@ from kvd.store.v2.text import Value
 from kvd.store.v2.tree import Directory, Node, decode_file
 
 _STEP_NAMES: Final = 2048
-"""Number of names scanned per step, which takes about 0.25 ms."""
+"""Number of directory entries scanned per scheduler step, in about 0.25 ms."""
 
 
 @attrs.frozen
@@ -108,7 +108,8 @@ class V2Tree:
         try:
             return self._store.find(path)
         except RequestError as error:
-            # The cause is the first missing path component, or a key along the path.
+            # error.cause is the path up to its first missing component, or up to a
+            # component that is a key instead of a directory.
             missing = error.cause
             nearest = missing.rpartition("/")[0] or "/"
             raise not_found_error(path, nearest) from error
@@ -201,7 +202,9 @@ class _PageSelector:
             self._last = self.first()[-1]
 
     def first(self) -> list[str]:
-        """Return the best candidates so far in sorted order, and discard the rest."""
+        """
+        Return the names that sort first so far, and discard those beyond the page.
+        """
         self._names.sort()
         del self._names[self._limit :]
         return self._names

@@ -176,7 +176,8 @@ class V3Tree:
                     found_records.append(b"")
                     low = key[:slash] + BYTE_AFTER_SLASH
                     at = bisect_left(keys, low, at)
-            # Keys inside subdirectories are skipped, so fetch fewer if they dominate.
+            # Keys inside subdirectories are skipped, so use a smaller batch next if
+            # they made up most of this one.
             limit = _BATCH_KEYS if 2 * len(found) > len(keys) else _BATCH_KEYS_MIN
             yield found, found_records, work
 

@@ -119,7 +119,9 @@ class Audit:
         is_for_keys: bool = True,
     ) -> None:
         """
-        Record the response to a write or a denied request, unless it was applied.
+        Write the audit line for a write or a denied request, given its response.
+
+        A write that was applied has already been recorded, and is skipped.
 
         :param response: None if the client has disconnected.
         """

@@ -354,7 +354,8 @@ class AuthApi:
             status,
             common_responses.JSON + self._member.cluster_header,
             join_into_chunks(chain(document, ("\n",))),
-            held_bytes=0,  # accounts are not copied
+            # The response shares the stored users and roles instead of copying them.
+            held_bytes=0,
         )
 
     # -- reads, counted in the store's statistics as etcd counts them --

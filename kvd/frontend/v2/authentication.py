@@ -87,7 +87,8 @@ class Authentication:
         hash_of: Callable[[str], str],
         auth_index: Callable[[], int] = lambda: 0,
     ) -> None:
-        # The limit applies separately to accepted and to rejected credentials.
+        # The cache size limit applies separately to accepted and to rejected
+        # credentials.
         cache_max = config.auth_cache_max
         self._find_hash = hash_of
         self._auth_index = auth_index

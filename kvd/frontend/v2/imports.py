@@ -1,4 +1,4 @@
-"""``/v2/import``, a kvd extension that stores a key with given indexes."""
+"""``/v2/import``, a kvd extension that stores a key with its original etcd indexes."""
 
 from __future__ import annotations
 
@@ -63,7 +63,8 @@ class Imports:
             result = error
         except Unavailable as error:
             if error.reason is UnavailableReason.FEATURE_LEVEL:
-                # Respond like the older members of this cluster do.
+                # Respond with 404, like this cluster's older members, which lack this
+                # endpoint.
                 return common_responses.message(404, error.reason.value)
             return unavailable_response(error, self._cluster_id)
         if isinstance(result, RequestError):

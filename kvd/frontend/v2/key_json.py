@@ -88,7 +88,8 @@ def _error_parts(
 
 def _node_json(node: NodeView, now_ns: int) -> str:
     data = node.data
-    if data is not None and node.expiration_ns is None:  # the common case
+    # fast path for a key without a TTL
+    if data is not None and node.expiration_ns is None:
         if isinstance(data, bytes):
             value = data.decode("utf-8", "surrogateescape")
         else:

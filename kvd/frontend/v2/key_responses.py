@@ -24,7 +24,10 @@ from kvd.store.v2.events import Event
 
 FROZEN_BYTES: Final = 1 << 20
 """
-Memory counted for a long listing: an estimate of the nodes replaced while it is sent.
+Memory that is charged to a client while it receives a long directory listing.
+
+It is an estimate of the nodes that writes replace meanwhile, whose old versions the
+listing keeps alive.
 """
 
 UNAUTHORIZED = 110

@@ -182,7 +182,8 @@ class Keys:
             self._authorization.identify(request, principal)
         is_on = self._auth.enabled
         if allowed:
-            # v2 log entries can name only v2 users.
+            # A v2 log entry can name only a v2 user, so omit the user if only v3
+            # authentication is enabled.
             return self._execute(request, parsed, principal if is_on else None)
         error = RequestError(UNAUTHORIZED, INSUFFICIENT if is_on else ONLY_V3)
         return error_response(error, self._cluster_id)
@@ -199,7 +200,9 @@ class Keys:
         if method == "GET":
             if params.quorum:
                 if principal is not None and not params.wait:
-                    self._received["QGET"] += 1  # denied requests are not counted
+                    # Count the request only now, because denied requests must not be
+                    # counted.
+                    self._received["QGET"] += 1
                 return self._read("QGET", path, params, parsed.started_at)
             if params.wait:
                 return self._watch(path, params)

@@ -20,9 +20,10 @@ from kvd.store.v2.watchers import WatchResult
 
 _log: Final = Logger(__name__)
 BACKLOG_BYTES_MAX: Final = 16 << 20
-"""Maximum size of the events queued for one client, not counting the first."""
+"""Maximum size of the events queued for one client, not counting the first event."""
 
-# Sending rendered bytes costs about one sixteenth as much as rendering them.
+# Sending an event that is already rendered as JSON costs about one sixteenth as much
+# CPU time as rendering it.
 _SEND_COST_DIVISOR = 16
 
 
@@ -114,8 +115,8 @@ class Watches:
                 self._rendered = ChunkedEvent(
                     event_json_chunks(event, now_ns=now_ns), size
                 )
-                # Otherwise the cache would keep all chunks of the large event in
-                # memory.
+                # Clear the cache soon, or it would keep all chunks of the large event
+                # in memory.
                 self._schedule_cache_clear()
             self._event = event
         return self._rendered
@@ -164,8 +165,8 @@ class Watch:
         self._outlet = outlet
         hit = self.watched.event
         if hit is not None:
-            # After an event from the history, no other event follows. A streaming watch
-            # simply stays open.
+            # A watch that was served from the event history gets no further events. If
+            # it is a streaming watch, its response stays open anyway.
             self._publish(hit)
         else:
             self.resume()
@@ -223,8 +224,8 @@ class Watch:
 
     def resume(self) -> None:
         """Send the backlog, now that the client is reading again."""
-        # Bytes left in the batch that a client is sent each time it has drained its
-        # buffer.
+        # Each time the client has drained its buffer, it is sent a batch of STEP_BYTES.
+        # This counts the bytes left in the current batch.
         left = 0
         while (outlet := self._outlet) is not None and (left > 0 or not outlet.blocked):
             left = left if left > 0 else STEP_BYTES
@@ -276,7 +277,7 @@ class Watch:
         return rendered
 
     def _write(self) -> None:
-        """Write part of a large event or of the backlog, until the quantum ends."""
+        """Write part of a large event or of the queued events, for one time slice."""
         self._is_scheduled = False
         outlet = self._outlet
         if outlet is None or outlet.blocked:

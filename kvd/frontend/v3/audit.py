@@ -134,8 +134,8 @@ class Audit:
         try:
             return open_(call, outlet)
         finally:
-            # Otherwise the call's headers would stay in memory until a full garbage
-            # collection.
+            # Break the call's reference to itself, or its headers would stay in memory
+            # until a full garbage collection.
             call.audit_record = None
 
     def _intercept_unary(
@@ -149,7 +149,8 @@ class Audit:
             call.request_fields = _format_request_fields(request)
             call.may_write = (
                 not method.traits & _UNAUDITED_TRAITS
-                and not lists_alarms(request)  # every health check lists alarms
+                # Listing alarms changes nothing, and every health check does it.
+                and not lists_alarms(request)
                 and (method.path != _TXN or bool(call.request_fields))
             )
         try:
@@ -158,7 +159,9 @@ class Audit:
             call.failed(error)
             raise
         if call.proposal_reports_failure:
-            return response  # a callback would be a quarter of the audit cost
+            # Add no callback to the response, which would be a quarter of the cost of
+            # auditing a put.
+            return response
         result = chainable(response)
         if not isinstance(result, Deferred):
             return call.on_response(result)
@@ -237,14 +240,15 @@ class AuditedCall(Caller):
         self.user = "" if principal is None else principal.user
 
     def set_request(self, request: Message) -> None:
-        """Record this request, with the fields that the member has filled in."""
+        """Use this version of the request, as completed by the member, for auditing."""
         self.request_fields = _format_request_fields(request)
 
     def on_applied(self, result: object) -> None:
         """
-        Record the call's proposal if it took effect; see ``ApplyObserver``.
+        Write the audit line for the call's applied proposal, if it took effect.
 
-        If the client left or timed out, a line with the result ``unknown`` precedes it.
+        See ``ApplyObserver``. If the client disconnected or timed out first, a line
+        with the result ``unknown`` has already been written.
         """
         if not (self.may_write and isinstance(result, (ApplyResult, MemberRecord))):
             return
@@ -349,7 +353,7 @@ def _format_request_fields(request: pb.Message) -> str:
 
 
 def _iter_written_keys(txn: pb.TxnRequest) -> Iterator[bytes | None]:
-    """Yield the key that each operation may write, or None for other operations."""
+    """Yield the key of each put or delete in a transaction, and None for the others."""
     for operation in chain(txn.success, txn.failure):
         kind = operation.WhichOneof("request")
         if kind == "request_put":

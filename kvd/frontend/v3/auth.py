@@ -28,7 +28,9 @@ from kvd.store.v2.auth import Auth as AuthOfV2
 
 _log: Final = Logger(__name__)
 _LOGGED_ROOTS_MAX: Final = 20
-_TOKEN_ATTEMPTS_MAX: Final = 5  # issuing a token is retried if users change meanwhile
+# Issuing a token is attempted up to this many times if users change during the password
+# check.
+_TOKEN_ATTEMPTS_MAX: Final = 5
 _WITH_PASSWORDS: Final = (pb.AuthUserAddRequest, pb.AuthUserChangePasswordRequest)
 # Maps each request type to the field that holds it in a Raft log entry.
 _ENTRY_FIELDS: Final = {

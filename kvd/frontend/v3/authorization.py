@@ -40,7 +40,8 @@ Checks a caller's permissions against local state; see :meth:`Authorization.chec
 """
 
 _EXEMPT_TRAITS: Final = frozenset(("no-user", "own-check"))
-_FOR_ANY_USER: Final = (MemberListRequest, StatusRequest)  # no permissions needed
+# Any authenticated user may make these requests, without further permissions.
+_FOR_ANY_USER: Final = (MemberListRequest, StatusRequest)
 # The auth revision of credentials that never expire.
 _NEVER_STALE_REVISION: Final = (1 << 63) - 1
 
@@ -96,7 +97,9 @@ class Authorization:
     def _authenticate(
         self, caller: Caller, deny: Callable[[], UnaryResult]
     ) -> Deferred[Encoded] | None:
-        """Call ``deny`` if the caller lacks valid credentials after catching up."""
+        """
+        Call ``deny`` if the credentials are invalid even once this member is current.
+        """
         if not self.is_anonymous(caller):
             return None
         return self._member.read_index().addCallbacks(
@@ -259,7 +262,8 @@ class _AuthorizedStream:
     def received(self, request: Message) -> Deferred[None] | None:
         if self._authorization.denial_for(self._caller, request) is None:
             return self._stream.received(request)
-        # Check again after catching up. If catching up fails, local state decides.
+        # This member may be lagging, so check again after it has applied all committed
+        # entries. If that wait fails, its current state decides.
         caught_up = self._member.read_index()
         return caught_up.addBoth(lambda _: self._recheck_and_receive(request))
 

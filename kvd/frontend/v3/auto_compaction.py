@@ -20,8 +20,8 @@ HOUR: Final = 3600.0
 REVISION_CHECK_SECONDS: Final = 300.0
 """Interval between compactions in revision mode."""
 
-# The revision is sampled this many times per retention period, or per hour if the
-# period is longer.
+# How often the store's revision is recorded per retention period, or per hour if the
+# period is longer than an hour.
 _SAMPLES_PER_PERIOD: Final = 10
 
 

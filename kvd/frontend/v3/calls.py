@@ -22,7 +22,11 @@ if TYPE_CHECKING:
     from kvd.frontend.v3.audit import AuditedCall
 
 READ_ONLY_TRAITS: Final = frozenset(("reads", "signs-in"))
-"""Traits of methods that change nothing, so cross-origin requests may call them."""
+"""
+The traits (``traits.proto``) that mark an RPC method as changing no state.
+
+Cross-origin requests may call such methods.
+"""
 
 
 def lists_alarms(request: Message) -> bool:
@@ -181,7 +185,9 @@ class ResponseOutlet(Protocol):
         """
 
     def send(self, response: Encoded) -> None:
-        """Queue a response after the previous ones, even if the outlet is blocked."""
+        """
+        Queue a response after the previous ones, even if the client is not reading.
+        """
 
     def end(self, rejection: Rejection | None = None) -> None:
         """
@@ -207,7 +213,7 @@ class RequestStream(Protocol):
         """
 
     def resume(self) -> None:
-        """Resume sending, because the outlet is no longer blocked."""
+        """Resume sending, because the client is reading responses again."""
 
     def stop(self) -> None:
         """
@@ -237,8 +243,9 @@ class PendingResponse:
 
     def cancel(self) -> None:
         """
-        Detach the listener. If the response is being encoded, the listener still gets a
-        failure.
+        Stop waiting for the response, and drop the listener's callbacks.
+
+        If the response is already being encoded, the listener still receives a failure.
         """
         self.listener = None
 

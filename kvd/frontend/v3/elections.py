@@ -104,9 +104,7 @@ def _require_leader_key(request: pb.ProclaimRequest | pb.ResignRequest) -> pb.Le
 
 @lru_cache(_SHARED_RECORDS)
 def _intern_record(record: bytes) -> bytes:
-    """
-    Return a cached equal record, so that all observers of an election share one copy.
-    """
+    """Intern a key's record, so that all observers of an election share one copy."""
     return record
 
 
@@ -161,7 +159,8 @@ class _ObserveStream:
         """
         found = await self._client.find(self._caller, first_key_request(name))
         header = pb.ResponseHeader()
-        # the original would keep the whole response alive
+        # Copy the header, because a reference to it would keep the whole range response
+        # in memory.
         header.CopyFrom(found.header)
         if not found.kvs:
             return header, b""

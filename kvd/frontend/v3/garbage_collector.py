@@ -15,7 +15,7 @@ from kvd.store.mvcc.store import GC_STEP_CHANGES
 _log: Final = Logger(__name__)
 POLL_SECONDS: Final = 1.0
 STALLED_WATCHER_POLLS: Final = 30
-"""Number of polls after which a compaction stops waiting for stalled watchers."""
+"""Number of polls for which compacted history is kept for a stalled watcher."""
 
 
 @attrs.define(eq=False, slots=False)

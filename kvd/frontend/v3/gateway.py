@@ -140,7 +140,8 @@ class Gateway:
         # Streamed requests are small, and are parsed one at a time.
         if rpc_method.client_streams:
             return LONG_BYTES
-        return 2 * self._port.settings.max_request_bytes  # allow for base64
+        # Double the limit, because base64 makes keys and values larger in JSON.
+        return 2 * self._port.settings.max_request_bytes
 
     def may_write(self, path: str) -> bool:
         """Return whether the RPC method behind a path may change state."""
@@ -260,7 +261,9 @@ class Gateway:
             if size <= SHORT_BYTES and self._port.scheduler.has_time(size):
                 return Response(200, _HEADERS, response_json(kind, response))
         else:
-            # The records are shared with the store, unless they are parsed all at once.
+            # A chunked response shares its records with the store, so only one chunk
+            # counts as memory. A nested response counts fully, because it is parsed all
+            # at once.
             size = response.size if response.is_nested else CHUNK_BYTES
             if response.is_nested and response.size > NESTED_BYTES_MAX:
                 raise RequestRejected(
@@ -287,7 +290,9 @@ class Gateway:
         :raises RequestRejected: the first request of the stream cannot be parsed.
         """
         data, method, scheduler = request.body, rpc.method, self._port.scheduler
-        request.body = b""  # the connection keeps the request until the stream ends
+        # Free the raw body, because the connection keeps the request object until the
+        # stream ends.
+        request.body = b""
         request.is_open_ended = True
         start = partial(self._start_stream, rpc, caller, seconds, len(data))
         if method.client_streams:
@@ -332,9 +337,10 @@ def _strip_prefix(path: str) -> str:
 
 def _identify_client(request: Request) -> Client:
     """
-    Return a request's client, with its certificate's names only if it claims them.
+    Return a request's client, dropping its certificate's names unless it opts in.
 
-    As in etcd, the certificate alone does not authenticate a gateway request.
+    As in etcd, a client certificate alone does not authenticate a gateway request. The
+    client opts in with an option in its ``Connection`` header.
     """
     client = request.client
     names = (
@@ -424,7 +430,10 @@ def _read_first_request(body: JsonBody, method: Method) -> Message | None:
 
 def _parse_in_steps(kind: type[Message], data: bytes) -> Generator[None, None, Message]:
     """
-    Parse a request in steps, because it is large or this iteration's budget is used up.
+    Parse a JSON request incrementally, yielding to the scheduler between steps.
+
+    This is used if the request is large, or if this reactor iteration has no CPU time
+    left for clients.
     """
     is_long = len(data) > LONG_BYTES
     body = (yield from extract_long_strings(data)) if is_long else JsonBody(data)

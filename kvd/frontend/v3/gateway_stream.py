@@ -100,7 +100,7 @@ class GatewayStream:
 
     @property
     def held_bytes(self) -> int:
-        """The memory of unsent responses. Chunked ones are shared with the store."""
+        """The bytes held by unsent responses, except those shared with the store."""
         current = self._line_held_bytes if self._line is not None else 0
         return current + sum(map(_held_bytes, self._waiting))
 
@@ -175,7 +175,9 @@ class GatewayStream:
         try:
             return body.next(self._method.request)
         except BadBodyError:
-            if self.more is not None:  # A WebSocket client would wait forever.
+            # Report the parse error to a WebSocket client, which would otherwise wait
+            # forever.
+            if self.more is not None:
                 self._on_failure(Failure())
             return None
 
@@ -252,7 +254,7 @@ class GatewayStream:
 
     def _write(self) -> None:
         """
-        Write queued responses until the client blocks or the quantum is used up.
+        Write queued responses until the client stops reading or the time slice ends.
         """
         if not self.http_response.called and self._waiting:
             self.http_response.callback(
@@ -337,7 +339,8 @@ class GatewayStream:
         line.
         """
         outlet = self._outlet
-        if outlet is not None:  # otherwise the call was already canceled
+        # there is no connection to abort if the call was canceled
+        if outlet is not None:
             translate_gateway_failure(failure, self._method.path)
             self.stop()
             outlet.abort()

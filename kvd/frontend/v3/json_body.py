@@ -160,7 +160,8 @@ def extract_long_strings(data: bytes) -> Generator[None, None, JsonBody]:
         if end < 0:
             break
         at = end + 1
-        if end - start > _EXTRACT_BYTES and data[at : at + 1] != b":":  # not a key
+        # A string that is followed by a colon is an object key, and is not extracted.
+        if end - start > _EXTRACT_BYTES and data[at : at + 1] != b":":
             placeholder = f"-0e{len(long_texts)}"
             long_texts[placeholder] = _ExtractedString(data[start + 1 : end])
             parts += data[kept:start], placeholder.encode("ascii")

@@ -26,12 +26,18 @@ Total record size above which a response is encoded over several reactor iterati
 """
 
 SCARCE_SHORT_BYTES: Final = 64 << 10
-"""The same limit while memory is scarce. A chunked response retains about this much."""
+"""
+Total record size above which a response is chunked while client memory is scarce.
+
+A chunked response itself retains about this much memory.
+"""
 
 _STEP_RECORDS: Final = 512
 _SPLIT_BYTES_MAX: Final = (
     2 << 20
-)  # The gateway parses a response with split items whole.
+    # Size limit for splitting large items across chunks. It is low because the JSON gateway
+    # has to parse such a response all at once.
+)
 
 
 def field(tag: bytes, content: bytes) -> bytes:
@@ -159,7 +165,11 @@ def _list_chunks(
     content: Callable[[Any], bytes] | None,
     is_split: bool,
 ) -> Iterator[bytes]:
-    """:param is_split: whether to copy large items in pieces, not all at once."""
+    """
+    Yield the chunks of a response that has one repeated field.
+
+    :param is_split: whether to split a large item across several chunks.
+    """
     parts = [prefix]
     size = 0
     for item in items:

@@ -77,15 +77,19 @@ _RangeSteps: TypeAlias = Generator[None, None, RangeResult]
 _RangeWithHeader: TypeAlias = tuple[bytes, RangeResult]
 # Protobuf tags of the fields of ``kvdpb.Request``, the body of a log entry.
 _PUT, _DELETE, _TXN, _COMPACTION = b"\x0a", b"\x12", b"\x1a", b"\x22"
-_EMPTY_HEADER: Final = b"\x0a\x00"  # for nested transactions, as in etcd
+# As in etcd, the response of a nested transaction has an empty header.
+_EMPTY_HEADER: Final = b"\x0a\x00"
 _STEP_OPERATIONS: Final = 64  # maximum operations encoded in one step
 _OPERATION_BYTES: Final = 1 << 10
 """
-Approximate memory of a transaction's operation, once it is parsed and while its result
-is sent. Longer results are not copied, unless the transaction has only one or two.
+Approximate memory that one operation of a transaction uses, parsed or as a result.
+
+Larger results share their records with the store instead of copying them, unless the
+transaction has only one or two operations.
 """
 
-_KEY_SECONDS: Final = 0.000_001  # least time for a transaction to examine one key
+# A lower bound for the time that a transaction needs to examine one key.
+_KEY_SECONDS: Final = 0.000_001
 _CHEAP_TXN_KEYS_MAX: Final = 1000
 
 TXN_BYTES_MAX: Final = 512 << 20
@@ -98,7 +102,8 @@ _TOO_LONG: Final = Rejection(
     Status.RESOURCE_EXHAUSTED,
     f"the transaction's response is larger than {TXN_BYTES_MAX} bytes",
 )
-# Clients match on etcd's text for a compacted revision, and would retry the write.
+# This error avoids etcd's text for a compacted revision. Clients match on that text,
+# and would retry a write that has already been applied.
 _TOO_SLOW: Final = Rejection(
     Status.UNKNOWN, "the revision that it reads was compacted in the meantime"
 )
@@ -161,7 +166,8 @@ class Keys:
         cost = put_cost(request, self._store)
         proposal = _Proposal(self._quota, cost, self._put_response, None, audit_record)
         self._submit(proposal, _PUT, caller, _encode_known_fields(request))
-        # Set only now, because an error raised above never reaches the proposal.
+        # Let the proposal report failures to the audit log only after it was submitted,
+        # because an error raised above never reaches the proposal.
         if audit_record is not None:
             audit_record.proposal_reports_failure = True
         return proposal
@@ -250,9 +256,7 @@ class Keys:
     def _track_pin(
         self, ranges: list[pb.RangeRequest], result: Deferred[T]
     ) -> Deferred[T]:
-        """
-        Limit how long ranges may pin their revisions, once their evaluation starts.
-        """
+        """Register range reads, so that they are aborted if they delay a compaction."""
         revisions = [request.revision for request in ranges if request.revision > 0]
         oldest = min([*revisions, self._store.revision])
         return self._pinned.track(result, oldest, rpc_errors.COMPACTED)
@@ -338,11 +342,11 @@ class Keys:
         size: int = 0,
     ) -> Deferred[Encoded]:
         """
-        Propose a request whose cost depends on the store, once the log budget allows.
+        Propose a request that may be slow to apply, once ``LogBudget`` admits it.
 
         :param least_seconds: a lower bound for its apply time. A request that copies
-            values claims the whole budget, so that its quota check sees the space that
-            the previous one has used.
+            values claims the whole budget and so runs alone, which lets its quota check
+            see the space that the previous request has used.
         :param size: the memory that the request takes while it waits.
         """
 
@@ -385,7 +389,7 @@ class Keys:
         return iter([self._store.find(item.request, item.view) for item in selected])
 
     def _list_bytes(self, ranges: list[pb.RangeRequest]) -> int:
-        """Return the memory for the lists of records that some ranges may find."""
+        """Estimate the memory needed for the result lists of these range requests."""
         estimate = self._store.estimate_range_size
         return ITEM_BYTES * sum([estimate(request) for request in ranges])
 
@@ -426,7 +430,7 @@ class Keys:
         return (yield from range_response(header, request, found, self._copied_max()))
 
     def _copied_max(self) -> int:
-        """Return the size up to which a response copies its records at once."""
+        """Return the size above which a response is encoded in chunks, not at once."""
         return SCARCE_SHORT_BYTES if self._ledger.is_scarce else SHORT_BYTES
 
     def _read_txn(
@@ -625,7 +629,7 @@ class _Proposal(PendingResponse):
 
     def _release(self) -> ResponseCallbacks | None:
         """
-        Release the reserved quota and the ticket, and return the listener, if any.
+        Release the quota and the ``LogTicket``. Return the response callbacks, if any.
         """
         self._quota.release(self.cost)
         if self._ticket is not None:

@@ -129,7 +129,9 @@ class LeaseClock:
         # Revocations in each of the most recent ticks, ending with the current tick.
         self._revoked = deque([0], TICKS_PER_SECOND)
         self._checkpoint_at = 0.0
-        self._cursor = 0  # position in the current round of checkpoints
+        # The position in the deadline index at which the next batch of checkpoints
+        # starts.
+        self._cursor = 0
         self._unapplied = UnappliedLeases(self._member, self._machine)
 
     def start(self) -> None:
@@ -171,7 +173,8 @@ class LeaseClock:
             index = await self._confirm_leadership()
             applied = self._apply_changes(lease_ids, index)
             if applied is not None:
-                # Wait only briefly, because the other leases of the batch wait too.
+                # Wait only briefly for the entries to be applied, because this also
+                # delays the renewals of the batch's other leases.
                 with suppress(Unavailable, DeferredTimeoutError):
                     await applied.addTimeout(self._election_seconds / 4, self._clock)
                 await self._confirm_leadership()
@@ -223,7 +226,9 @@ class LeaseClock:
         self, lease_ids: Sequence[int], index: int
     ) -> Deferred[AppliedResult] | Deferred[int] | None:
         """
-        Clear the checkpoints of leases, and wait for their entries up to ``index``.
+        Clear these leases' checkpoints, and wait until their log entries are applied.
+
+        Only entries up to ``index`` are waited for.
 
         :returns: a Deferred that fires when all of that is applied, or None if there is
             nothing to wait for, which is the usual case.
@@ -247,7 +252,7 @@ class LeaseClock:
             return RETRY_LATER if is_undecided else NOT_FOUND
         if lease_id in self._revoking or self._deadline(lease_id, lease) <= arrived:
             return RETRY_LATER
-        # The deadline moves even if the client has to retry.
+        # Extend the lease's deadline even if the client is then told to retry.
         self._deadlines.set(lease_id, now + lease.ttl)
         self._inheriting.discard(lease_id)
         checkpoint, checkpoint_index = self._unapplied.checkpoint(lease_id)
@@ -263,7 +268,9 @@ class LeaseClock:
         return self._first_deadline(lease_id, lease) if deadline is None else deadline
 
     def _first_deadline(self, lease_id: int, lease: Lease) -> float:
-        """The deadline of a lease that was granted before this member led."""
+        """
+        Return the deadline of a lease granted before this member became the leader.
+        """
         checkpoint, _ = self._unapplied.checkpoint(lease_id)
         return self._elected_at + (checkpoint or lease.ttl) + self._election_seconds
 
@@ -331,13 +338,13 @@ class LeaseClock:
         return self._final.respond(body)
 
     async def _inherit_deadlines(self, lease_ids: list[int]) -> None:
-        """Shorten restarted leases to the time they had left at the former leader."""
+        """Replace these leases' full TTLs with the time left at the former leader."""
         term, inheriting = self._term, self._inheriting
         inheriting.update(lease_ids)
         left: dict[int, float] = {}
         try:
-            # Only the term just before this one: any other leader may have renewed
-            # leases.
+            # Accept deadlines only from the term directly before this one. If there was
+            # a leader in between, it may have renewed the leases.
             left = await fetch_seconds_left(
                 self._member,
                 lease_ids,
@@ -393,7 +400,7 @@ class LeaseClock:
         return now - self._paused_seconds
 
     def _tick(self) -> None:
-        self._now()  # notices a pause since the last tick
+        self._now()  # called for its side effect of detecting a process pause
         self._ticked_at = self._clock.seconds()
         if self._final is not None and self._now() > self._final.retain_until:
             self._discard_final()
@@ -466,7 +473,8 @@ class LeaseClock:
         limit.
         """
         limit = min(limit, REVOKES_PER_SECOND_MAX - sum(self._revoked))
-        # A renewal that arrived in time must not lose to the expiry while it waits.
+        # Use the arrival time of the oldest pending renewal as the current time, so
+        # that a lease does not expire while a timely renewal is waiting.
         now = self._arrivals[0] if self._arrivals else self._now()
         return self._deadlines.due(now, limit)
 

@@ -13,7 +13,8 @@ EXPIRIES_PER_SECOND_MAX: Final = 750
 _ID_BITS: Final = 64
 _ID_MASK: Final = (1 << _ID_BITS) - 1
 _NEGATIVE: Final = 1 << (_ID_BITS - 1)
-# Sorted runs that are freed in one step. Each run holds about 700 leases.
+# Number of SortedMap runs (sublists) that are freed in one step. Each run holds about
+# 700 leases.
 _RUNS_FREED: Final = 10
 # The deadlines are sharded, because resizing a dict with a million entries would block
 # the reactor for too long.
@@ -132,7 +133,8 @@ class DeadlineSpreader:
 
     def __init__(self) -> None:
         self._counts: dict[int, int] = {}
-        # Maps each full second to a later second that may still have capacity.
+        # Maps each second that has reached its limit of deadlines to a later second
+        # that may still have capacity.
         self._later: dict[int, int] = {}
 
     def schedule(self, deadline: float) -> float:

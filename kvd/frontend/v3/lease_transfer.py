@@ -32,7 +32,9 @@ _UNKNOWN: Final = -1
 
 class FinalDeadlines:
     """
-    The deadlines of a term that ended in a transfer; they cover all its renewals.
+    A former leader's lease deadlines, kept after it has transferred leadership.
+
+    They reflect every renewal of its term.
 
     :param unapplied: the lease requests that were unapplied when the term ended.
     :param now: returns the time of the clock that the deadlines refer to.
@@ -65,7 +67,8 @@ class FinalDeadlines:
 
     def _milliseconds_left(self, lease_id: int, now: float) -> int:
         deadline = self.deadlines.get(lease_id)
-        # After an unapplied entry, the ID may belong to a newer lease.
+        # If the lease has an unapplied grant or revocation, its ID may now belong to a
+        # newer lease.
         if deadline is None or lease_id in self._unapplied:
             return _UNKNOWN
         return max(0, ceil((deadline - now) * 1000))

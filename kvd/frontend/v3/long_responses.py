@@ -1,4 +1,4 @@
-"""Builds large v3 responses in steps, and charges what they retain to their client."""
+"""Builds large v3 responses incrementally, and charges their memory to the client."""
 
 from __future__ import annotations
 
@@ -25,14 +25,15 @@ Steps: TypeAlias = Generator[None, None, T]
 Tracker: TypeAlias = Callable[[Deferred[T]], Deferred[T]]
 
 SHED_ERROR: Final = Rejection(Status.RESOURCE_EXHAUSTED, SHED)
-"""The error for a call that is shed before it has changed anything."""
+"""The error for a call that is canceled to free memory before it changed anything."""
 
 
 class RetainedMemory:
     """
-    Releases a reservation when nothing refers to this object anymore.
+    Releases a memory reservation when this object is garbage collected.
 
-    A response can carry it along, so no transport has to report a dropped response.
+    A response holds a reference to this object, so the memory is released even if a
+    transport drops the response without reporting it.
     """
 
     def __init__(self, reservation: Reservation, clock: IReactorTime) -> None:
@@ -40,7 +41,8 @@ class RetainedMemory:
         self._clock = clock
 
     def __del__(self) -> None:
-        # Not at once, because the garbage collector can interrupt the ledger itself.
+        # Release the memory in a later reactor iteration, because the garbage collector
+        # may call this in the middle of an update to the memory ledger.
         self._clock.callLater(0, self._reservation.release)
 
 
@@ -86,9 +88,15 @@ class LongResponses:
         track: Tracker[T] | None = None,
         written: int | None = None,
     ) -> Deferred[tuple[T, RetainedMemory]]:
-        """Like :meth:`build`, but fire with any result, and the memory to retain it."""
+        """
+        Like :meth:`build`, but for a result of any type.
+
+        The Deferred fires with the result and a :class:`RetainedMemory`, which the
+        caller must keep for as long as it keeps the result.
+        """
         memory = self._ledger.reserve(self._scheduler.flow, None, is_response=True)
-        # The size is an upper bound, which must not exceed the budget on its own.
+        # The size is only an upper bound. Cap it, so that one response cannot exceed
+        # the client memory budget on its own.
         size = min(size, self._ledger.budget_bytes // 4)
         if written is None:
             granted = memory.acquire(size)
@@ -102,7 +110,12 @@ class LongResponses:
         )
 
     def charge(self, size: int, result: Deferred[T]) -> Deferred[T]:
-        """Charge memory until a result fires. Shedding cancels the result."""
+        """
+        Charge ``size`` bytes to the current client until ``result`` fires.
+
+        If the memory must be freed earlier to stay within the budget, ``result`` is
+        canceled.
+        """
         if size <= SMALL_BYTES:
             return result
         memory = self._ledger.reserve(self._scheduler.flow, None)
@@ -111,7 +124,8 @@ class LongResponses:
         return result.addBoth(partial(_release, memory))
 
     def _retain(self, memory: Reservation, result: T) -> tuple[T, RetainedMemory]:
-        # From now on, shedding the stream that sends the response frees the memory.
+        # The response is built, so there is no work left to cancel. Its memory is now
+        # freed by canceling the stream that sends it.
         memory.cancel = None
         return result, RetainedMemory(memory, self._clock)
 

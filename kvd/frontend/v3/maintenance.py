@@ -52,8 +52,10 @@ class Maintenance:
     _database: Callable[[], BoltFile]
 
     def __attrs_post_init__(self) -> None:
-        self._hashes = DeferredLock()  # a hash scans all keys
-        # Each principal has at most one request in that queue, so they take turns.
+        # Only one hash is computed at a time, because each one scans all keys.
+        self._hashes = DeferredLock()
+        # One lock per client (principal). Each client then has at most one request
+        # waiting for _hashes, so clients take turns.
         self._hashes_of: WeakKeyDictionary[Principal, DeferredLock] = (
             WeakKeyDictionary()
         )
@@ -121,8 +123,9 @@ class Maintenance:
         flow = scheduler.flow
         own_hashes = self._hashes_of.setdefault(flow.principal, DeferredLock())
         async with own_hashes, self._hashes:
-            # Even an invalid request fails in a later task. Otherwise, each release of
-            # a lock would run the next request recursively.
+            # Always hash in a later scheduler task, even if the request is invalid and
+            # fails at once. Otherwise, each release of a lock would run the next
+            # waiting request recursively.
             return await scheduler.run_later(self._hash(max(request.revision, 0)), flow)
 
     def _hash(self, revision: int) -> Generator[None, None, Encoded]:
@@ -131,7 +134,8 @@ class Maintenance:
         checksum, compacted = yield from machine.hash_kv(revision)
         response = pb.HashKVResponse(
             hash=checksum,
-            compact_revision=compacted or -1,  # as in etcd, before the first compaction
+            # As in etcd, compact_revision is -1 before the first compaction.
+            compact_revision=compacted or -1,
             hash_revision=hashed,
         )
         return self._context.respond(response)

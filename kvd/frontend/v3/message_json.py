@@ -145,7 +145,7 @@ def _field_format(field: Any) -> tuple[str, _Write, bool]:  # noqa: ANN401
     Return a field's JSON key prefix, its render function, and whether it is repeated.
     """
     write = _WRITERS.get(field.type)
-    if write is None:  # an enumeration
+    if write is None:  # only enum fields have no predefined writer
         names = {
             number: f'"{value.name}"'
             for number, value in field.enum_type.values_by_number.items()

@@ -52,9 +52,10 @@ class PinnedReads:
     def __init__(self, context: ServiceContext) -> None:
         self._store = context.store
         self._clock = context.clock
-        # Negative if there is no quota.
+        # The storage quota in bytes, or a negative number if there is no quota.
         self._quota_bytes = context.config.quota_backend_bytes or DEFAULT_BYTES
-        # The results differ in type, and are not looked at here.
+        # The reads in flight. Their results are typed as Any because they are not used
+        # here.
         self._reads: dict[Deferred[Any], _Read] = {}
         self._timer: IDelayedCall | None = None
 

@@ -60,7 +60,8 @@ class Quota:
             return
         if self._store.size + self._reserved + cost >= self.bytes_max:
             if self._store.size + cost >= self.bytes_max:
-                # Reservations may be released, so only applied data raises the alarm.
+                # Raise the NOSPACE alarm only if the quota is exceeded without counting
+                # other requests in flight, because those may still fail.
                 self._raise_alarm()
             raise RequestRejected(rpc_errors.NO_SPACE)
 

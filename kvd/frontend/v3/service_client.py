@@ -78,7 +78,7 @@ class ServiceClient:
 
 class WatchEvents:
     """
-    Queues the events of one watcher, acting as the response outlet of its stream.
+    Receives the responses of an in-process watch call, and queues their events.
 
     A waiting coroutine resumes in a later reactor iteration, because the store may
     still be notifying other watchers.
@@ -149,7 +149,7 @@ class WatchEvents:
 
 
 def _fire(waiting: Deferred[None]) -> None:
-    if not waiting.called:  # otherwise it was canceled
+    if not waiting.called:  # a canceled Deferred has already been called
         waiting.callback(None)
 
 

@@ -27,7 +27,7 @@ class StepStream:
 
         received --> prepare() --> step --> step --> ... --> end of the call
 
-    The scheduler runs each step, and only while the outlet is not blocked.
+    The scheduler runs each step, and only while the client is reading the responses.
     """
 
     _outlet: ResponseOutlet

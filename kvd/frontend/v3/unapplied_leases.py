@@ -31,19 +31,19 @@ class _Change:
 
 class UnappliedLeases:
     """
-    Reads ahead of the state machine, to find the leases that it is out of date about.
+    Scans the leader's unapplied log entries for the leases that they affect.
 
     The applied state of every other lease is current however far apply lags, so the
-    leader can renew and expire those leases without waiting.
-
-    An instance is valid for one term as leader, during which the log only grows.
+    leader can renew and expire those leases without waiting. An instance is valid for
+    one term as leader, during which the log only grows.
     """
 
     def __init__(self, member: Node, machine: V3) -> None:
         self._member = member
         self._machine = machine
         self._scanned_index = 0
-        self._changes: dict[int, deque[_Change]] = {}  # by lease ID, in log order
+        # The unapplied changes of each lease ID, in log order.
+        self._changes: dict[int, deque[_Change]] = {}
         self._order: deque[tuple[int, int]] = deque()  # (index, lease ID), in log order
 
     def __len__(self) -> int:
@@ -72,7 +72,7 @@ class UnappliedLeases:
         try:
             request = pb.Request.FromString(body)
         except pb.DecodeError:
-            return  # the state machine rejects it too
+            return  # Ignore a malformed entry, which the state machine rejects too.
         if request.HasField("lease_grant"):
             self._add(request.lease_grant.ID, _Change(index, request, None))
         elif request.HasField("lease_revoke"):

@@ -53,12 +53,12 @@ class _ResponseSplitter:
     def __init__(self, fragment_bytes_max: float) -> None:
         self.parts: list[tuple[int, int, int, bool]] = []
         self._fragment_bytes_max = fragment_bytes_max
-        self._count = 0  # events so far
+        self._count = 0  # number of events added so far
         # Number of the first event of the unfinished response, and that response's
         # size.
         self._first = self._size = 0
-        # The revision being added, the number of events before it, and the response's
-        # size then.
+        # The revision whose events are being added, and the event count and response
+        # size at the start of that revision.
         self._revision = self._before = self._size_before = 0
 
     def add(self, change: bytes, size: int) -> None:

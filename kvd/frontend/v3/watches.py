@@ -142,7 +142,9 @@ class Watches:
                 "canceled",
                 level=LogLevel.error,
             )
-            has_more = True  # the other watchers may still be behind
+            # Continue despite the error, because other watchers may still need to catch
+            # up.
+            has_more = True
         if has_more:
             self.notify_unsynced()
 
@@ -264,7 +266,8 @@ class WatchCall:
         # of them. Confirmed watchers stay synced unless one falls behind, which resets
         # this list.
         self._unconfirmed: list[_OpenWatcher] = []
-        # fires when the client unblocks
+        # Fires when the client reads responses again, so that its next request can be
+        # handled.
         self._next_request: Deferred[None] | None = None
         # Watchers that are paused because the client is not reading responses.
         self.waiting: dict[_OpenWatcher, None] = {}
@@ -386,7 +389,8 @@ class WatchCall:
         self._cancelled_at = self.service.clock.seconds()
         self.service.release_watcher(watcher, self._address)
         self.flow.watchers -= 1
-        # Shedding has already released the memory of all watchers.
+        # The size is already 0 if the call was canceled to free memory, so do not let
+        # it go negative.
         self._memory.resize(
             max(self._memory.size - _watcher_bytes(watcher.key_range), 0)
         )
@@ -541,8 +545,8 @@ class _OpenWatcher:
         """
         service, call = self._service, self._call
         self._permissions_stamp = service.store.accounts.stamp
-        # Rebuild the request. Only the interval is retained, since only that counts
-        # against the client's limit.
+        # Rebuild the create request for the permission check. A watcher keeps only its
+        # key range, since only that is charged to the client.
         key, end = self.key_range
         request = WatchCreateRequest(key=key, range_end=end or FROM_KEY)
         rejection = service.authorization.recheck_denial(call.caller, request)
@@ -630,7 +634,8 @@ class _OpenWatcher:
             return
         self._call.fell_behind()
         encoding = self._encode(changes, revision)
-        # Pin previous values now: a compaction may precede the first encoding step.
+        # Protect the previous values (prev_kv) from compaction now, because a
+        # compaction may run before the first encoding step.
         if self._previous:
             encoding = _with_pin(service.store.pin_before(changes[0]), encoding)
         self._encoding = service.scheduler.run_later(encoding, self._call.flow)
