@@ -81,7 +81,8 @@ def _forward_keywords(
 ) -> Callable[..., object]:
     @functools.wraps(function)
     def wrapper(*args: object, **kwargs: object) -> object:
-        # The old name wins: attrs.evolve() also passes the current value, by new name.
+        # If both names are given, the old name's value wins, because attrs.evolve()
+        # always passes the current value under the new name.
         for old in new_names.keys() & kwargs.keys():
             _warn(owner, old, new_names[old])
             kwargs[new_names[old]] = kwargs.pop(old)

@@ -79,8 +79,8 @@ class SortedMap(Generic[K, V]):
         at = bisect_left(lasts, key) if lasts and key <= lasts[-1] else len(lasts)
         if at == len(lasts):
             if not lasts:
-                # Many maps never get a second run. Unlike append, a literal reserves
-                # no spare capacity.
+                # Create the first run with list literals, which unlike append() reserve
+                # no spare capacity. Many maps never get a second run.
                 self._keys, self._values, self._lasts = [[key]], [[value]], [key]
                 self._size = 1
                 self._before = None

@@ -11,7 +11,9 @@ from twisted.python.failure import Failure
 
 _Work: TypeAlias = Callable[[], object]
 _ORIGIN: Final = "kvd_timers_origin"  # the attribute that align_timers sets on a clock
-_GRID_SECONDS: Final = 0.1  # most timer intervals are multiples of this
+# Periodic tasks are aligned to multiples of this time, which divides most of their
+# intervals.
+_GRID_SECONDS: Final = 0.1
 
 
 def align_timers(clock: IReactorTime) -> None:
@@ -63,7 +65,8 @@ class Timers:
         loop.start(seconds, now=now).addErrback(self._failed)
         origin = getattr(self._clock, _ORIGIN, None)
         if origin is not None:
-            # Shift the schedule only now, so that the first interval is not shortened.
+            # Align the schedule only after the loop has started, so that its first
+            # interval is not shortened.
             loop.starttime = started - (started - origin) % _GRID_SECONDS
 
     def stop(self) -> None:

@@ -231,7 +231,8 @@ def _guarded_factory(header_bytes_max: int) -> Callable[..., object]:
             parser = self._parser
             super().dataReceived(data)
             self.header_bytes += len(data)
-            # The parser is new if a callback has already sent the next request.
+            # This response is over if the parser has been replaced, which happens when
+            # a callback has already sent the next request.
             is_over = parser is None or parser is not self._parser
             if is_over or parser.state in {"BODY", "DONE"}:
                 self.header_bytes = 0
@@ -245,7 +246,9 @@ def _guarded_factory(header_bytes_max: int) -> Callable[..., object]:
             super()._finishResponse(rest)
 
     class Factory(factory):  # type: ignore[misc]  # private
-        noisy = False  # a retrying client creates many factories
+        # Do not log each factory's start and stop, because a retrying client creates
+        # many factories.
+        noisy = False
 
         def buildProtocol(self, _: object) -> Connection:
             return Connection(self._quiescentCallback)

@@ -80,7 +80,9 @@ class GcPauses:
         else:
             seconds = self._clock() - self._started_at
             self.seconds[info["generation"]].observe(seconds)
-            if info["generation"]:  # survivors of generation 0 get scanned again
+            # Restart the overdue timer only after a collection of generation 1 or 2,
+            # because objects that survive generation 0 are scanned again.
+            if info["generation"]:
                 self._collected_at = None
             young, *older = gc.get_threshold()
             if seconds > LONG_SECONDS:

@@ -215,7 +215,8 @@ class Standalone:
         self.iteration_times: Histogram | None = None
 
     def prepare(self, *, sockets_each: int = 1) -> ConnectionLimits | None:
-        if self._prepared:  # the member has switched to proxy mode
+        # This is called a second time if the member switches to proxy mode.
+        if self._prepared:
             return self._reserve_descriptors(sockets_each)
         self._prepared = True
         problems: tuple[str, ...] = ()
@@ -227,8 +228,8 @@ class Standalone:
         use_monotonic_clock(self._reactor)
         align_timers(self._reactor)
         self._install_signal_handlers()
-        # Twisted installs its own signal handlers when the reactor starts, so repeat
-        # this.
+        # Install the signal handlers again once the reactor runs, because Twisted
+        # installs its own when the reactor starts.
         self._reactor.callWhenRunning(self._install_signal_handlers)
         if self._hang_seconds:
             Watchdog(self._reactor, seconds=self._hang_seconds).start()
@@ -305,7 +306,7 @@ class Standalone:
         self._reactor.callWhenRunning(self._stop_reactor)
 
     def _stop_reactor(self) -> None:
-        with suppress(ReactorNotRunning):  # it is already stopping
+        with suppress(ReactorNotRunning):  # the reactor is already stopping
             self._reactor.stop()
 
     def _install_signal_handlers(self) -> None:

@@ -35,11 +35,12 @@ def _in_thread(function: Callable[[], None]) -> None:
 @attrs.define(eq=False)
 class LateImports:
     """
-    Imports modules in a background thread. Requests that need any wait for all.
+    Imports slow modules in a background thread.
 
-    On the reactor thread, these imports would delay clients and heartbeats for 200 ms,
-    or for a whole election timeout on a busy machine. A background thread gives the GIL
-    back to the reactor within a millisecond.
+    A request that needs any of the modules waits until all are imported. On the reactor
+    thread, these imports would delay clients and heartbeats for 200 ms, or for a whole
+    election timeout on a busy machine. A background thread gives the GIL back to the
+    reactor within a millisecond.
 
     :param call_from_thread: the reactor's ``callFromThread``.
     """
@@ -82,7 +83,7 @@ class LateImports:
 
     def stop(self) -> None:
         """
-        Skip the modules that are not being imported yet, unless a request is waiting.
+        Skip the remaining imports at shutdown, unless a request is waiting for them.
         """
         self._is_stopped = True
 
@@ -102,5 +103,5 @@ class LateImports:
             done = next(iter(self._waiting))
             del self._waiting[done]
             done.callback(None)
-        # continue in the next reactor iteration
+        # Resume the remaining waiting requests in the next reactor iteration.
         self._call_from_thread(self._release_waiters)

@@ -15,7 +15,8 @@ from kvd.base.twisted_compat import epoll_internals
 
 _log: Final = Logger(__name__)
 _READABLE: Final = 1  # EPOLLIN with no other flags, the most common event
-# chosen so that one bound is 0.1 s
+# Histogram bounds for the CPU time per reactor iteration, chosen so that one of them is
+# exactly 0.1 s.
 ITERATION_SECONDS: Final = exponential_bounds(0.0015625, 10)
 
 
@@ -40,7 +41,7 @@ def dispatch_directly(reactor: Reactor) -> None:
         for descriptor, event in poller.poll(timeout, len(selectables)):
             selectable = selectables.get(descriptor)
             if selectable is None:
-                continue  # The handler of an earlier event removed it.
+                continue  # The handler of an earlier event removed this descriptor.
             if event != _READABLE:
                 handle(selectable, descriptor, event)
                 continue

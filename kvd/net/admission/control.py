@@ -1,4 +1,6 @@
-"""The admission control of one member: its principals, scheduler and memory ledger."""
+"""
+A member's admission control: its client identities, CPU scheduler and memory ledger.
+"""
 
 from __future__ import annotations
 
@@ -22,9 +24,10 @@ SHED: Final = (
     "etcdserver: request canceled to stay within client-memory-bytes; this client was "
     "using the most memory"
 )
-"""The error message for a request that is shed."""
+"""The error message for a request that is canceled (shed) to free memory."""
 
-_UNAUTHENTICATED_PRICE: Final = 4.0  # That class gets a quarter of one user's share.
+# All unauthenticated clients together get a quarter of one user's CPU share.
+_UNAUTHENTICATED_PRICE: Final = 4.0
 _IDLE_PRINCIPALS_MAX: Final = 1024
 _NAME_LENGTH_MAX: Final = 256
 _LOG_SECONDS: Final = 1.0  # least time between two log messages
@@ -38,16 +41,18 @@ _MESSAGES: Final = {
     "shed": "shedding requests of {principal}, the largest user of client-memory-bytes",
 }
 EVENTS: Final = tuple(_MESSAGES)
-"""The kinds of events that are counted and logged."""
+"""The kinds of throttling and cancellation events that are counted and logged."""
 
 
 class AdmissionControl:
     """
-    Decides whom work is charged to, and reports throttling and shedding.
+    Assigns each connection to a client identity, and reports throttled clients.
+
+    CPU time and memory are charged to that identity (a *principal*).
 
     :param cost_seconds: the clock that measures work; by default that of ``clock``.
-    :ivar events: how often requests were ``throttled``, ``stream-limited``,
-        ``stalled`` and ``shed``.
+    :ivar events: how often requests were ``throttled``, ``stream-limited``, ``stalled``
+        and ``shed``.
     """
 
     def __init__(
@@ -81,14 +86,16 @@ class AdmissionControl:
 
     @property
     def principals(self) -> list[Principal]:
-        """The principals that have connections, and some that had them recently."""
+        """
+        The users and client addresses with open connections, plus some recent ones.
+        """
         return list(self._principals.values())
 
     def open_flow(
         self, address: str, names: tuple[str, ...] = (), *, needs_user: bool = False
     ) -> Flow:
         """
-        Create the flow of a new connection.
+        Create the :class:`Flow` that tracks a new connection's CPU time and memory.
 
         :param names: the names in the client's verified certificate.
         :param needs_user: whether authentication is enabled. A client without a
@@ -103,7 +110,7 @@ class AdmissionControl:
         return Flow(self._principal(f"address {network_of(address)}", root))
 
     def identify(self, flow: Flow | None, user: str) -> None:
-        """Charge a flow, if there is one, to a user who has authenticated on it."""
+        """Charge a connection's work to the user who has authenticated on it."""
         if flow is not None and flow.user != user:
             flow.user = user
             flow.move_to(self._principal(f"user {user}", self.scheduler.root))
@@ -118,7 +125,9 @@ class AdmissionControl:
         return principal
 
     def _prune(self) -> None:
-        """Forget the principals that have no connections and no memory."""
+        """
+        Forget the users and addresses that have no connections and hold no memory.
+        """
         self._principals = {
             name: principal
             for name, principal in self._principals.items()
@@ -128,7 +137,9 @@ class AdmissionControl:
         self._prune_at = len(self._principals) + _IDLE_PRINCIPALS_MAX
 
     def report(self, principal: Principal, event: str) -> None:
-        """Count an event, and log the first one of its kind for each principal."""
+        """
+        Count a throttling or cancellation event, and log it once per client and kind.
+        """
         self.events[event] += 1
         if event in {"stalled", "shed"}:
             principal.shed += 1

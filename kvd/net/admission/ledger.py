@@ -1,13 +1,17 @@
 """
 Accounts for the memory that a member retains on behalf of clients.
 
-Three rules keep the total within the budget:
+Three rules keep the total within the ``client-memory-bytes`` budget:
 
-* **Backpressure.** A request for more memory waits while its principal has more than
-  is left for everyone else. A connection with a large backlog starts no new requests.
-* **Progress.** A reservation that waits for its client is canceled if the client makes
-  no progress before a deadline.
-* **Shedding.** Over budget, the largest consumer loses its reservations.
+**Backpressure.** A request for more memory waits while its principal (the user or
+client address) holds more than is left for everyone else. A connection with a large
+backlog of unsent responses starts no new requests.
+
+**Progress.** A memory reservation that waits for its client is canceled if the client
+sends or reads too little before a deadline.
+
+**Shedding.** When the budget is exceeded, the requests of the client that holds the
+most memory are canceled.
 """
 
 from __future__ import annotations
@@ -25,49 +29,58 @@ from kvd.net.admission.scheduler import Scheduler
 
 Cancel: TypeAlias = Callable[[bool], None]
 """
-Ends the request or connection that owns a reservation. The argument is True if it is
-shed to free memory, and False if it made no progress.
+A callback that ends the request or connection that owns a memory reservation.
+
+The argument is True if the goal is to free memory, and False if the client has stalled.
 """
 
 SMALL_BYTES: Final = 16 << 10
-"""Size up to which memory is granted without waiting."""
+"""Memory reservations up to this size are always granted without waiting."""
 
 BACKLOG_BYTES_MAX: Final = 8 << 20
-"""Backlog above which a connection starts no new requests."""
+"""A connection starts no new requests while its unsent responses exceed this size."""
 
 SCARCE_BACKLOG_BYTES_MAX: Final = 64 << 10
-"""The same limit while more than half of the budget is in use."""
+"""
+Replaces ``BACKLOG_BYTES_MAX`` while more than half of the memory budget is in use.
+"""
 
 SCARCE_PROGRESS_SECONDS: Final = 5.0
-"""The progress deadline while memory is scarce, or the principal waits for some."""
+"""How long a client may stall while memory is scarce, or while it waits for memory."""
 
-_Request: TypeAlias = tuple[int, Task]  # a size, and what to run when it is granted
-_Queue: TypeAlias = tuple[Principal, bool]  # the flag is ``Reservation.is_response``
+# A pending request for memory: its size, and the callback to run once it is granted.
+_Request: TypeAlias = tuple[int, Task]
+# Identifies a queue of requests for memory: the client, and whether the memory is for
+# responses.
+_Queue: TypeAlias = tuple[Principal, bool]
 
 _SWEEP_SECONDS: Final = 1.0
-_CANCEL_SECONDS: Final = 0.005  # spent on cancellations in one reactor iteration
-# A client must transfer this part of what is retained for it, up to
-# _PROGRESS_BYTES_MAX, to count as making progress. Otherwise, a byte now and then would
-# retain all of it.
+# Time limit for canceling reservations in one reactor iteration.
+_CANCEL_SECONDS: Final = 0.005
+# To count as making progress, a client must transfer 1/128 of the memory that is held
+# for it, or _PROGRESS_BYTES_MAX if that is less. Otherwise, sending or reading a byte
+# now and then would hold the memory forever.
 _PROGRESS_DIVISOR: Final = 128
 _PROGRESS_BYTES_MAX: Final = 64 << 10
 
 
 class Reservation:
     """
-    Memory that is retained for one stream or connection.
+    An amount of memory that is charged to a client for one stream or connection.
 
-    :param cancel: None if the owner cannot be canceled, as with a write in the Raft
-        log.
+    :param cancel: ends the owning request or connection. None if the owner cannot be
+        canceled, as with a write in the Raft log.
     :param is_backlog: whether the memory is released without any further request from
-        the client. Only such memory may hold back the flow's requests.
-    :param is_response: whether it is for a response. Responses wait in a queue of their
-        own, because a request keeps the memory of its body until it has a response.
+        the client. Only such memory may delay the connection's new requests.
+    :param is_response: whether the memory is for a response. Responses wait for memory
+        in their own queue, because a request keeps the memory of its body until it has
+        a response.
     :ivar size: the bytes that are charged.
-    :ivar closes_flow: whether canceling it also ends the flow's other requests. It is
-        then shed after their reservations, so that they get an error that explains why.
-    :ivar progress_at: the time of the last progress, or None unless the owner is
-        waiting for its client.
+    :ivar closes_flow: whether canceling this reservation also ends the connection's
+        other requests. It is then canceled after theirs, so that they get an error that
+        explains why.
+    :ivar progress_at: when the client last sent or read enough data, or None unless the
+        owner is waiting for its client.
     """
 
     def __init__(
@@ -96,17 +109,19 @@ class Reservation:
 
     def request(self, size: int, granted: Task) -> bool:
         """
-        Ask to grow to ``size`` bytes before the memory is used.
+        Request that this reservation grow to ``size`` bytes, before using the memory.
 
-        :param granted: runs in the flow when the memory is granted after a wait. The
-            owner must not hold anything that other clients need until then.
+        :param granted: called when the memory is granted after a wait. The owner must
+            not hold anything that other clients need until then.
         :returns: True if the memory was granted at once.
         """
         return self._ledger.request(self, size, granted)
 
     def acquire(self, size: int) -> Deferred[None]:
         """
-        Like :meth:`request`, with a Deferred. Canceling it releases the reservation.
+        Return a Deferred that fires once ``size`` bytes of memory are granted.
+
+        Canceling the Deferred releases the reservation.
         """
         granted: Deferred[None] = Deferred(lambda _: self.release())
         if self.request(size, partial(granted.callback, None)):
@@ -114,13 +129,15 @@ class Reservation:
         return granted
 
     def notify(self) -> None:
-        """Report that a waiting request was granted, unless it was released since."""
+        """Tell the owner that its memory was granted, unless it was released since."""
         granted, self.granted = self.granted, None
         if granted is not None:
             granted()
 
     def await_client(self) -> None:
-        """Start the progress deadline, unless it is running."""
+        """
+        Start timing how long the client stalls, unless that is already being timed.
+        """
         if self.progress_at is None:
             self._ledger.watch(self)
 
@@ -128,8 +145,8 @@ class Reservation:
         """
         Record that the client has sent or received ``size`` bytes.
 
-        :param of_bytes: all that it has yet to transfer, if that exceeds the
-            reservation.
+        :param of_bytes: the total that the client has yet to transfer, if that exceeds
+            the reserved size.
         """
         self._progress_bytes += size
         needed = max(self.size, of_bytes) // _PROGRESS_DIVISOR
@@ -139,12 +156,16 @@ class Reservation:
                 self._ledger.watch(self)
 
     def stop_awaiting(self) -> None:
-        """Stop the progress deadline, because the member has the next move."""
+        """Stop timing the client's stall, because it is now waiting for the member."""
         if self.progress_at is not None:
             self._ledger.unwatch(self)
 
     def release(self) -> None:
-        """Free the memory and withdraw a request. The reservation can be used again."""
+        """
+        Free the reserved memory, and withdraw any pending request for more.
+
+        The reservation can be used again afterward.
+        """
         self._ledger.release(self)
 
     def close(self) -> None:
@@ -160,9 +181,9 @@ class Reservation:
 
 class Ledger:
     """
-    All reservations of a member.
+    Tracks all memory that a member holds for its clients, and enforces the budget.
 
-    :param progress_seconds: the progress deadline while memory is plentiful.
+    :param progress_seconds: how long a client may stall while memory is plentiful.
     :param report: called with a principal and ``throttled``, ``stalled`` or ``shed``.
     """
 
@@ -182,9 +203,11 @@ class Ledger:
         self._progress_seconds: Final = progress_seconds
         self._report: Final = report
         self._by_flow: dict[Flow, dict[Reservation, None]] = {}
-        # Requests that wait, by queue and flow. The flows of a queue take turns.
+        # Pending requests for memory, by queue and then by connection (flow). The
+        # connections in a queue take turns.
         self._waiting: dict[_Queue, dict[Flow, dict[Reservation, _Request]]] = {}
-        # Requests that wait or were granted, with the queue that they belong to.
+        # The queue of each reservation whose request for memory is pending or was
+        # granted.
         self._requesters: dict[Reservation, _Queue] = {}
         self._granted_counts: dict[_Queue, int] = {}
         # Reservations that wait for their client, the longest stalled first.
@@ -195,12 +218,12 @@ class Ledger:
 
     @property
     def used_bytes(self) -> int:
-        """The size of all reservations."""
+        """The total bytes of memory that are reserved for clients."""
         return self._root.reserved_bytes
 
     @property
     def is_scarce(self) -> bool:
-        """Whether more than half of the budget is in use."""
+        """Whether more than half of the client memory budget is in use."""
         return 2 * self._root.reserved_bytes > self.budget_bytes
 
     def reserve(
@@ -211,11 +234,11 @@ class Ledger:
         is_backlog: bool = False,
         is_response: bool = False,
     ) -> Reservation:
-        """Create an empty reservation; see :class:`Reservation`."""
+        """Create a memory :class:`Reservation` of zero bytes for a connection."""
         return Reservation(self, flow, cancel, is_backlog, is_response)
 
     def resize(self, reservation: Reservation, size: int) -> None:
-        """Implement :meth:`Reservation.resize`."""
+        """Set a reservation's size, and start freeing memory if over budget."""
         flow, change = reservation.flow, size - reservation.size
         if not reservation.size:
             self._by_flow.setdefault(flow, {})[reservation] = None
@@ -252,7 +275,7 @@ class Ledger:
             gc.collect(1)
 
     def release(self, reservation: Reservation) -> None:
-        """Implement :meth:`Reservation.release`."""
+        """Free a reservation's memory, and grant waiting requests that now fit."""
         reservation.granted = None
         reservation.stop_awaiting()
         reservation.resize(0)
@@ -268,7 +291,9 @@ class Ledger:
     # -- Backpressure ------------------------------------------------------------------
 
     def request(self, reservation: Reservation, size: int, granted: Task) -> bool:
-        """Implement :meth:`Reservation.request`."""
+        """
+        Grant ``size`` bytes and return True, or queue the request and return False.
+        """
         flow = reservation.flow
         queue = self._requesters.get(reservation)
         if queue is not None:
@@ -288,20 +313,22 @@ class Ledger:
 
     def _fits(self, queue: _Queue, flow: Flow, size: int) -> bool:
         """
-        Return whether a flow's principal may have ``size`` more bytes.
+        Return whether a connection's client may reserve ``size`` more bytes.
 
-        The only request of a queue always fits. A waiting request therefore never
-        depends on other principals, and a release in its queue is certain to wake it.
+        A request always fits if no other request from its queue holds memory. A waiting
+        request therefore never depends on other clients, and a release in its own queue
+        is certain to wake it.
         """
         free_bytes = self.budget_bytes - self._root.reserved_bytes - size
-        # Not the principal of the queue, since the flow may have authenticated since.
+        # Use the connection's current principal, which differs from the queue's if the
+        # client has authenticated since it was queued.
         return (
             queue not in self._granted_counts
             or flow.principal.account.reserved_bytes + size <= free_bytes
         )
 
     def _withdraw(self, queue: _Queue, reservation: Reservation) -> bool:
-        """Remove a request from the queue; return False if it was not waiting."""
+        """Remove a pending request for memory. Return False if there was none."""
         flows = self._waiting.get(queue, {})
         requests = flows.get(reservation.flow, {})
         if requests.pop(reservation, None) is None:
@@ -318,7 +345,8 @@ class Ledger:
             reservation, (size, granted) = next(iter(flows[flow].items()))
             if not self._fits(queue, flow, size):
                 return
-            flows[flow] = flows.pop(flow)  # The other flows come before its next one.
+            # Move this connection to the back, so that connections take turns.
+            flows[flow] = flows.pop(flow)
             self._withdraw(queue, reservation)
             self._granted_counts[queue] = self._granted_counts.get(queue, 0) + 1
             reservation.resize(max(size, reservation.size))
@@ -328,7 +356,7 @@ class Ledger:
     # -- Progress ----------------------------------------------------------------------
 
     def watch(self, reservation: Reservation) -> None:
-        """Start or restart the progress deadline of a reservation."""
+        """Start or restart timing how long a reservation's client stalls."""
         self._watched.pop(reservation, None)
         self._watched[reservation] = None
         reservation.progress_at = self._clock.seconds()
@@ -339,7 +367,7 @@ class Ledger:
             self._sweep_call = self._clock.callLater(seconds, self._sweep)
 
     def unwatch(self, reservation: Reservation) -> None:
-        """Stop the progress deadline of a reservation."""
+        """Stop timing how long a reservation's client stalls."""
         del self._watched[reservation]
         reservation.progress_at = None
 
@@ -358,7 +386,9 @@ class Ledger:
         self._schedule_sweep(pause)
 
     def _stalled(self, now: float) -> list[Reservation]:
-        """List the reservations that may be overdue, the longest stalled first."""
+        """
+        List the reservations whose clients may have stalled too long, oldest first.
+        """
         seconds = self._progress_seconds
         if self._waiting or self.is_scarce:
             seconds = min(seconds, SCARCE_PROGRESS_SECONDS)
@@ -371,10 +401,10 @@ class Ledger:
 
     def _is_overdue(self, reservation: Reservation, now: float) -> bool:
         """
-        Return whether a stalled reservation has missed its progress deadline.
+        Return whether a reservation's client has stalled for too long.
 
-        A request waits only for its own principal. It therefore shortens no other
-        principal's deadline, or any client could have all slow readers canceled.
+        A pending request for memory shortens the allowed time only for the same client.
+        Otherwise, any client could have all slow readers canceled.
         """
         since = reservation.progress_at
         if since is None:
@@ -384,7 +414,8 @@ class Ledger:
             self.is_scarce
             or (principal, False) in waiting
             or (principal, True) in waiting
-            # The flow may have authenticated since it made the request.
+            # The reservation may be queued under a previous principal, if its client
+            # has authenticated since requesting the memory.
             or self._requesters.get(reservation) in waiting
         )
         return now - since >= self._progress_seconds or (
@@ -392,7 +423,9 @@ class Ledger:
         )
 
     def stop(self) -> None:
-        """Cancel the timer, after all connections have closed."""
+        """
+        Cancel the timer that checks for stalled clients, once all have disconnected.
+        """
         if self._sweep_call is not None:
             self._sweep_call.cancel()
             self._sweep_call = None
@@ -400,7 +433,9 @@ class Ledger:
     # -- Shedding ----------------------------------------------------------------------
 
     def _shed(self) -> None:
-        """Cancel the largest consumers until an eighth of the budget is free."""
+        """
+        Cancel the top memory users' requests until an eighth of the budget is free.
+        """
         self._is_shedding = False
         if self.used_bytes <= self.budget_bytes:
             return
@@ -410,7 +445,8 @@ class Ledger:
         for flow in flows:
             for reservation in sorted(self._by_flow.get(flow, ()), key=_shed_order):
                 if reservation.cancel is None:
-                    # It will be released soon; smaller consumers must not pay for it.
+                    # This memory cannot be canceled but will be released soon. Count it
+                    # as freed, so that smaller consumers are not canceled in its place.
                     target_bytes += reservation.size
                 elif reservation.size:
                     self._cancel(reservation, is_shed=True)

@@ -1,6 +1,4 @@
-"""
-Bounds the apply time that expensive requests can put ahead of other clients' writes.
-"""
+"""Limits how long expensive Raft entries can delay other clients' writes."""
 
 from __future__ import annotations
 
@@ -13,20 +11,22 @@ from kvd.net.admission.principals import Flow, Principal
 from kvd.net.admission.scheduler import Scheduler
 
 LOG_SECONDS: Final = 0.01
-"""Apply time that the expensive entries in the Raft log may need together."""
+"""Maximum total expected apply time of the unapplied expensive Raft entries."""
 
 _ENTRIES_MAX: Final = 16
-_DECAY: Final = 0.9  # of a principal's measured apply time, with each of its entries
+# The factor by which a client's estimated apply time decays with each of its entries.
+_DECAY: Final = 0.9
 
 
 class LogBudget:
     """
-    Admits entries to the Raft log whose cost depends on the store, not on their size.
+    Limits the unapplied Raft entries that may be slow to apply despite a small size.
 
     Entries are applied in order, so the scheduler cannot run other clients' writes
-    ahead of them. The cost of an entry is known only after it is applied. An entry is
-    therefore expected to take as long as its principal's recent ones did. Principals
-    take turns, and an empty log admits any entry.
+    ahead of such an entry. Its cost depends on the store's contents and is known only
+    after it is applied. It is therefore expected to take as long as the same client's
+    recent entries did. Clients take turns, and any entry is admitted if no other
+    expensive one is in flight.
 
     :param report: called with a principal and ``throttled`` when an entry has to wait.
     """
@@ -36,16 +36,18 @@ class LogBudget:
     ) -> None:
         self.scheduler: Final = scheduler
         self._report: Final = report
-        self._admitted: dict[LogTicket, float] = {}  # with their expected apply times
+        # The tickets of the entries in flight, with their expected apply times.
+        self._admitted: dict[LogTicket, float] = {}
         self._waiting: dict[Principal, dict[LogTicket, None]] = {}
 
     def acquire(self, least_seconds: float) -> Deferred[LogTicket]:
         """
-        Wait until the current flow may propose an entry.
+        Wait until the current connection may propose an expensive Raft entry.
 
         :param least_seconds: a lower bound for the entry's apply time, if one is known.
-        :returns: fires in the flow. The ticket must be released when the entry has been
-            applied or has failed. Canceling the Deferred leaves the queue.
+        :returns: a Deferred that fires with a ticket, which must be released when the
+            entry has been applied or has failed. Canceling the Deferred leaves the
+            queue.
         """
         flow = self.scheduler.flow
         ticket = LogTicket(self, flow, max(least_seconds, LOG_SECONDS / _ENTRIES_MAX))
@@ -57,7 +59,7 @@ class LogBudget:
         return ticket.admitted
 
     def release(self, ticket: LogTicket) -> None:
-        """Implement :meth:`LogTicket.release`."""
+        """Return a ticket's share of the budget, and admit waiting entries that fit."""
         self._admitted.pop(ticket, None)
         self._dequeue(ticket)
         while self._waiting:
@@ -67,8 +69,9 @@ class LogBudget:
                 return
             self._waiting[principal] = self._waiting.pop(principal)
             self._dequeue(ticket)
-            # Not in the ticket's flow, which may have much work queued ahead of it
-            # while other principals wait for the budget.
+            # Notify the ticket as background work. Its own connection may have many
+            # tasks queued, which would delay it while other clients wait for the
+            # budget.
             self.scheduler.later(ticket.notify, self.scheduler.background)
 
     def _admit(self, ticket: LogTicket) -> bool:
@@ -100,7 +103,7 @@ class LogTicket:
         self._budget.release(self)
 
     def notify(self) -> None:
-        """Tell the caller that the entry may be proposed, unless it has given up."""
+        """Tell the ticket's owner that it may propose its entry, unless it canceled."""
         if not self.admitted.called:
             scheduler = self._budget.scheduler
             previous = scheduler.switch(self.flow)

@@ -26,7 +26,7 @@ Task: TypeAlias = Callable[[], object]
 
 class Share:
     """
-    A node of the tree.
+    A node in the fair-share tree: the root, a group, a client or a connection.
 
     :ivar price: virtual seconds that one second of CPU time costs this node.
     :ivar virtual_seconds: the CPU time that it used while others waited, times its
@@ -56,7 +56,7 @@ class Share:
 
 class Principal(Share):
     """
-    A user, a certificate name or a client address.
+    A client identity that resources are charged to: a user, certificate or address.
 
     :ivar name: the kind of principal and its name, such as ``user root``.
     :ivar flows: its open connections.
@@ -72,13 +72,18 @@ class Principal(Share):
         self.entry_seconds = 0.0
         self.throttled = 0
         self.shed = 0
-        # The totals of flows that have closed or moved to another principal.
+        # CPU time and request count of connections that have closed or now belong to
+        # another principal.
         self._cpu_seconds = 0.0
         self._requests = 0
 
     @property
     def account(self) -> Share:
-        """The child of the root that this principal belongs to; usually itself."""
+        """
+        The top-level node that this principal's memory use is limited by.
+
+        That is the principal itself, or the group of all unauthenticated clients.
+        """
         parent = self.parent
         return self if parent is None or parent.parent is None else parent
 
@@ -89,16 +94,18 @@ class Principal(Share):
 
     @property
     def requests(self) -> int:
-        """Total number of requests that it has sent."""
+        """The total number of requests that this principal has sent."""
         return self._requests + sum([flow.requests for flow in self.flows])
 
     @property
     def watchers(self) -> int:
-        """Number of its open watchers."""
+        """The number of open watchers on this principal's connections."""
         return sum([flow.watchers for flow in self.flows])
 
     def remove(self, flow: Flow) -> None:
-        """Detach a flow, and keep its totals."""
+        """
+        Detach a connection, but keep its CPU time and request count in the totals.
+        """
         self.flows.pop(flow, None)
         self._cpu_seconds += flow.cpu_seconds
         self._requests += flow.requests
@@ -107,10 +114,10 @@ class Principal(Share):
 
 class Flow(Share):
     """
-    The work of one connection, or of one request that has no connection.
+    The queued work and resource use of a connection, or of a connectionless request.
 
     A flow counts CPU time and requests itself, so that an uncontended request does not
-    have to walk up the tree.
+    have to update its ancestors in the fair-share tree.
 
     :ivar user: the user who last authenticated on it; empty if there is none.
     :ivar tasks: work that waits for CPU time, oldest first.
@@ -136,7 +143,9 @@ class Flow(Share):
         principal.flows[self] = None
 
     def move_to(self, principal: Principal) -> None:
-        """Charge the flow's memory and its future work to another principal."""
+        """
+        Charge this connection's memory and future work to another client identity.
+        """
         is_open = self in self.principal.flows
         self.principal.remove(self)
         self.principal.add_bytes(-self.reserved_bytes)
@@ -146,7 +155,9 @@ class Flow(Share):
             principal.flows[self] = None
 
     def close(self) -> None:
-        """Detach the flow from its principal. Its queued tasks still run."""
+        """
+        Detach this connection from its client identity. Its queued tasks still run.
+        """
         self.principal.remove(self)
 
 

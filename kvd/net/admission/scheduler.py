@@ -1,10 +1,11 @@
 """
 Measures the CPU time of client work, and shares it fairly when there is too much.
 
-Clients get one *quantum* of each reactor iteration. While some of it is left and
-nothing is queued, work runs at once and is charged afterward. Otherwise it is queued,
-and the flow that has used the least runs first (start-time fair queuing; Goyal, Vin
-and Cheng, 1996). Raft ticks, peer traffic and timers run between quanta.
+Clients together get one time slice (the *quantum*) in each reactor iteration. While
+some of it is left and nothing is queued, work runs at once and is charged afterward.
+Otherwise it is queued, and the connection (*flow*) that has used the least CPU time
+runs first (start-time fair queuing; Goyal, Vin and Cheng, 1996). Raft ticks, peer
+traffic and timers run between quanta.
 """
 
 # Twisted's Failure has no annotations.
@@ -31,36 +32,43 @@ _log: Final = Logger(__name__)
 
 QUANTUM_SECONDS: Final = 0.003
 """
-CPU time for clients in one reactor iteration. A write takes two iterations, so this is
-about half of the latency that a busy neighbor adds to it.
+The CPU time that all clients together may use in one reactor iteration.
+
+A write takes two iterations, so another busy client delays it by about twice this time.
 """
 
 STEP_BYTES: Final = 32 << 10
 """The most text that one task should parse or render; it takes about a millisecond."""
 
 SHORT_BYTES: Final = 1 << 10
-"""Size up to which rendering a text is cheaper than queuing it."""
+"""Texts up to this size are rendered at once, which is cheaper than queuing a task."""
 
-# The most that a share's past use counts against it. Without a limit, a client that was
-# busy while the member was otherwise idle would starve once a second client appears.
+# The most past CPU time that counts against a client or connection. Without a limit, a
+# client that was busy while the member was otherwise idle would starve once a second
+# client appears.
 _DEBT_SECONDS_MAX: Final = 0.1
-# The least that a queued task costs, so that a quantum ends even on a stopped clock.
+# The minimum CPU time charged for a queued task, so that a time slice ends even if the
+# clock does not advance.
 _TASK_SECONDS_MIN: Final = 0.000_01
-_STEPS_AT_ONCE: Final = 5  # enough for most responses
+# The most generator steps that run() executes before queuing the rest. Most responses
+# need no more.
+_STEPS_AT_ONCE: Final = 5
 
 
 class Scheduler:
     """
-    Runs all work on behalf of clients.
+    Runs all work on behalf of clients, and shares CPU time fairly among them.
 
-    Work is charged to the :attr:`current` flow, and tasks that it queues inherit that
-    flow. Code that resumes a request from outside a task, such as the Raft driver, must
-    therefore :meth:`switch` to the request's flow.
+    Work is charged to the :attr:`current` flow, which represents one client connection.
+    Tasks that the work queues inherit that flow. Code that resumes a request from
+    outside a task, such as the Raft driver, must therefore :meth:`switch` to the
+    request's flow.
 
     :param seconds: the monotonic clock that measures the cost of work.
     :ivar current: the flow whose work is running, or None between units of work.
     :ivar background: the flow for work that is not done for any one client.
-    :ivar contended_seconds: total time of the quanta that ended with work left over.
+    :ivar contended_seconds: total duration of the time slices that ended with work left
+        over.
     """
 
     def __init__(
@@ -76,16 +84,18 @@ class Scheduler:
         self.background: Final = Flow(Principal(self.root, "member"))
         self.current: Flow | None = None
         self.contended_seconds = 0.0
-        self._since = 0.0  # when the current flow started to run
+        self._since = 0.0  # when the current connection's work started to run
         self._left_seconds = QUANTUM_SECONDS
-        self._read_count = 0  # of ``after_reading``, when the quantum started
+        # The value of after_reading.read_count when the current time slice started.
+        self._read_count = 0
         self._background_until = 0.0
         self._is_scheduled = False
-        self._sequence = 0  # orders shares that have the same virtual time
+        # A tie-breaker for queued nodes that have the same virtual time.
+        self._sequence = 0
 
     @property
     def flow(self) -> Flow:
-        """The current flow, or else the background flow."""
+        """The connection whose work is running, or else the background flow."""
         return self.current or self.background
 
     # -- Running work at once ----------------------------------------------------------
@@ -95,17 +105,18 @@ class Scheduler:
         if self.root.queue:
             return False
         if self._read_count != self._after_reading.read_count:
-            # The reactor has polled since, which starts a quantum without a timer.
+            # The reactor has read new input since the last time slice started, so start
+            # a new slice. This avoids the need for a timer.
             self._read_count = self._after_reading.read_count
             self._left_seconds = QUANTUM_SECONDS
         return self._left_seconds > 0
 
     def switch(self, flow: Flow | None, used_seconds: float = 0.0) -> Flow | None:
         """
-        Charge the current flow for the time it has run, and make ``flow`` current.
+        Charge the running connection for its CPU time, and switch to ``flow``.
 
-        :param used_seconds: time that was already spent for ``flow``, outside the
-            quantum.
+        :param used_seconds: CPU time that was already spent for ``flow`` outside the
+            clients' time slice.
         :returns: the previous flow. The caller must switch back to it.
         """
         now, previous = self._seconds(), self.current
@@ -124,9 +135,10 @@ class Scheduler:
 
     def enter(self, flow: Flow) -> bool:
         """
-        Make ``flow`` current if no other is and it may run; :meth:`leave` undoes that.
+        Start charging CPU time to ``flow``, or return False if it cannot run at once.
 
-        This is :meth:`may_run` and :meth:`switch` for the common case. In pure Python,
+        It cannot if another flow is current. :meth:`leave` stops the charging. This
+        combines :meth:`may_run` and :meth:`switch` for the common case. In pure Python,
         calling those instead adds 3 % to a v2 GET.
         """
         if self.root.queue or self.current is not None:
@@ -138,7 +150,7 @@ class Scheduler:
         return False
 
     def leave(self, flow: Flow) -> None:
-        """Charge the flow that :meth:`enter` made current."""
+        """Charge a connection for the CPU time that it has used since :meth:`enter`."""
         seconds = self._seconds() - self._since
         self.current = None
         flow.cpu_seconds += seconds
@@ -148,10 +160,10 @@ class Scheduler:
 
     def has_time(self, size: int = STEP_BYTES) -> bool:
         """
-        Return whether the caller may go on to process ``size`` bytes without yielding.
+        Return whether the caller may process ``size`` more bytes without yielding.
 
-        Callers outside any flow, such as the delivery of watch events, share a quantum
-        of their own.
+        Work that belongs to no connection, such as the delivery of watch events, shares
+        a separate time slice.
         """
         if size <= SHORT_BYTES or size > STEP_BYTES:
             return size <= SHORT_BYTES
@@ -164,7 +176,9 @@ class Scheduler:
         return now < self._background_until
 
     def start(self, flow: Flow, task: Task) -> None:
-        """Start or resume a request: now if possible, else as :meth:`start_later`."""
+        """
+        Run a request's task now if possible, or else queue it with :meth:`start_later`.
+        """
         if flow.is_full or not self.may_run():
             self.start_later(flow, task)
             return
@@ -177,7 +191,7 @@ class Scheduler:
     # -- Queuing work ------------------------------------------------------------------
 
     def later(self, task: Task, flow: Flow | None = None) -> None:
-        """Queue a task for ``flow``, which defaults to the current flow."""
+        """Queue a task for a connection, by default the one whose work is running."""
         flow = flow or self.flow
         flow.tasks.append(task)
         self._enqueue(flow)
@@ -185,17 +199,18 @@ class Scheduler:
 
     def start_later(self, flow: Flow, task: Task) -> None:
         """
-        Queue the start of a request, and hold it back while the flow is full.
+        Queue the start of a request, delaying it while its connection has a backlog.
 
-        The task must not hold anything that other clients need, because the flow's own
-        client decides how long it waits. Remove it from ``flow.held`` to cancel it.
+        The task must not hold anything that other clients need, because the
+        connection's own client decides how long it waits. Remove it from ``flow.held``
+        to cancel it.
         """
         if not flow.held and not flow.is_full:
             self.later(partial(self._start_held, flow), flow)
         flow.held[task] = None
 
     def resume(self, flow: Flow) -> None:
-        """Start the requests that were held back while the flow was full."""
+        """Start the requests that were delayed by a connection's unsent responses."""
         if flow.held:
             self.later(partial(self._start_held, flow), flow)
 
@@ -212,7 +227,9 @@ class Scheduler:
                 self.resume(flow)
 
     def wait(self) -> Deferred[None]:
-        """Return a Deferred that fires when the current flow may start a request."""
+        """
+        Return a Deferred that fires when the current connection may start a request.
+        """
         flow = self.flow
 
         def start() -> None:
@@ -226,9 +243,10 @@ class Scheduler:
         self, steps: Generator[None, None, T], flow: Flow | None = None
     ) -> Deferred[T]:
         """
-        Run a generator with one task for each step.
+        Run a generator incrementally, as one queued task for each ``yield``.
 
-        :returns: fires with the generator's result. Canceling it drops the generator.
+        :returns: a Deferred that fires with the generator's result. Canceling it drops
+            the generator.
         """
         result: Deferred[T] = Deferred()
         self.later(_Steps(self, steps, result).step, flow)
@@ -236,7 +254,7 @@ class Scheduler:
 
     def run(self, steps: Generator[None, None, T]) -> T | Deferred[T]:
         """
-        Run a generator while the quantum lasts, and the rest as :meth:`run_later`.
+        Run a generator's first steps now, and queue the rest with :meth:`run_later`.
         """
         try:
             for _ in range(_STEPS_AT_ONCE):
@@ -250,11 +268,14 @@ class Scheduler:
     # -- The queue ---------------------------------------------------------------------
 
     def _enqueue(self, share: Share) -> None:
-        """Put a share, and those of its ancestors that were idle, into their queues."""
+        """
+        Queue a node of the fair-share tree, and any of its ancestors that were idle.
+        """
         while share.parent is not None and not share.is_queued:
             parent = share.parent
             floor = parent.floor_seconds
-            # An idle share saves up no credit.
+            # Advance an idle node's virtual time, so that being idle earns it no extra
+            # CPU time.
             seconds = min(max(share.virtual_seconds, floor), floor + _DEBT_SECONDS_MAX)
             share.virtual_seconds, share.is_queued = seconds, True
             self._sequence += 1
@@ -264,7 +285,8 @@ class Scheduler:
     def _schedule(self) -> None:
         if not self._is_scheduled:
             self._is_scheduled = True
-            # As a read, so that the writes of one quantum share a WAL write.
+            # Run the time slice through after_reading.read(), so that the client writes
+            # in it are batched into one WAL write.
             self._clock.callLater(0, self._after_reading.read, self._run_quantum)
 
     def _run_quantum(self) -> None:
@@ -280,7 +302,7 @@ class Scheduler:
             self._schedule()
 
     def _run_next(self) -> None:
-        """Run the oldest task of the flow that has had the least CPU time."""
+        """Run the oldest task of the connection that has had the least CPU time."""
         path: list[Share] = []
         share = self.root
         while share.queue:
@@ -297,8 +319,8 @@ class Scheduler:
         except Exception:  # noqa: BLE001 -- reported, and other work continues
             _log.failure("internal error in a background task")
         self.switch(previous)
-        # The shares stayed marked as queued until now, so that they reenter their
-        # queues with the cost of this task included.
+        # Requeue the task's connection and its ancestors only now, so that their queue
+        # positions include the CPU time of this task.
         for share in reversed(path):
             share.is_queued = False
             if share.queue or (share is flow and flow.tasks):
@@ -306,7 +328,7 @@ class Scheduler:
 
 
 def _advance(flow: Flow, seconds: float) -> None:
-    """Add CPU time to the virtual time of a flow and its ancestors."""
+    """Add CPU time to the fair-queuing clocks of a connection and its ancestors."""
     share: Share | None = flow
     while share is not None:
         share.virtual_seconds += seconds * share.price

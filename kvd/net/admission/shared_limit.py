@@ -7,7 +7,7 @@ from collections import Counter
 
 class SharedLimit:
     """
-    A limit of which no remote address may use more than it leaves for the others.
+    A resource limit shared by clients. No address may use more than it leaves free.
 
     :ivar used: the amount that all clients together are using.
     """
@@ -31,7 +31,7 @@ class SharedLimit:
         return True
 
     def release(self, address: str, amount: int) -> None:
-        """Undo :meth:`acquire`."""
+        """Give back an amount that a client address took with :meth:`acquire`."""
         self.used -= amount
         if address:
             self._by_address[address] -= amount

@@ -23,8 +23,9 @@ from kvd.net.http import exchange
 from kvd.net.http.exchange import AnyResponse, Response
 from kvd.net.http.resources import ResponseResource, dispatch
 
-# Twisted rejects some names that Go accepts. It also caches thousands of names for the
-# life of the process, so their length must be bounded.
+# The header names that are passed on to Twisted, which rejects some names that Go
+# accepts. Twisted also caches thousands of names for the life of the process, so their
+# length must be bounded.
 _HEADER_NAME: Final = re.compile(rb"[a-z0-9-]{1,64}")
 # Percent-encoding is slow, so ``request.path`` is truncated. Routing does not use it.
 _SHOWN_PATH_MAX: Final = 1024

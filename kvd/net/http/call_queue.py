@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 class CallQueue:
     """
-    Passes in-process requests to a member's port, and queues them until it exists.
+    Queues in-process HTTP requests until the member's ``HttpPort`` can take them.
 
     :param waiting_max: the maximum number of queued requests. Further ones are
         rejected.
@@ -25,7 +25,7 @@ class CallQueue:
         self._close_reason = ""
 
     def connect(self, port: HttpPort) -> None:
-        """Submit the queued calls, and all future ones, to this port."""
+        """Submit the queued requests, and all future ones, to this ``HttpPort``."""
         self._port = port
         waiting, self._waiting = self._waiting, {}
         for call in waiting:
@@ -35,7 +35,7 @@ class CallQueue:
 
     def close(self, reason: str = STOPPING) -> None:
         """
-        Reject all queued and future calls. Calls that reached the port continue.
+        Reject all queued and future requests. Those already submitted continue.
 
         :param reason: the error message for their clients.
         """
@@ -45,7 +45,7 @@ class CallQueue:
             call.reject(self._close_reason)
 
     def submit(self, call: Call) -> None:
-        """Pass the call to the port, queue it, or reject it if closed or full."""
+        """Submit a request, queue it, or reject it if the queue is closed or full."""
         if self._close_reason:
             call.reject(self._close_reason)
         elif self._port is not None:
@@ -57,5 +57,5 @@ class CallQueue:
             call.set_owner(self)
 
     def call_ended(self, call: Call) -> None:
-        """Remove a finished call from the queue."""
+        """Remove a finished request from the queue."""
         self._waiting.pop(call, None)

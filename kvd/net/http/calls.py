@@ -1,9 +1,9 @@
 """
-HTTP requests that do not arrive on one of the port's HTTP/1 connections.
+HTTP requests that do not arrive on one of kvd's own HTTP/1 connections.
 
 Such a request is a *call*. It comes from an in-process client, a ``twisted.web`` site
-that embeds kvd, or an HTTP/2 stream. The port routes and serves it like any other
-request.
+that embeds kvd, or an HTTP/2 stream. An ``HttpPort`` routes and serves it like any
+other request.
 """
 
 # Twisted's Failure has no type annotations.
@@ -138,7 +138,7 @@ class Call:
 
     @property
     def has_started(self) -> bool:
-        """Whether a port has started to serve the request."""
+        """Whether an ``HttpPort`` has started to serve the request."""
         return self._server is not None
 
     def starts_with(self, starts: tuple[bytes, ...]) -> bool:
@@ -169,18 +169,20 @@ class Call:
             self._stream.resume()
 
     def cancel(self) -> None:
-        """Cancel the call because its client has left. The sink gets nothing more."""
+        """Cancel the request because its client has left. No more output is written."""
         if not self._finished:
             self._end()
 
     # -- Called by the port and the call queue -----------------------------------------
 
     def set_owner(self, owner: CallQueue | HttpPort) -> None:
-        """Set the queue or port to notify when the call finishes."""
+        """
+        Set the ``CallQueue`` or ``HttpPort`` to notify when this request finishes.
+        """
         self._owner = owner
 
     def begin(self, server: HttpPort) -> None:
-        """Serve the request when the scheduler allows. The port must be serving."""
+        """Serve the request when the scheduler allows. ``server`` must be serving."""
         if self._finished or self._flow is not None:
             return
         client = self._request.client
@@ -215,7 +217,7 @@ class Call:
             self._on_write_failure(Failure())
 
     def reject(self, reason: str) -> None:
-        """Reject a call that has not started."""
+        """Reject a request that has not started to be served."""
         if not self._finished:
             self._end()
             self._sink.reject(reason)
@@ -254,7 +256,7 @@ class Call:
         self._sink.finish()
 
     def abort(self) -> None:
-        """Abort the response. The port also calls this when its drain times out."""
+        """Abort the response, also if a graceful shutdown has timed out."""
         if not self._finished:
             self._end()
             self._sink.abort()
@@ -326,7 +328,9 @@ class Call:
         self._log.failure("internal error after sending a response", failure)
         if not self._finished:
             self._end()
-        self._sink.abort()  # even if the call finished partway through its response
+        # Abort the sink even if the request was marked as finished partway through
+        # writing its response.
+        self._sink.abort()
 
     def _end(self) -> None:
         self._finished = True

@@ -56,8 +56,9 @@ if TYPE_CHECKING:
 
 _log: Final = Logger(__name__)
 _READ_AHEAD_MAX: Final = 16 << 10  # pause the transport beyond this many unparsed bytes
-# A stream's queued data is charged after its client has been blocked for this long.
-# Watchers share their events, so a brief pause in a large fan-out retains little.
+# A streamed response's queued data counts against the memory budget only after its
+# client has stopped reading for this long. Watchers share their events, so a brief
+# pause of many watchers retains little memory.
 BLOCKED_SECONDS: Final = 1.0
 _SERVICE_UNAVAILABLE = "503 Service Unavailable"
 
@@ -89,16 +90,19 @@ class Connection:
         self._yielded = False  # buffered requests wait for the scheduler
         self._closing = False  # further input is ignored
         self._close_after_response = False
-        self._linger = False  # half-close first, so the client can finish sending
+        # When closing, half-close first, so that the client can finish sending.
+        self._linger = False
         self._awaits_body = False  # the headers are parsed, but the body is incomplete
-        self._is_large = False  # memory was requested for the current request
+        # The current request is large enough that memory was reserved for it.
+        self._is_large = False
         self._input_ended = False  # the client has half-closed the connection
         self.served = 0  # number of completed responses
         self._chunked = False  # the streamed response uses chunked encoding
         self._request: Request | None = None  # the request being served
         self._pending_response: Deferred[AnyResponse] | PendingResponse | None = None
         self._stream: BodyProducer | None = None
-        self._on_input: Callable[[], None] | None = None  # set after an upgrade
+        # Called when data arrives after an upgrade to WebSocket.
+        self._on_input: Callable[[], None] | None = None
 
     # -- Called by the transport -------------------------------------------------------
 
@@ -201,7 +205,7 @@ class Connection:
     # -- Called by the port ------------------------------------------------------------
 
     def resume(self) -> None:
-        """Process buffered requests, once the port is serving or memory is granted."""
+        """Process buffered requests, once the server is ready or memory is granted."""
         if self._can_start_request():
             self._process_requests()
 
@@ -256,7 +260,9 @@ class Connection:
 
     def charge_unsent(self, now: float) -> bool:
         """
-        Charge the data queued for a blocked client; return False if it reads again.
+        Count unsent response data against the memory budget of a stalled client.
+
+        Return False if the client is reading again.
         """
         since = self._unsent_memory.progress_at
         if since is None:
@@ -268,7 +274,8 @@ class Connection:
 
     def _cancel_request(self, is_shed: bool) -> None:
         if self._request is not None:
-            # A write may already be in the Raft log, so its outcome is open.
+            # Abort instead of sending an error, because the request may be a write that
+            # is already in the Raft log and can still take effect.
             self.abort()
         elif is_shed:
             self._reject(BadRequestError("429 Too Many Requests", SHED))
@@ -306,7 +313,9 @@ class Connection:
             self._read_ahead()
 
     def _must_yield(self) -> bool:
-        """Return whether a pipelined request could start, but the quantum has ended."""
+        """
+        Return whether a pipelined request must wait because the time slice is over.
+        """
         if self._request is not None or not self._parser.unread:
             return False
         return not self._scheduler.has_time()
@@ -334,7 +343,8 @@ class Connection:
                 if parsed is None:
                     break
                 self._start_request(parsed.handler, parsed.request, unread=parsed.last)
-                # A client that does not pipeline never pays for reading the clock.
+                # Check the time slice only for pipelined requests, which saves other
+                # clients the cost of reading the clock.
                 if is_pipelined and self._must_yield():
                     self._yield()
                     break
@@ -473,7 +483,7 @@ class Connection:
                 self._cancel()
 
     def _on_pending_response(self, response: AnyResponse) -> None:
-        """Send a pending response without raising, since the caller serves others."""
+        """Send a delayed response. Never raises, since the caller has other clients."""
         try:
             self._on_deferred_response(response)
         except Exception:  # noqa: BLE001 -- abort only this connection
@@ -533,7 +543,8 @@ class Connection:
         )
         self._buffer.put(head)
         if response.status == SWITCHING_PROTOCOLS:
-            self._close_after_response = True  # No HTTP request can follow.
+            # After a protocol upgrade, no further HTTP request can follow.
+            self._close_after_response = True
         served, stream = self.served, response.begin(self)
         if self.served == served:
             self._stream = stream
@@ -565,7 +576,11 @@ class Connection:
             self._buffer.flush()
 
     def take_input(self, on_more: Callable[[], None]) -> bytes:
-        """See ``UpgradedConnection``. Reading pauses while too much is not taken."""
+        """
+        Return the bytes received since an upgrade; see ``UpgradedConnection``.
+
+        Reading from the socket pauses while too many bytes have not been taken.
+        """
         self._on_input = on_more
         data = self._parser.rest()
         self._parser.clear()

@@ -8,7 +8,7 @@ from typing import Final
 from kvd.net.http.port_connection import PortConnection
 
 CANDIDATES_MAX: Final = 100
-"""Maximum number of connections that one search for a victim examines."""
+"""Maximum number of connections to examine when choosing one to evict."""
 
 
 class ConnectionsByAddress:
@@ -30,11 +30,18 @@ class ConnectionsByAddress:
             del self._by_address[address]
 
     def may_grow(self, address: str) -> bool:
-        """Return whether another address would lose a connection to ``address``."""
+        """
+        Return whether a connection could be evicted to admit one from ``address``.
+        """
         return bool(self._evictable(address))
 
     def _evictable(self, address: str) -> dict[PortConnection, int]:
-        """Return the largest group, if it has at least two more than ``address``."""
+        """
+        Return the connections of the client address that has the most.
+
+        The result is empty unless that address has at least two more connections than
+        ``address``.
+        """
         largest = max(self._by_address.values(), key=len, default={})
         is_larger = len(largest) > len(self._by_address.get(address, ())) + 1
         return largest if is_larger else {}

@@ -83,7 +83,11 @@ class Request:
         self.on_applied: Callable[[Request, object], None] | None = None
 
     def apply_observer(self) -> Callable[[object], None] | None:
-        """Return the observer for this request's proposal, and drop the parsed body."""
+        """
+        Return the callback that audits this request once its write is applied.
+
+        The request's body is dropped if there is such a callback.
+        """
         if self.on_applied is None:
             return None
         # The observer may outlive the connection, and the body may be large.
@@ -208,7 +212,8 @@ class PendingResponse:
         self._on_cancel = on_cancel
         self._listener: Callable[[AnyResponse], None] | None = None
         self._observer: ResponseObserver | None = None
-        self._request: Request | None = None  # set together with the observer
+        # The request that is passed to the observer along with the response.
+        self._request: Request | None = None
 
     def observe(self, observer: ResponseObserver, request: Request) -> None:
         """

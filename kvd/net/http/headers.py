@@ -32,7 +32,8 @@ _CREDENTIALS = b"authorization"
 _CREDENTIALS_LINE = re.compile(
     rb"(?:\A|(?<=\r\n))Authorization: ([!-~][ -~]*+)(?<! )(?:\r\n(?![ \t])|\Z)"
 )
-_TOKENS_MAX = 1000  # comma-separated tokens in all header fields with the same name
+# Maximum number of comma-separated tokens in all header fields with the same name.
+_TOKENS_MAX = 1000
 _CACHE_ENTRIES_MAX = 1024
 _CACHED_BLOCK_BYTES_MAX = 2048
 # Maximum size of a header block that is cached without its ``Authorization`` line.

@@ -86,7 +86,8 @@ class HttpPort(Factory):
         self.is_draining = False
         self.connections: set[PortConnection] = set()
         self.calls: dict[Call, None] = {}  # used as an ordered set
-        # Limits concurrent calls, with a fair share for each client address.
+        # Limits concurrent in-process, embedded and HTTP/2 requests, with a fair share
+        # for each client address.
         self._call_quota = SharedLimit(config.connections_max)
         # Connections that were rejected or evicted at the limit, but are still open.
         self._rejected: set[PortConnection] = set()
@@ -209,7 +210,7 @@ class HttpPort(Factory):
         return False
 
     def open_flow(self, client: Client) -> Flow:
-        """Create the flow that a new connection or call is charged to."""
+        """Create the ``Flow`` that tracks a new connection's CPU time and memory."""
         return self.admission.open_flow(
             client.address, client.names, needs_user=self.needs_user
         )
@@ -218,7 +219,7 @@ class HttpPort(Factory):
 
     def submit(self, call: Call) -> None:
         """
-        Serve a call like any other request, as soon as the port is serving.
+        Serve an in-process, embedded or HTTP/2 request (a *call*) once serving starts.
 
         ``connections-max`` limits calls separately from connections, and calls beyond
         it are rejected. A remote address may use no more of the limit than it leaves
@@ -235,7 +236,7 @@ class HttpPort(Factory):
                 call.begin(self)
 
     def call_ended(self, call: Call) -> None:
-        """Release the slot of a finished call."""
+        """Stop counting a finished :class:`Call` against ``connections-max``."""
         if self.calls.pop(call, self) is None:
             self._call_quota.release(call.address, 1)
         self._check_drained()
@@ -381,7 +382,11 @@ class HttpPort(Factory):
         return self.origins.is_cross_origin(fields.origin, host or b"", fields.fields)
 
     def unclean_path_handler(self, line: RequestLine) -> Handler | None:
-        """Return a handler for ``*`` or for a path that needs a redirect, else None."""
+        """
+        Return a handler for the target ``*`` or for a path that needs a redirect.
+
+        Return None for any other request.
+        """
         if line.clean or line.method == CONNECT:
             return None
         if line.path == "*":

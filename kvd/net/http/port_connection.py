@@ -1,4 +1,4 @@
-"""The interface through which a port manages HTTP/1 and HTTP/2 connections."""
+"""The interface through which ``HttpPort`` manages HTTP/1 and HTTP/2 connections."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class PortConnection(Protocol):
         """Whether every request, if any, is only waiting for an event, like a watch."""
 
     def resume(self) -> None:
-        """Process buffered requests, once the port is serving."""
+        """Process buffered requests, now that the server has started serving."""
 
     def time_out(self) -> None:
         """Handle the expiry of the timeout for an incoming request or for a close."""

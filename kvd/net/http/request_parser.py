@@ -35,7 +35,8 @@ from kvd.net.http.request_line import (
 if TYPE_CHECKING:
     from kvd.net.http.port import HttpPort
 
-# Bytes to discard from a body that the route does not read, as in Go.
+# Maximum number of bytes to read and discard from a body that the route does not use,
+# as in Go.
 _UNWANTED_BODY_MAX = 256 << 10
 _HEAD_END = re.compile(rb"\n\r?\n")
 
@@ -156,7 +157,9 @@ class RequestParser:
         if at or self._scanned or not isinstance(buffer, bytes):
             end = buffer.find(b"\r\n\r\n", at + self._scanned)
             head = bytes(buffer[at:end]) if end >= 0 else b""
-        else:  # the common case, which costs half as much
+        # Usually the request starts the buffer, and partition() costs half as much as
+        # find() and a slice.
+        else:
             head, found, _ = buffer.partition(b"\r\n\r\n")
             end = len(head) if found else -1
         if end < 0 or len(head) > settings.header_bytes_max:

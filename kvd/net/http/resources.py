@@ -47,10 +47,14 @@ from kvd.net.http.exchange import (
 
 # the order in etcd's Allow headers
 _METHOD_ORDER: Final = ("GET", "PUT", "POST", "DELETE")
-# Routes that accept longer paths only match on a prefix, and use the parsed path.
+# Klein sees at most this much of a path. Routes that accept longer paths match only on
+# a prefix, and take the full path from kvd's parsed request.
 _ROUTED_LENGTH_MAX: Final = 64 << 10
-_DEPTH_MAX: Final = 8  # segments that mount points may consume
-_LINE_FEED: Final = "\u0100"  # the first character that is not in Latin-1
+# Maximum number of leading path segments that mounted Klein applications may consume.
+_DEPTH_MAX: Final = 8
+# Stands in for a line feed in escaped paths. It is the first character after Latin-1,
+# so no byte maps to it.
+_LINE_FEED: Final = "\u0100"
 
 _Route: TypeAlias = Callable[
     ..., RouteResult | PendingResponse | Coroutine[Any, Any, AnyResponse]
@@ -63,7 +67,7 @@ class _IExchange(Interface):
 
 class _Exchange:
     """
-    The link between a ``twisted.web`` request and the port that admitted it.
+    Links a ``twisted.web`` request to the ``HttpPort`` that sends its response.
 
     :ivar running: the result of the route. Canceling ``response`` cancels it.
     """
@@ -75,7 +79,7 @@ class _Exchange:
 
 
 class ResponseResource(Resource):
-    """Renders a response, or a failure, by passing it to the request's port."""
+    """Renders a response or a failure by passing it to the request's ``HttpPort``."""
 
     isLeaf = True
 
@@ -84,7 +88,9 @@ class ResponseResource(Resource):
         self._result = result
 
     def render(self, request: Request) -> int:
-        """Pass the result to the port, unless the port has stopped waiting for it."""
+        """
+        Pass the route's result to the ``HttpPort``, unless the request was canceled.
+        """
         pending = request.getComponent(_IExchange)
         if pending is not None:
             pending.response.callback(self._result)

@@ -150,12 +150,16 @@ class WebSocket:
     # -- Input -------------------------------------------------------------------------
 
     def receive(self) -> Deferred[bytes]:
-        """Release the previous message, and fire with the next one, if there is one."""
+        """
+        Return a Deferred for the client's next message, and free the previous one.
+        """
         self._memory.release()
         wanted: Deferred[bytes] = Deferred()
         self._wanted = wanted
         if not self._is_reading:
-            self._read_later()  # Reading now would recurse for each buffered message.
+            # Read in a later task, because reading now would recurse for each buffered
+            # message.
+            self._read_later()
         return wanted
 
     def _wake(self) -> None:
@@ -191,7 +195,8 @@ class WebSocket:
     def _on_event(self, event: events.Event) -> None:
         if isinstance(event, events.Ping):
             self._connection.send(self._protocol.send(event.response()))
-        elif isinstance(event, events.CloseConnection):  # or a protocol error
+        # wsproto also reports a protocol error as a CloseConnection event.
+        elif isinstance(event, events.CloseConnection):
             self._close(event.code)
         elif isinstance(event, events.Message) and self._wanted is not None:
             data = event.data
@@ -217,7 +222,7 @@ class WebSocket:
 
     @property
     def blocked(self) -> bool:
-        """See ``BodySink.blocked``."""
+        """Whether the client has stopped reading, so that the response should pause."""
         return self._connection.blocked
 
     def send(self, chunk: bytes) -> None:
@@ -233,14 +238,14 @@ class WebSocket:
             self._connection.send(b"".join(map(self._protocol.send, messages)))
 
     def end(self, last: bytes = b"") -> None:
-        """See ``BodySink.end``."""
+        """Send the rest of the response, and close the WebSocket normally."""
         self._body = None
         if last or self._is_in_line:
             self.send(last.removesuffix(b"\n") + b"\n")
         self._close(CloseReason.NORMAL_CLOSURE)
 
     def abort(self) -> None:
-        """See ``BodySink.abort``."""
+        """Abort the connection without a WebSocket close frame."""
         self.stop()
         self._connection.abort()
 
@@ -253,24 +258,26 @@ class WebSocket:
 
     @property
     def is_idle(self) -> bool:
-        """See ``BodyProducer.is_idle``."""
+        """Whether the WebSocket is only waiting for a message or an event."""
         if self._body is not None:
             return self._body.is_idle
         return self._pending is None or self._request.is_open_ended
 
     @property
     def held_bytes(self) -> int:
-        """See ``BodyProducer.held_bytes``."""
+        """
+        The memory that the handler's response holds for a client that is not reading.
+        """
         return 0 if self._body is None else self._body.held_bytes
 
     def resume(self) -> None:
-        """See ``BodyProducer.resume``."""
+        """Resume the response and the input, because the client is reading again."""
         if self._body is not None:
             self._body.resume()
         self._wake()
 
     def stop(self) -> None:
-        """See ``BodyProducer.stop``."""
+        """Cancel the handler and free its memory, because the WebSocket is closing."""
         self._is_closed = True
         self._wanted, self._message = None, bytearray()
         self._memory.close()
@@ -283,7 +290,7 @@ class WebSocket:
             pending.cancel()
 
     def finish(self) -> None:
-        """See ``BodyProducer.finish``. A call that is being served completes first."""
+        """End the WebSocket for shutdown. A request in flight completes first."""
         if self._body is not None:
             self._body.finish()
         elif self.is_idle:

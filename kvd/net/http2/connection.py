@@ -37,8 +37,8 @@ WAITING_FRAMES_MAX: Final = 10_000
 """Maximum number of control frames to queue for a client that is not reading."""
 
 _READ_AHEAD_MAX: Final = 16 << 10  # pause the transport beyond this many unparsed bytes
-# The memory of open streams is charged in whole units of this size, so that a
-# connection with a few streams never has to update the ledger.
+# The memory of open streams is charged to the client in multiples of this size, so that
+# a connection with few streams never has to update the memory ledger.
 _CHARGE_BYTES: Final = 64 << 10
 
 
@@ -121,7 +121,8 @@ class Http2Connection:
         self._is_paused = False  # reading from the transport is paused
         # Streams whose bodies were incomplete when the body timeout last expired.
         self._overdue_streams: set[Stream] = set()
-        # The frame layer's ``completed`` count when the timeout started.
+        # The number of frames that had been received completely when the timeout
+        # started.
         self._completed = 0
 
     # -- Called by the transport -------------------------------------------------------
@@ -195,7 +196,7 @@ class Http2Connection:
     # -- Called by the port ------------------------------------------------------------
 
     def resume(self) -> None:
-        """Do nothing: requests that wait for the port to start are calls of its own."""
+        """Do nothing, because ``HttpPort`` itself resumes waiting HTTP/2 requests."""
 
     def _receive_backlog(self) -> None:
         if not self._closing:
@@ -219,7 +220,9 @@ class Http2Connection:
             self._layer.send_goaway(final=True)
             self._close(linger=True)
         elif not (arriving or self._layer.has_partial_frame):
-            self._set_deadline()  # The ledger has already ended the overdue requests.
+            # No request is incomplete anymore, because the memory ledger has already
+            # canceled the stalled ones.
+            self._set_deadline()
         else:
             late = self._overdue_streams.intersection(arriving)
             self._overdue_streams = set(arriving)
@@ -287,7 +290,7 @@ class Http2Connection:
         self, streams: list[Stream], action: Callable[[Stream], None]
     ) -> None:
         """
-        Apply an action to streams while the quantum lasts, and to the rest later.
+        Apply an action to each stream, spread over several time slices if needed.
 
         Ending thousands of RPCs at once can take a second if each one was waiting for a
         lock.
@@ -388,7 +391,7 @@ class Http2Connection:
 
     def _send_queued_data(self) -> None:
         """
-        Produce a batch of data if it is this connection's turn, and queue the rest.
+        Send a batch of queued stream data if the scheduler allows, and defer the rest.
         """
         scheduler = self._scheduler
         if scheduler.current is self._flow or scheduler.may_run():

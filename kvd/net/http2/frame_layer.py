@@ -26,9 +26,11 @@ OVERHEAD_FRAMES_PER_SECOND: Final = 10_000
 
 _HEADER_BLOCK_BYTES_MAX: Final = 32 << 10
 _RECEIVE_WINDOW: Final = 4 << 20  # the connection-level flow-control window
-# What a reset or rejected stream counts against the overhead frame limit.
+# A reset or rejected stream counts as this many frames against the rate limit for
+# frames without request data.
 _RESET_COST: Final = 2
-# What a SETTINGS or CONTINUATION frame counts against the overhead frame limit.
+# A SETTINGS or CONTINUATION frame counts as this many frames against the rate limit for
+# frames without request data.
 _SETTINGS_COST: Final = 10
 
 
@@ -286,7 +288,8 @@ class FrameLayer(FrameSender):
         self.streams[stream_id] = stream
         self.stream_bytes += stream.size
         if len(self.streams) == self._streams_max:
-            # A client that respects the limit now waits, and sends no sign of that.
+            # Report that max-concurrent-streams is reached. A client that respects the
+            # limit now delays its requests without telling the server.
             self._report(self.flow.principal, "stream-limited")
         if flags & frames.END_STREAM:
             if stream.left > 0:

@@ -28,10 +28,14 @@ BATCH_BYTES: Final = 64 << 10
 """Maximum amount of queued stream data to send in one write."""
 
 _ABANDONED_MAX: Final = 1024
-_BURST_BYTES: Final = 256 << 10  # data that may bypass the stream queues, per write
+# Maximum amount of data per write that is sent directly instead of through the
+# per-stream queues.
+_BURST_BYTES: Final = 256 << 10
 _CREDIT_BYTES: Final = 8 << 10  # the minimum increment of a non-urgent WINDOW_UPDATE
 
-_DROPPED_MAX: Final = 64  # reset streams that may stay in a queue before it is purged
+# Number of reset streams that may remain in a send queue before they are purged from
+# it.
+_DROPPED_MAX: Final = 64
 
 # A no-op receiver for streams whose response is complete but not fully sent.
 _RESPONSE_COMPLETE: Final = StreamReceiver()
@@ -64,9 +68,9 @@ class FrameSender:
         self._first_rejected_id = WINDOW_MAX
         self._send_window = WINDOW_BYTES
         self._output: list[bytes] = []
-        # The last DATA frame in the output can still grow, so its header is written
-        # last.
-        # The stream ID of the DATA frame that is still being extended, or 0 if none.
+        # The stream ID of the last DATA frame in the output if more data can still be
+        # appended to it, otherwise 0. That frame's header is written once its length is
+        # known.
         self._growing_id = 0
         # The index range of that DATA frame in _output.
         self._growing_from = self._growing_to = 0
@@ -261,7 +265,9 @@ class FrameSender:
             stream.receiver.resumed(stream)
 
     def retain(self, stream: Stream, size: int) -> None:
-        """Charge ``size`` more bytes to the connection until a stream ends."""
+        """
+        Count ``size`` more bytes of memory for this connection until a stream ends.
+        """
         stream.size += size
         self.stream_bytes += size
 
@@ -315,7 +321,9 @@ class FrameSender:
         self._is_busy = was_busy
 
     def _send_data(self, stream: Stream, size: int) -> int:
-        """Send one DATA frame for a stream, and return its cost against the batch."""
+        """
+        Send one DATA frame for a stream. Return how much of the batch limit it used.
+        """
         try:
             data = stream.take(size)
         except Exception:  # noqa: BLE001 -- abort, do not truncate silently
@@ -371,9 +379,7 @@ class FrameSender:
         self._charge_unsent(stream, 0)
 
     def _charge_unsent(self, stream: Stream, sent: int) -> None:
-        """
-        Update the reservation of a stream's unsent data after it sent some or none.
-        """
+        """Update the memory that is charged for a stream's unsent response data."""
         memory = stream.response_memory
         if not stream.unsent_bytes:
             stream.response_memory = None

@@ -29,7 +29,9 @@ _STATIC: Final[list[Field]] = [
 ]
 _STATIC_COUNT: Final = len(_STATIC)
 _INTEGER_BYTES_MAX: Final = 5
-_RESIZES_MAX: Final = 2  # table size updates at the start of a block (RFC 7541 4.2)
+# Maximum number of dynamic table size updates at the start of a header block (RFC 7541
+# 4.2).
+_RESIZES_MAX: Final = 2
 
 
 class HeaderBlockError(Exception):

@@ -129,5 +129,5 @@ class HeaderReader:
 
 
 def _is_cacheable(head: RequestHeaders) -> bool:
-    """Return whether later requests with the same fields may share this object."""
+    """Return whether these parsed headers may be reused for identical requests."""
     return head.is_frequent and head.size < STREAM_BYTES

@@ -28,7 +28,8 @@ _CONNECTION_FIELDS: Final = frozenset((b"connection", b"transfer-encoding"))
 _EXPECTED: Final = (b"expect", b"100-continue")
 _CONTINUE: Final = HeaderFrame(block(100, []), ends_stream=False)
 _CREDENTIALS: Final = b"authorization"
-# How much of a body without a declared length to admit at a time.
+# Memory for a request body without a declared length is reserved in increments of this
+# size.
 _UNKNOWN_BYTES: Final = 64 << 10
 # What a paused producer has to itself. It shares the rest of its data with the store.
 _PRODUCER_BYTES_MAX: Final = 64 << 10
@@ -92,7 +93,11 @@ class _HttpRequest(StreamReceiver):
             self._expect_more(len(data))
 
     def _expect_more(self, size: int) -> None:
-        """Ask for the rest of the body. One byte beyond the route's limit is enough."""
+        """
+        Reserve memory for the rest of the request body, so the client can send it.
+
+        One byte beyond the route's size limit is enough to detect an oversized body.
+        """
         stream, buffered = self._stream, len(self._body)
         declared = max(stream.left, 1) if stream.left >= 0 else _UNKNOWN_BYTES
         missing = min(declared, self._body_max + 1 - buffered)
@@ -153,7 +158,7 @@ class _HttpRequest(StreamReceiver):
 
     def write_response(self, response: Response, cors: bytes) -> None:
         """Send a complete response as HEADERS and DATA frames."""
-        self._call = None  # It has ended, and it refers to this object.
+        self._call = None  # The call has ended, so break the reference cycle with it.
         length = b""
         if response.framed:
             length = b"Content-Length: %d\r\n" % len(response.body)
@@ -171,7 +176,9 @@ class _HttpRequest(StreamReceiver):
 
     def write_headers(self, status: int, headers: bytes, cors: bytes) -> None:
         """Send the HEADERS frame of a streamed response."""
-        self._stream.layer.bodies.release(self._stream)  # A watch may never end.
+        # Free the request body's memory now, because a streamed response such as a
+        # watch may never end.
+        self._stream.layer.bodies.release(self._stream)
         self._send_headers(status, cors + headers + self._owner.server.framing.date())
 
     def write_chunk(self, chunk: bytes) -> None:
@@ -253,8 +260,8 @@ def _http1_fields(head: RequestHeaders) -> list[tuple[bytes, bytes]]:
     fields = [(b"Host", head.authority if HOST.fullmatch(head.authority) else b"")]
     for name, value in head.fields:
         if name == _CREDENTIALS:
-            # The header cache excludes credentials only if they use this
-            # capitalization.
+            # Capitalize the name, because the shared HTTP/1 header cache only
+            # recognizes and omits credentials with this spelling.
             fields.append((b"Authorization", value))
         elif name not in _HTTP1_ONLY_FIELDS:
             fields.append((name, value))

@@ -32,7 +32,9 @@ class RequestBodies:
         self, stream: Stream, *, size: int, buffered: int, missing: int
     ) -> None:
         """
-        Account for part of a body, and let the client send the rest when it may.
+        Account for part of a request body, and request memory for the rest.
+
+        The client may send the rest once that memory is granted.
 
         :param size: the bytes that have just arrived.
         :param buffered: all bytes of the body that are in memory.

@@ -13,7 +13,9 @@ if TYPE_CHECKING:
 # A valid field name: a lowercase token (RFC 9113 8.2.1). RFC 9110's stricter rule
 # applies as well, because the HTTP/1 validation would enforce it.
 _NAME: Final = re.compile(rb"[!#$%&'*+\-.^_`|~0-9a-z]+")
-_NOT_IN_VALUE: Final = re.compile(rb"[\0\r\n]")  # could inject HTTP/1 lines
+# These characters are forbidden in header values, because they could inject lines when
+# the headers are converted to HTTP/1.
+_NOT_IN_VALUE: Final = re.compile(rb"[\0\r\n]")
 _BLANK: Final = b" \t"
 _CONNECTION_FIELDS: Final = frozenset(
     (

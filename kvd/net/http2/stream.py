@@ -17,8 +17,10 @@ if TYPE_CHECKING:
 BLOCKED_BYTES: Final = 64 << 10
 """A stream with at least this many unsent bytes asks its producer to pause."""
 
-_CHUNKS_PER_FRAME_MAX: Final = 256  # chunks to pull from a lazy response for one frame
-_CHUNK_BYTES: Final = 64 << 10  # memory assumed for a lazy response, at minimum
+# Maximum number of chunks to take from a response iterator to fill one DATA frame.
+_CHUNKS_PER_FRAME_MAX: Final = 256
+# The minimum memory that is charged for a response that an iterator produces.
+_CHUNK_BYTES: Final = 64 << 10
 
 
 class StreamReceiver:
@@ -47,7 +49,8 @@ class StreamReceiver:
         """
         End a stream to free its memory. No part of the response is waiting to be sent.
 
-        The default leaves the outcome of the request open, as a lost connection does.
+        By default, the stream is reset. As with a lost connection, the client then
+        cannot tell whether its request took effect.
         """
         stream.layer.reset(stream, frames.INTERNAL_ERROR)
 
@@ -133,7 +136,7 @@ class Stream:
         return True
 
     def cancel(self, is_shed: bool) -> None:
-        """End the stream because it was shed, or because it made no progress."""
+        """End the stream to free memory, or because its client has stalled."""
         if self.unsent_bytes:
             # gRPC clients report ENHANCE_YOUR_CALM as RESOURCE_EXHAUSTED, which would
             # wrongly tell the sender of a write that it was not applied.

@@ -38,7 +38,9 @@ from kvd.net.tls.port import TlsPort
 _BACKLOG: Final = 1024  # the listen() backlog, which the kernel may reduce
 CONNECT_SECONDS: Final = 10.0
 
-Port = Any  # an IListeningPort with startReading and stopReading, which it omits
+# A listening port. IListeningPort does not declare startReading and stopReading, so
+# this is Any.
+Port = Any
 
 
 class PortFactory(Factory):
@@ -95,7 +97,8 @@ class ListenerGroup:
     _after_reading: AfterReading | None = attrs.field(default=None, kw_only=True)
     _speaks_http2: bool = attrs.field(default=False, kw_only=True)
     _open: list[Port] = attrs.field(factory=list, init=False)
-    _paths: list[str] = attrs.field(factory=list, init=False)  # socket files
+    # paths of the Unix socket files
+    _paths: list[str] = attrs.field(factory=list, init=False)
     _factory: PortFactory = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -155,7 +158,8 @@ class ListenerGroup:
             backlog=_BACKLOG,
             interface=host,
         )
-        # Twisted's own transport is used without epoll, and with an in-memory reactor.
+        # Use kvd's faster transport only for real TCP ports on systems with epoll.
+        # Otherwise, keep Twisted's own transport.
         if hasattr(select, "epoll") and isinstance(opened, tcp.Port):
             after_reading = self._after_reading or AfterReading(self._reactor)
             poll_set = PollSet(self._reactor, select.epoll(), after_reading)

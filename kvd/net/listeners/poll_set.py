@@ -21,9 +21,9 @@ _log: Final = Logger(__name__)
 _EVENTS_MAX: Final = 256  # maximum events per poll
 READ_SECONDS: Final = 0.01
 """
-Time limit for reading per reactor iteration.
+Time limit for reading from a port's connections in one reactor iteration.
 
-64 TLS handshakes would take ten times as long.
+Without it, 64 simultaneous TLS handshakes would block the reactor ten times as long.
 """
 
 _BATCHED_RESPONSES_MAX: Final = 16
@@ -64,7 +64,8 @@ class PollSet:
         # The connections that are polled for reading, by file descriptor.
         self._read: dict[int, PolledServer] = {}
         self._unwritten: list[PolledServer] = []
-        self._readable: list[tuple[int, int]] = []  # pending events, next one last
+        # Poll events that have not been handled yet, in reverse order.
+        self._readable: list[tuple[int, int]] = []
         self._batched: list[PolledServer] = []  # connections with a batched response
         self._is_reading = False
         self.iteration = 0
@@ -72,7 +73,8 @@ class PollSet:
     # -- Called by connections ---------------------------------------------------------
 
     def add_reader(self, connection: PolledServer, descriptor: int) -> None:
-        self._poller.register(descriptor, _READABLE)  # can fail, so do it first
+        # Register with epoll first, so that a failure leaves no other state changed.
+        self._poller.register(descriptor, _READABLE)
         if not self._read:
             self._reactor.addReader(self)
         self._read[descriptor] = connection
@@ -156,7 +158,8 @@ class PollSet:
         while readable:
             connection = self._read.get(readable.pop()[0])
             if connection is None:
-                continue  # It was closed while another connection was being handled.
+                # The connection was closed while an earlier event was being handled.
+                continue
             try:
                 connection.read_now()
             except BaseException:  # noqa: BLE001 -- isolate a protocol's bug

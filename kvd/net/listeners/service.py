@@ -22,7 +22,8 @@ from kvd.config import Config
 from kvd.errors import ConfigError
 from kvd.net.listeners.tls import PortTls
 
-# The stall check runs no more often than other timers wake the process.
+# The interval of the check for reactor stalls. It matches the other periodic timers, so
+# the check causes no extra wakeups.
 _WATCH_INTERVAL_SECONDS: Final = 0.1
 
 

@@ -20,7 +20,8 @@ from zope.interface import implementer_only
 
 from kvd.net.listeners.poll_set import PollSet
 
-_BATCHED_BYTES_MAX: Final = 16 << 10  # larger responses are sent immediately
+# Responses up to this size may be batched. Larger ones are sent immediately.
+_BATCHED_BYTES_MAX: Final = 16 << 10
 
 _Accepted = Any  # Twisted's internal arguments for a server transport
 
@@ -107,7 +108,7 @@ class PolledServer(tcp.Server):
         iteration = self._poll_set.iteration
         if (
             self._wants_write
-            or self._waiting  # left over from an earlier iteration
+            or self._waiting  # an earlier batched response is still unsent
             or self._last_write_iteration == iteration
             or not self.connected
             or self._half_closed
@@ -118,7 +119,9 @@ class PolledServer(tcp.Server):
                 and not self._wants_write
                 and len(joined) <= _BATCHED_BYTES_MAX
             ):
-                self._waiting = joined  # for example, a TLS close_notify
+                # Append the data, such as a TLS close_notify, to the response that is
+                # waiting in the batch.
+                self._waiting = joined
                 return
             self.flush_batched()
             super().write(data)  # type: ignore[no-untyped-call]

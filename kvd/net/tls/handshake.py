@@ -171,7 +171,9 @@ class Handshake(PendingConnection):
             received > _NORMAL_HANDSHAKE_BYTES
             and received * len(self._factory.pending) > BYTES_MAX
         ):
-            self._remove_from_pending()  # free its slot immediately
+            # Stop counting this handshake as pending now, before its connection has
+            # closed.
+            self._remove_from_pending()
             self.abort_handshake(
                 "the handshake is unusually large, and many others are in progress"
             )

@@ -117,7 +117,9 @@ class TlsPort:
             inbound = inbound_context(self.settings, material)
         current = _LoadedContexts(self.settings, material, inbound)
         if material.chain or material.client_chain or material.authorities:
-            _ = current.outbound  # report an unusable file now, not on first use
+            # Build the outbound context now, so that an unusable file is reported at
+            # load time rather than on first use.
+            _ = current.outbound
         self._current = current
         return True
 
@@ -231,12 +233,14 @@ class TlsPort:
         """
         Count a failed handshake, and log each distinct reason at most once a minute.
         """
-        if why == CLOSED_BY_PEER:  # a canceled dial or a TCP health check
+        # This is normal for a canceled connection attempt or a TCP health check.
+        if why == CLOSED_BY_PEER:
             self._log.debug("{address}: {why}", address=address, why=why)
             return
         self.rejected += 1
         now = self._clock.seconds()
-        logged = self._rejections_logged  # ordered from oldest to newest
+        # When each failure reason was last logged, oldest first.
+        logged = self._rejections_logged
         while logged and now - logged[next(iter(logged))] >= REJECTION_LOG_SECONDS:
             del logged[next(iter(logged))]
         if why in logged or len(logged) >= REJECTIONS_LOGGED_MAX:

@@ -14,7 +14,9 @@ from kvd.base.twisted_compat import openssl_bindings, openssl_handles
 HEADER_BYTES: Final = 5
 _DATA: Final = 23
 _CONTENT_BYTES_MAX: Final = 1 << 14
-_OVERHEAD_BYTES: Final = 512  # exceeds OpenSSL's overhead, including a key update
+# An upper bound for the bytes that OpenSSL adds to a record's content, including a key
+# update.
+_OVERHEAD_BYTES: Final = 512
 
 
 class RecordLayer:
@@ -189,7 +191,8 @@ class RecordFastPath:
             return
         try:
             content = self._layer.decrypt(data)
-        except (SSL.WantReadError, SSL.ZeroReturnError):  # key update or close
+        # The record was a TLS key update or a close_notify, not application data.
+        except (SSL.WantReadError, SSL.ZeroReturnError):
             self._transport.deliver_plaintext()
         except SSL.Error:
             self._transport.finish_shutdown(Failure())  # type: ignore[no-untyped-call]

@@ -87,7 +87,9 @@ class RecordTransport(TLSTransport):
     ) -> None:
         super().__init__(factory, wrappedProtocol)
         self._boundary = RecordBoundary()
-        self._has_input_ended = False  # the protocol may still write after this
+        # Set when the peer has half-closed the connection. The protocol may still write
+        # afterward.
+        self._has_input_ended = False
         self._contents = 0  # number of application data records read
 
     def makeConnection(self, transport: ITransport) -> None:
@@ -110,7 +112,9 @@ class RecordTransport(TLSTransport):
         data.
         """
         path = self._path
-        path.is_between_records = False  # until all input has been processed
+        # Disable the single-record fast path until all of this input has been
+        # processed.
+        path.is_between_records = False
         size_read, idle = len(data), 0
         while data:
             if idle > RECORDS_MAX:
@@ -123,8 +127,9 @@ class RecordTransport(TLSTransport):
             if was_done:
                 idle += records - self._contents + contents
         if not (self.is_handshake_done or self.is_shut_down):
-            # Count only an unfinished handshake, because a large request may follow its
-            # last bytes.
+            # Count these bytes against the handshake size limit only if the handshake
+            # is still unfinished. The read that finishes it may also contain a large
+            # request.
             cast(Handshake, self.wrappedProtocol).count_received(size_read)
         path.is_between_records = self._boundary.is_reached and self.is_handshake_done
 
