@@ -33,11 +33,9 @@ A chunked response itself retains about this much memory.
 """
 
 _STEP_RECORDS: Final = 512
-_SPLIT_BYTES_MAX: Final = (
-    2 << 20
-    # Size limit for splitting large items across chunks. It is low because the JSON gateway
-    # has to parse such a response all at once.
-)
+# Large items are split across chunks only in responses up to this size, because the
+# JSON gateway has to parse such a response all at once.
+_SPLIT_BYTES_MAX: Final = 2 << 20
 
 
 def field(tag: bytes, content: bytes) -> bytes:
