@@ -167,7 +167,7 @@ class SortedMap(Generic[K, V]):
                 yield from later
 
     def runs(self) -> list[list[K]]:
-        """Return all keys as ascending runs, which the caller must not modify."""
+        """Return all keys as a series of sorted lists, which must not be modified."""
         return self._keys
 
     def range_items(
@@ -247,7 +247,7 @@ class SortedMap(Generic[K, V]):
         return left
 
     def copy(self) -> Generator[None, None, SortedMap[K, V]]:
-        """Copy the map, one run per step. It must not change meanwhile."""
+        """Copy the map incrementally, yielding often. It must not change meanwhile."""
         copied: SortedMap[K, V] = SortedMap()
         for keys, values in zip(self._keys, self._values, strict=True):
             copied.add_run(keys.copy(), values.copy())
@@ -255,7 +255,7 @@ class SortedMap(Generic[K, V]):
         return copied
 
     def add_run(self, keys: list[K], values: list[V]) -> None:
-        """Append a run whose keys are greater than all existing keys."""
+        """Append a sorted list of keys that are greater than all existing keys."""
         self._keys.append(keys)
         self._values.append(values)
         self._lasts.append(keys[-1])
@@ -280,9 +280,9 @@ class SortedMap(Generic[K, V]):
 
     def free_run(self) -> bool:
         """
-        Free one run of a discarded map, so that deallocation can be spread over time.
+        Free one sublist of a discarded map, to spread deallocation over time.
 
-        :returns: whether any runs remain.
+        :returns: whether any sublists remain.
         """
         if self._keys:
             self._size -= len(self._keys.pop())

@@ -72,7 +72,9 @@ Any further clients in the same second share one rate limit and one summary line
 SUMMARY_SECONDS: Final = 1.0
 
 TEXT_MAX: Final = 1000
-"""Keys and names are truncated to this many characters, followed by ``...``."""
+"""
+Keys and names in audit lines are cut to this many characters, followed by ``...``.
+"""
 
 NAMES_BYTES_MAX: Final = 8 << 10
 """Maximum size of an audit line's key list. A truncated list is marked ``more``."""
@@ -101,7 +103,7 @@ _DRAIN_SECONDS: Final = 0.005
 WRITE_SECONDS: Final = 0.1
 RETRY_SECONDS: Final = 1.0
 CLOSE_SECONDS: Final = 2.0
-"""How long a stopping member waits for the last lines to be written."""
+"""How long a stopping member waits for the last audit lines to be written."""
 
 # Escapes for non-ASCII line separators, terminal controls and bidirectional overrides.
 _UNSAFE_CHARACTER_ESCAPES: Final = {
@@ -445,7 +447,7 @@ class AuditLog:
             )
 
     def _on_write_failed(self, failure: Failure) -> None:
-        """Keep the batch and retry later, since disk space may become available."""
+        """Log a failed audit write and retry it later, since disk space may free up."""
         self._log_write_error(failure.getErrorMessage())
         self._schedule_write(RETRY_SECONDS)
 
@@ -480,7 +482,7 @@ class AuditLog:
 
     def _append(self, lines: bytes) -> None:
         """
-        Append lines all or nothing, because a partial line would corrupt the next one.
+        Append all lines or none, because a partial line would corrupt the next one.
         """
         before = os.fstat(self._descriptor).st_size
         left = memoryview(lines)

@@ -112,7 +112,9 @@ class PasswordChecks:
 
     def run(self, call: Callable[[], _T], key: QueueKey) -> Deferred[_T]:
         """
-        Queue a check and fire with its result. Canceling removes a waiting check.
+        Queue a password check, and return a Deferred that fires with its result.
+
+        Canceling the Deferred removes the check if it is still waiting.
 
         :raises Unavailable: the queue is full.
         """

@@ -7,7 +7,8 @@ from kvd.base.histogram import Histogram, exponential_bounds
 METHODS = ("GET", "QGET", "HEAD", "PUT", "POST", "DELETE")
 """Methods as etcd's metrics name them; QGET is a GET with ``quorum=true``."""
 
-DURATION_BUCKETS = exponential_bounds(0.0005, 13)  # the same buckets as etcd
+# the same latency histogram buckets as etcd
+DURATION_BUCKETS = exponential_bounds(0.0005, 13)
 
 
 class RequestCounts:

@@ -43,7 +43,7 @@ class OffsetRange:
 
     @property
     def minimum_skew(self) -> float:
-        """The smallest absolute offset that is consistent with the bounds."""
+        """The smallest clock skew in seconds that is consistent with these bounds."""
         return max(0.0, self.least, -self.most)
 
 

@@ -203,7 +203,9 @@ class StoreHistory:
         return freed
 
     def queues_for_path(self, path: str) -> list[_DirectoryQueue]:
-        """Return the queues that may contain changes at or below ``path``."""
+        """
+        Return the per-directory queues that may hold changes at or below ``path``.
+        """
         end = path.find("/", 1, NAME_MAX)
         if end > 0:
             names = [path[:end]]
@@ -365,7 +367,8 @@ class ChangeHistory:
         store_history = self.store_history(root)
         before = store_history.index + 1 if before is None else before
         queues = [queue.changes for queue in store_history.queues_for_path(below)]
-        # There may be thousands of short queues. Sorting them is faster than merging.
+        # There may be thousands of short per-directory queues. Sorting their changes
+        # together is faster than merging the queues.
         short = [
             change
             for queue in queues

@@ -50,7 +50,7 @@ def build_cluster_events(
     notes: Iterable[IncidentRecord],
 ) -> list[ClusterEvent]:
     """
-    Build the list of cluster events from the members' records, oldest first.
+    Build the list of cluster events from the members' histories, oldest first.
 
     :param names: the names of the current members, by ID.
     :param former: the names of recently removed members, by ID.

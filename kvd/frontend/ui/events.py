@@ -52,7 +52,7 @@ class Scope:
         return [change for change in changes if reads(change[3])]
 
     def may_count(self, directory: str) -> bool:
-        """Return whether a directory is in scope and the viewer may read all of it."""
+        """Return whether a directory is below the requested path and fully readable."""
         return self.covers(directory) and (
             self.readable_tree is None or self.readable_tree.can_read_all(directory)
         )
@@ -69,9 +69,9 @@ class Scope:
 
 def parse_scope(query: Query) -> Scope:
     """
-    Build a scope from the ``below`` parameter and the viewer's permissions.
+    Build a :class:`Scope` from the ``below`` parameter and the viewer's permissions.
 
-    :raises QueryError: the viewer may not read anything there.
+    :raises QueryError: the viewer may not read anything below that path.
     """
     viewer = query.viewer
     if query.root == "v3":
@@ -133,9 +133,7 @@ class EventsEndpoint:
     def _count_per_second(
         self, scope: Scope, now: int
     ) -> Generator[None, None, list[tuple[int, int]]]:
-        """
-        Count the recorded changes in scope for each second of the last five minutes.
-        """
+        """Count the selected key changes for each second of the last five minutes."""
         since = (now - SECONDS_KEPT) * 1000
         counts: Counter[int] = Counter()
         for changes in self.memory.iter_newest_first(scope.root, below=scope.path):
@@ -152,9 +150,7 @@ class EventsEndpoint:
         return sorted(item for item in counts.items() if item[0] * 1000 > since)
 
     def _busiest_directories(self, scope: Scope, now: int) -> list[dict[str, object]]:
-        """
-        Return the directories in scope that had the most changes in the last minute.
-        """
+        """Return the selected directories with the most changes in the last minute."""
         found: Iterator[dict[str, object]] = (
             {"path": path, "count": count}
             for name, count in self.memory.store_history(scope.root).rates.busiest(now)

@@ -111,7 +111,9 @@ class LiveChanges:
     def _encode(
         self, lines: list[Line], changes: list[Change], *, index: int, missed: int
     ) -> bytes:
-        """Encode lines, including only the values that fit into the byte budget."""
+        """
+        Encode a live update, including only the values that fit in its byte budget.
+        """
         root = self._scope.root
         paths = sum(len(path_of(line)) for line in lines)
         budget = (

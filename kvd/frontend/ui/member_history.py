@@ -120,7 +120,7 @@ class MemberHistory:
             self._open_spans[key] = now
 
     def note(self, note: IncidentRecord) -> None:
-        """Record an incident, dropping the oldest if the history is full."""
+        """Record a one-time event such as a snapshot, dropping the oldest if full."""
         self._notes.append(note)
 
     @property
@@ -133,5 +133,5 @@ class MemberHistory:
 
     @property
     def notes(self) -> Sequence[IncidentRecord]:
-        """All recorded incidents, oldest first."""
+        """All recorded one-time events, such as snapshots, oldest first."""
         return list(self._notes)

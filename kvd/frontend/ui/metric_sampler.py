@@ -19,7 +19,7 @@ from kvd.raft.messages import Role
 from kvd.replica.node.interfaces import MemberStatus
 
 NO_VOTES_SECONDS: Final = 3
-"""An incident is recorded when a member has campaigned this long without a leader."""
+"""A member records a failed election after campaigning this long without a leader."""
 CAUGHT_UP_LAG_MAX: Final = 10
 """
 Maximum lag of a caught-up follower. Under load, it is always a few entries behind.

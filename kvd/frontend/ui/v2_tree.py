@@ -178,7 +178,7 @@ class _PageSelector:
         self.weight = 4 if self._match or self._visible is not None else 1
 
     def add(self, names: Collection[str]) -> None:
-        """Consider another batch of names for the page."""
+        """Add a batch of directory entries as candidates for the listing page."""
         # Join the names, so that one substring search covers them all.
         joined = f"/{'/'.join(names)}"
         if self._match:

@@ -36,7 +36,7 @@ HISTORY_MAX: Final = 50
 """Maximum number of past revisions of a key that are shown."""
 
 _STEP_KEYS: Final = 4096
-"""Number of keys scanned per step, which takes about 0.5 ms."""
+"""Number of v3 keys scanned per scheduler step, which takes about 0.5 ms."""
 
 
 @attrs.frozen
@@ -213,7 +213,7 @@ class _PageSelector:
         self.weight = 4 if self._match else 1
 
     def add(self, keys: list[bytes], records: list[bytes]) -> None:
-        """Consider another batch of entries for the page."""
+        """Add a batch of directory entries as candidates for the listing page."""
         found: Iterable[tuple[bytes, bytes]] = zip(keys, records, strict=True)
         if self._match:
             start, match = self._start, self._match

@@ -1,4 +1,4 @@
-"""Builds ``/v2/keys`` responses and errors. Large ones are rendered in steps."""
+"""Builds ``/v2/keys`` responses and errors. Large ones are rendered incrementally."""
 
 from __future__ import annotations
 

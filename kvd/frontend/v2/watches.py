@@ -223,7 +223,7 @@ class Watch:
             backlog.append(None)
 
     def resume(self) -> None:
-        """Send the backlog, now that the client is reading again."""
+        """Send the queued events, now that the client is reading again."""
         # Each time the client has drained its buffer, it is sent a batch of STEP_BYTES.
         # This counts the bytes left in the current batch.
         left = 0

@@ -117,7 +117,7 @@ class Authorization:
         Call ``handler`` if the caller has permission for the request.
 
         :raises RequestRejected: via the Deferred, if permission is still denied after
-            catching up.
+            this member has applied all committed entries.
         """
         if not self._store.accounts.enabled:
             return handler(caller, request)

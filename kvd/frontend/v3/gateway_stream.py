@@ -291,7 +291,7 @@ class GatewayStream:
             self._render_later(self._line)
 
     def _render_later(self, line: Iterator[bytes]) -> None:
-        """Render and send the next chunk of a line, once there is memory for it."""
+        """Render and send the next chunk of a JSON response once memory is granted."""
         # JSON takes about twice as many bytes as protobuf.
         granted = self._memory.acquire(min(2 * self._line_bytes, HTTP_CHUNK_BYTES))
         self._rendering = rendering = granted.addCallback(
@@ -315,7 +315,7 @@ class GatewayStream:
         yield b"}\n"
 
     def _render_chunk(self, line: Iterator[bytes]) -> Generator[None, None, bytes]:
-        """Render the next HTTP chunk of a line, one part per step."""
+        """Render the next HTTP chunk of a JSON response, yielding between parts."""
         parts: list[bytes] = []
         size = 0
         for part in line:

@@ -45,7 +45,7 @@ def field(tag: bytes, content: bytes) -> bytes:
 
 def is_short(records: list[bytes], bytes_max: int = SHORT_BYTES) -> bool:
     """
-    Return whether a response with these records is small enough to encode in one step.
+    Return whether a response with these records is small enough to encode at once.
     """
     return len(records) <= SHORT_RECORDS and sum(map(len, records)) <= bytes_max
 

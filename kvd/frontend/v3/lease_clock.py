@@ -47,7 +47,7 @@ UNKNOWN: Final = -1
 TICK_SECONDS: Final = 0.1
 TICKS_PER_SECOND: Final = 10
 REVOKES_MAX: Final = 500
-"""Maximum number of leases that are revoked in one tick."""
+"""Maximum number of expired leases that are revoked in one timer tick."""
 
 REVOKES_PER_SECOND_MAX: Final = 1000
 """
@@ -61,14 +61,16 @@ A longer gap between ticks is a process pause, which does not count against leas
 """
 
 DEADLINE_BATCH_MAX: Final = 1000
-"""Deadlines that a new leader computes per tick, which takes a few milliseconds."""
+"""Number of lease deadlines that a new leader computes per tick, in a few ms."""
 
 SPREAD_THRESHOLD: Final = 1000
 """With at least this many leases, a new leader spreads their deadlines over time."""
 
 CHECKPOINT_SECONDS: Final = 300.0
 """
-Interval between checkpoints, and the minimum remaining TTL for a lease to get one.
+Interval between checkpoints, which record leases' remaining TTLs in the Raft log.
+
+It is also the minimum remaining TTL for a lease to get a checkpoint.
 """
 
 CHECKPOINTS_MAX: Final = 1000

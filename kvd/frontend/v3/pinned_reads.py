@@ -28,7 +28,7 @@ _ABORTS_MAX: Final = 200  # maximum number of reads aborted per check
 @attrs.define
 class _Read:
     """
-    A read in flight.
+    A client read in flight, which keeps its revision from being freed.
 
     :ivar compacted_at: clock time at which its revision was first seen compacted.
     """

@@ -44,7 +44,7 @@ class SnapshotStream(StepStream):
 
     # The request has no fields.
     def prepare(self, request: SnapshotRequest) -> Deferred[Iterator[None]]:  # noqa: ARG002
-        """Start the export and its timeout, and return the steps that send it."""
+        """Start the export and its timeout, and return a generator that sends it."""
         file = self._database()
         self._time_limit = self._clock.callLater(SECONDS_MAX, self.end, _TOO_SLOW)
         self._track(self._finished).addErrback(self._failed)

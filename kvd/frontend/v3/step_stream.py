@@ -60,13 +60,15 @@ class StepStream:
         """Do nothing, because the client continues to read responses."""
 
     def resume(self) -> None:
-        """Schedule the next step, now that the client is reading again."""
+        """Schedule the next responses, now that the client is reading again."""
         if not (self._steps is None or self._is_scheduled or self._outlet.blocked):
             self._is_scheduled = True
             self._scheduler.later(self._run_step)
 
     def stop(self) -> None:
-        """Abandon the remaining steps, because the call has ended."""
+        """
+        Discard the responses that are not produced yet, because the call has ended.
+        """
         self._is_closed = True
         self._steps = None
         if self._preparing is not None:

@@ -97,7 +97,7 @@ class Watches:
         self._progress_seconds = config.watch_progress_seconds
         self.watcher_limit = SharedLimit(config.watchers_max)
         self.ledger = context.admission.ledger
-        # True if a step is scheduled for the watchers that are behind.
+        # Whether a task is scheduled to let lagging watchers catch up.
         self._is_catching_up = False
         # Calls that have a pending progress request.
         self._progress_requests: dict[WatchCall, None] = {}
@@ -680,7 +680,7 @@ class _OpenWatcher:
 def _with_pin(
     _hold: RevisionPin, steps: Generator[None, None, list[Encoded]]
 ) -> Generator[None, None, list[Encoded]]:
-    """Run ``steps``, keeping the history that they read pinned until they finish."""
+    """Run a generator, protecting the history that it reads from compaction."""
     return (yield from steps)
 
 

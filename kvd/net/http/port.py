@@ -334,7 +334,7 @@ class HttpPort(Factory):
         self._set_deadline(connection, self.settings.body_timeout / 1000)
 
     def client_blocked(self, connection: BlockedClient) -> None:
-        """Measure a connection's unsent data periodically until its client reads."""
+        """Periodically measure the unsent data of a client that has stopped reading."""
         self._blocked.add(connection)
         self._schedule_timeout_check()
 

@@ -54,7 +54,9 @@ class HttpRequests(StreamReceiver):
 
 
 class _HttpRequest(StreamReceiver):
-    """Collects one stream's request, submits it as a call, and writes the response."""
+    """
+    Collects one stream's request, submits it to ``HttpPort``, and sends the response.
+    """
 
     def __init__(self, stream: Stream, owner: HttpRequests) -> None:
         self._stream = stream
@@ -118,7 +120,7 @@ class _HttpRequest(StreamReceiver):
         self.write_response(plain_error(408, "Request Timeout"), b"")
 
     def drain(self, stream: Stream) -> None:  # noqa: ARG002 -- one stream per receiver
-        """Wind down the call, because the server is stopping."""
+        """End an open-ended request such as a watch, because the server is stopping."""
         if self._call is not None:
             self._call.drain()
 
