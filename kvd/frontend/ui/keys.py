@@ -92,8 +92,8 @@ class KeysEndpoints:
                     change["by"] = self.client_of(cast(int, change["index"]))
         try:
             description = tree.key(path)
-        # The key may have been deleted, so include its history in the error.
         except QueryError as error:
+            # The key may have been deleted, so include its history in the error.
             error.details["changes"] = changes
             raise
         result = self._with_history(query, path, tree.store.revision, description) | {

@@ -157,9 +157,9 @@ class RequestParser:
         if at or self._scanned or not isinstance(buffer, bytes):
             end = buffer.find(b"\r\n\r\n", at + self._scanned)
             head = bytes(buffer[at:end]) if end >= 0 else b""
-        # Usually the request starts the buffer, and partition() costs half as much as
-        # find() and a slice.
         else:
+            # Usually the request starts the buffer, and partition() costs half as much
+            # as find() and a slice.
             head, found, _ = buffer.partition(b"\r\n\r\n")
             end = len(head) if found else -1
         if end < 0 or len(head) > settings.header_bytes_max:

@@ -195,8 +195,8 @@ class WebSocket:
     def _on_event(self, event: events.Event) -> None:
         if isinstance(event, events.Ping):
             self._connection.send(self._protocol.send(event.response()))
-        # wsproto also reports a protocol error as a CloseConnection event.
         elif isinstance(event, events.CloseConnection):
+            # wsproto also reports a protocol error as a CloseConnection event.
             self._close(event.code)
         elif isinstance(event, events.Message) and self._wanted is not None:
             data = event.data

@@ -191,8 +191,8 @@ class RecordFastPath:
             return
         try:
             content = self._layer.decrypt(data)
-        # The record was a TLS key update or a close_notify, not application data.
         except (SSL.WantReadError, SSL.ZeroReturnError):
+            # The record was a TLS key update or a close_notify, not application data.
             self._transport.deliver_plaintext()
         except SSL.Error:
             self._transport.finish_shutdown(Failure())  # type: ignore[no-untyped-call]
