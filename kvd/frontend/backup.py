@@ -13,8 +13,6 @@ from functools import partial
 from typing import Final
 from weakref import WeakSet
 
-from twisted.internet.defer import Deferred
-
 from kvd.errors import Unavailable
 from kvd.frontend.client_port import ClientPort
 from kvd.net.http.common_responses import plain_error
@@ -46,7 +44,7 @@ class BackupApi:
             # Apply all committed entries before checking permissions, in case
             # authentication has just been enabled.
             await source.node.read_index()
-            if not await self._is_permitted(request):
+            if not await self._port.is_from_root(request):
                 return plain_error(401, "a backup needs a user with the root role")
             point = await source.current_point()
         except Unavailable as error:
@@ -61,14 +59,6 @@ class BackupApi:
         self._streams.add(lines)
         writer = partial(BodyWriter, self._port.scheduler, lines, _HELD_BYTES)
         return StreamedResponse(200, _HEADERS, writer, cors=False)
-
-    async def _is_permitted(self, request: Request) -> bool:
-        if not self._port.needs_user:
-            return True
-        found = self._port.roots.authenticate_root(
-            request.headers.authorization, request.client
-        )
-        return (await found if isinstance(found, Deferred) else found) is not None
 
     def _lines(self, header: object, chunks: Iterator[bytes]) -> Iterator[bytes]:
         clock = self._source.clock

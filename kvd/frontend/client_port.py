@@ -17,6 +17,7 @@ from kvd.base.histogram import Histogram
 from kvd.frontend.admin.password_checks import PasswordChecks
 from kvd.frontend.admin.request_counts import RequestCounts
 from kvd.frontend.admin.served_member import ServedMember
+from kvd.frontend.admin.top_clients import TopClients
 from kvd.frontend.grpc.services import Services
 from kvd.frontend.v2.audit import Audit
 from kvd.frontend.v2.authentication import Authentication
@@ -127,6 +128,7 @@ class ClientPort(HttpPort):
             member, self.roots, self.authentication, member.v2.stats
         )
         self.counts = RequestCounts()
+        self.top_clients = TopClients(member.admission, clock)
         self.watches = Watches(member, self.scheduler)
         self._keys = Keys(
             member,
@@ -161,6 +163,19 @@ class ClientPort(HttpPort):
     def needs_user(self) -> bool:
         """Whether either API has authentication enabled."""
         return self.authorization.protects_writes
+
+    async def is_from_root(self, request: Request) -> bool:
+        """
+        Return whether a root user sent a request, or authentication is disabled.
+
+        :raises Unavailable: too many password checks are queued.
+        """
+        if not self.needs_user:
+            return True
+        found = self.roots.authenticate_root(
+            request.headers.authorization, request.client
+        )
+        return (await found if isinstance(found, Deferred) else found) is not None
 
     def http2_connection(self, client: Client) -> PortConnection:
         """Create the HTTP/2 connection that serves a client's gRPC and HTTP calls."""

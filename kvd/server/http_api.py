@@ -10,6 +10,7 @@ Importing this module imports Klein, so a starting member does that in a thread.
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable
 from typing import Final
 from urllib.parse import quote
@@ -20,6 +21,7 @@ from twisted.web.resource import IResource
 from twisted.web.server import Request
 from werkzeug.exceptions import NotFound
 
+from kvd.errors import Unavailable
 from kvd.frontend.admin.debug_vars import handle_debug_vars
 from kvd.frontend.admin.log_level import put_log_level
 from kvd.frontend.admin.status import StatusEndpoints, handle_livez, handle_readyz
@@ -31,7 +33,7 @@ from kvd.frontend.v2.discovery_tokens import DiscoveryTokens
 from kvd.frontend.v2.imports import Imports
 from kvd.frontend.v2.members import MembersApi
 from kvd.frontend.v2.stats import StatsApi
-from kvd.net.http.common_responses import METRICS, method_not_allowed
+from kvd.net.http.common_responses import JSON, METRICS, method_not_allowed, plain_error
 from kvd.net.http.exchange import AnyResponse, PendingResponse, Response, RouteResult
 from kvd.net.http.resources import default_errors, endpoint, mapper, parsed
 from kvd.replica.archive.uploader import BackupSource
@@ -173,6 +175,19 @@ class HttpApi:
     def debug_vars(self, _request: Request) -> Response:
         """Report process and Raft state in the format of Go's ``expvar``."""
         return handle_debug_vars(self._member)
+
+    @app.route("/debug/clients", methods=["GET"])
+    @endpoint
+    async def debug_clients(self, request: Request) -> AnyResponse:
+        """List the heaviest clients. Only root may see their names and addresses."""
+        port = self._port
+        try:
+            if not await port.is_from_root(parsed(request)):
+                return plain_error(401, "only a user with the root role sees clients")
+        except Unavailable as error:
+            return plain_error(503, str(error))
+        report = await port.scheduler.run_later(port.top_clients.report())
+        return Response(200, JSON, json.dumps(report).encode() + b"\n", cors=False)
 
     @app.route("/config/local/log", methods=["PUT"])
     @endpoint

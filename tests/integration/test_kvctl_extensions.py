@@ -103,9 +103,9 @@ def levels(findings, about):
 
 
 def cells(servers):
-    heading, *rows = run_ok(servers, "top", "--once", "--interval", "100ms").out.split(
-        "\n"
-    )[:-1]
+    out = run_ok(servers, "top", "--once", "--interval", "100ms").out
+    members, _, _clients = out.partition("\n\n")
+    heading, *rows = members.splitlines()
     names = heading.split()
     return {row.split()[0]: dict(zip(names, row.split(), strict=False)) for row in rows}
 
@@ -139,6 +139,12 @@ def test_top_shows_every_member(three):
     assert len({row["TERM"] for row in rows.values()}) == 1
     for row in rows.values():
         assert "-" not in {row[name] for name in ("APPLIED", "LAG", "READS/S", "INDEX")}
+
+
+def test_top_lists_kvctl_itself_as_a_client_of_every_member(three):
+    out = run_ok(three, "top", "--once", "--interval", "100ms").out
+    rows = [line.split() for line in out.splitlines() if line.startswith("address ")]
+    assert {row[2] for row in rows} == {"m1", "m2", "m3"}
 
 
 def test_top_shows_metrics_that_etcd_provides(etcd):

@@ -36,11 +36,13 @@ class DiscoveredCluster:
 
     :ivar endpoints: the endpoint of each reachable member, keyed by member ID.
     :ivar errors: the error for each URL that failed.
+    :ivar given_endpoints: like ``endpoints``, but only URLs that the user has named.
     """
 
     members: Sequence[Member]
     endpoints: dict[str, str]
     errors: dict[str, str]
+    given_endpoints: dict[str, str] = attrs.Factory(dict)
 
 
 class MemberListUnavailable(Exception):
@@ -94,7 +96,8 @@ class MemberSurvey:
         member_ids = self._query_all(self._fetch_member_id, urls, errors)
         for url, member_id in member_ids.items():
             endpoints.setdefault(member_id, url)
-        return DiscoveredCluster(members, endpoints, errors)
+        named = {member_ids[url]: url for url in given if url in member_ids}
+        return DiscoveredCluster(members, endpoints, errors, named)
 
     def observe(self, found: DiscoveredCluster) -> list[Observation]:
         """Fetch each member's status and metrics, in member list order."""

@@ -127,9 +127,10 @@ role revoke <role>            revoke a role's permission to read or write a path
 auth                          enable or disable v2 authentication
 auth enable                   enable authentication; the user root must exist
 auth disable                  disable authentication; all clients get full access
-top                           show the live status and load of all members
+top                           show the live status and load of all members, and their heaviest clients
     --once                    print one table and exit (the default if output is not a terminal)
     --interval duration=2s    refresh interval
+    --sort resource=cpu       rank clients by cpu, memory, requests or watchers
 check                         diagnose the cluster: members, disks, clocks, DNS, certificates
     --data-dir directory      also measure fsync latency in this directory, using a small temporary file
     --config file             validate a member's configuration file; the cluster is checked only if --endpoints is also given

@@ -1,5 +1,5 @@
 """
-``kvctl top``: shows state and load of all members, refreshed continuously or once.
+``kvctl top``: shows the state and load of all members, and their heaviest clients.
 """
 
 from __future__ import annotations
@@ -15,7 +15,12 @@ from kvd.base.gocompat.strings import printable
 from kvd.cli.kvctl.command import align_columns
 from kvd.cli.kvctl.errors import BAD_CONNECTION, CommandError
 from kvd.cli.kvctl.jobs import JobPool
-from kvd.cli.kvctl.member_survey import MemberListUnavailable, MemberSurvey
+from kvd.cli.kvctl.member_survey import (
+    DiscoveredCluster,
+    MemberListUnavailable,
+    MemberSurvey,
+)
+from kvd.cli.kvctl.top_clients import SORT_KEYS, ClientSurvey
 from kvd.frontend.checks.observations import (
     NOTHING,
     Observation,
@@ -57,6 +62,14 @@ class Row:
 
     cells: tuple[str, ...]
     bad: bool = False
+
+
+@attrs.frozen
+class Screen:
+    """One refresh: the rows of the members, and the lines of the client table."""
+
+    members: Sequence[Row]
+    clients: Sequence[str] = ()
 
 
 def build_rows(
@@ -188,8 +201,15 @@ def run(context: Context) -> None:
     pause_seconds = context.seconds("interval")
     if pause_seconds < MIN_REFRESH_SECONDS:
         raise CommandError(f"--interval must be at least {MIN_REFRESH_SECONDS:g}s")
-    survey = MemberSurvey(context.connect(sync=False), JobPool(context))
-    tables = _poll_tables(survey, lambda: time.sleep(pause_seconds))
+    sort = context.text("sort")
+    if sort not in SORT_KEYS:
+        raise CommandError(f"--sort must be one of {', '.join(SORT_KEYS)}")
+    cluster, jobs = context.connect(sync=False), JobPool(context)
+    tables = _poll_tables(
+        MemberSurvey(cluster, jobs),
+        ClientSurvey(cluster, jobs, sort).lines,
+        lambda: time.sleep(pause_seconds),
+    )
     if context.is_set("once") or not context.streams.out.isatty():
         _print_once(context, tables)
     else:
@@ -197,21 +217,25 @@ def run(context: Context) -> None:
 
 
 def _poll_tables(
-    survey: MemberSurvey, pause: Callable[[], object]
-) -> Iterator[Sequence[Row] | str]:
+    survey: MemberSurvey,
+    list_clients: Callable[[DiscoveredCluster], Sequence[str]],
+    pause: Callable[[], object],
+) -> Iterator[Screen | str]:
     """
-    Yield the rows for each refresh, or an error message if no member responds.
+    Yield the screen for each refresh, or an error message if no member responds.
 
     The first table has no rates.
     """
     before: dict[str, Observation] = {}
     while True:
         try:
-            now = survey.observe(survey.find())
+            found = survey.find()
+            now = survey.observe(found)
         except MemberListUnavailable as problem:
             yield str(problem)
         else:
-            yield build_rows(now, before)
+            clients = list_clients(found)
+            yield Screen(build_rows(now, before), ["", *clients] if clients else ())
             before = {
                 observation.member.member_id: observation
                 for observation in now
@@ -220,16 +244,16 @@ def _poll_tables(
         pause()
 
 
-def _print_once(context: Context, tables: Iterator[Sequence[Row] | str]) -> None:
+def _print_once(context: Context, tables: Iterator[Screen | str]) -> None:
     """Observe the members twice, for the rates, and print the second table."""
     next(tables)
     found = next(tables)
     if isinstance(found, str):
         raise CommandError(found, BAD_CONNECTION)
-    context.print_lines(*format_plain(found))
+    context.print_lines(*format_plain(found.members), *found.clients)
 
 
-def _show_live(context: Context, tables: Iterator[Sequence[Row] | str]) -> None:
+def _show_live(context: Context, tables: Iterator[Screen | str]) -> None:
     from rich.console import Console  # noqa: PLC0415 -- on a terminal only
     from rich.live import Live  # noqa: PLC0415
 
@@ -240,7 +264,7 @@ def _show_live(context: Context, tables: Iterator[Sequence[Row] | str]) -> None:
             live.update(_render(found, console.width), refresh=True)
 
 
-def _render(found: Sequence[Row] | str, width: int) -> Group | Text:
+def _render(found: Screen | str, width: int) -> Group | Text:
     from rich.console import Group  # noqa: PLC0415 -- on a terminal only
     from rich.table import Table  # noqa: PLC0415
     from rich.text import Text  # noqa: PLC0415
@@ -248,11 +272,12 @@ def _render(found: Sequence[Row] | str, width: int) -> Group | Text:
     if isinstance(found, str):
         return Text(found)
     table = Table(box=None, padding=(0, 1, 0, 0), pad_edge=False)
-    columns = columns_that_fit(found, width)
+    columns = columns_that_fit(found.members, width)
     for column in columns:
         is_text = HEADINGS[column] in {"MEMBER", "STATE"}
         table.add_column(HEADINGS[column], justify="left" if is_text else "right")
-    for row in found:
+    for row in found.members:
         style = "red" if row.bad else "bold" if row.cells[1] == "leader" else ""
         table.add_row(*(Text(row.cells[column], style=style) for column in columns))
-    return Group(table, *(Text(line, style="red") for line in format_notes(found)))
+    notes = (Text(line, style="red") for line in format_notes(found.members))
+    return Group(table, *notes, *map(Text, found.clients))

@@ -51,8 +51,11 @@ class FakeSurvey:
 
 def tables(*observations):
     pauses = []
-    made = top._poll_tables(FakeSurvey(*observations), lambda: pauses.append(1))
-    return [next(made) for _ in observations], pauses
+    made = top._poll_tables(
+        FakeSurvey(*observations), lambda _: (), lambda: pauses.append(1)
+    )
+    screens = [next(made) for _ in observations]
+    return [getattr(screen, "members", screen) for screen in screens], pauses
 
 
 def test_rates_are_computed_from_previous_observation():
@@ -96,12 +99,13 @@ class Context:
 
 def test_live_table_refreshes_until_interrupted():
     def frames():
-        yield top.build_rows(
+        rows = top.build_rows(
             [
                 healthy_observation("m1", state="leader"),
                 unreachable_observation("m2", "[red]x"),
             ]
         )
+        yield top.Screen(rows, ["user [bold]ann"])
         yield "nobody"
         raise KeyboardInterrupt
 
@@ -110,6 +114,7 @@ def test_live_table_refreshes_until_interrupted():
     out = context.out.getvalue()
     assert "unreachable" in out
     assert "[red]x" in out  # server text is not interpreted as markup
+    assert "user [bold]ann" in out
     assert "nobody" in out
     assert "\x1b[?25h" in out  # the cursor is shown again
 

@@ -1,0 +1,114 @@
+"""Ranks a member's clients by what they use, for ``kvctl top`` and the web UI."""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from operator import itemgetter
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from twisted.internet.interfaces import IReactorTime
+
+from kvd.net.admission.control import AdmissionControl
+from kvd.net.admission.principals import Principal
+
+ROWS_MAX: Final = 10
+"""Number of clients that a report lists for each resource."""
+
+_RESOURCES: Final = ("cpu", "memory_bytes", "requests_per_second", "watchers")
+_WINDOW_SECONDS: Final = 2.0  # least time between two retained samples
+_SAMPLE_SECONDS_MAX: Final = 120.0  # An older sample says little about the present.
+_STEP_PRINCIPALS: Final = 200
+
+Row: TypeAlias = dict[str, Any]  # JSON
+
+
+class _Sample(NamedTuple):
+    """The total CPU time and requests of each principal, by name, at one time."""
+
+    at_seconds: float
+    totals: dict[str, tuple[float, int]]
+
+
+class TopClients:
+    """
+    Reports the clients that use the most CPU time, memory, requests and watchers.
+
+    Rates are measured from the sample of an earlier report, so nothing is spent while
+    nobody looks. The first report has no rates.
+    """
+
+    def __init__(self, admission: AdmissionControl, clock: IReactorTime) -> None:
+        self._admission = admission
+        self._clock = clock
+        self._samples: list[_Sample] = []  # at most two, oldest first
+        self._report: Row = {"seconds": None, "clients": []}
+        self._is_sampling = False
+
+    def report(self) -> Generator[None, None, Row]:
+        """
+        Build a report in steps; ``docs/monitoring.rst`` describes its fields.
+
+        While one is being built, other callers get the previous one. Concurrent
+        requests therefore cannot multiply the memory of a sample.
+        """
+        if not self._is_sampling:
+            self._is_sampling = True
+            try:
+                self._report = yield from self._sample()
+            finally:
+                self._is_sampling = False
+        return self._report
+
+    def _sample(self) -> Generator[None, None, Row]:
+        now = self._clock.seconds()
+        sample = _Sample(now, {})
+        samples = [
+            old for old in self._samples if now - old.at_seconds <= _SAMPLE_SECONDS_MAX
+        ]
+        if not samples or now - samples[-1].at_seconds >= _WINDOW_SECONDS:
+            samples = [*samples[-1:], sample]
+        before = samples[0]
+        seconds = now - before.at_seconds
+        background = self._admission.scheduler.background.principal
+        rows: list[Row] = []
+        for count, principal in enumerate([background, *self._admission.principals], 1):
+            cpu, requests = principal.cpu_seconds, principal.requests
+            cpu_before, requests_before = before.totals.get(principal.name, (0.0, 0))
+            sample.totals[principal.name] = cpu, requests
+            row = _describe(principal)
+            if seconds > 0:
+                # The totals restart if an idle principal was forgotten meanwhile.
+                row["cpu"] = max(cpu - cpu_before, 0) / seconds
+                row["requests_per_second"] = (
+                    max(requests - requests_before, 0) / seconds
+                )
+            rows.append(row)
+            if not count % _STEP_PRINCIPALS:
+                rows = _heaviest(rows)
+                yield
+        self._samples = samples
+        return {"seconds": seconds or None, "clients": _heaviest(rows)}
+
+
+def _describe(principal: Principal) -> Row:
+    return {
+        "name": principal.name,
+        "cpu": 0.0,
+        "memory_bytes": principal.reserved_bytes,
+        "requests_per_second": 0.0,
+        "watchers": principal.watchers,
+        "connections": len(principal.flows),
+        "throttled": principal.throttled,
+        "shed": principal.shed,
+    }
+
+
+def _heaviest(rows: list[Row]) -> list[Row]:
+    """Keep the rows that are among the largest for any resource, ordered by CPU."""
+    kept = {
+        row["name"]: row
+        for resource in _RESOURCES
+        for row in sorted(rows, key=itemgetter(resource), reverse=True)[:ROWS_MAX]
+        if row[resource]
+    }
+    return sorted(kept.values(), key=itemgetter(*_RESOURCES), reverse=True)
