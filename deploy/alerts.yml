@@ -104,6 +104,25 @@ groups:
           description: >-
             Requests will be rejected at the limit. Find the client that uses the most,
             or raise the limit.
+      - alert: KvdClientsThrottled
+        expr: >-
+          rate(kvd_admission_contended_seconds_total[2m]) > 0.5 or
+          rate(kvd_admission_events_total{event="throttled"}[2m]) > 1
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} has been throttling clients for 10 minutes"
+          description: >-
+            Clients want more CPU time, memory or Raft log capacity than the member has.
+            Run kvctl top to find the heaviest, and look for "slow request" in the log.
+      - alert: KvdClientsShed
+        expr: increase(kvd_admission_events_total{event="shed"}[15m]) > 0
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} canceled requests to stay within client-memory-bytes"
+          description: >-
+            The member's log names the client. Make it read its responses or request
+            less at a time, or raise the limit.
       - alert: KvdDescriptorsNearLimit
         expr: os_fd_used / os_fd_limit > 0.8
         for: 5m

@@ -126,6 +126,7 @@ class Config:
     force_new_cluster: bool = False
     listen_metrics_urls: tuple[str, ...] = ()
     metrics: str = "basic"
+    warning_unary_request_duration: int = 300  # milliseconds; 0 disables the warning
     strict_reconfig_check: bool = True
     max_learners: int = 1
     pre_vote: bool = True

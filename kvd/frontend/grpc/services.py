@@ -48,7 +48,8 @@ class Services:
         self._origins = port.origins
         self.seconds = port.clock.seconds
         self.deadlines = Deadlines(port.clock)
-        self.counts = [CallCounts(rpc.method) for rpc in rpcs.values()]
+        slow_requests = port.admission.slow_requests
+        self.counts = [CallCounts(rpc.method, slow_requests) for rpc in rpcs.values()]
         self._names = {path.split("/")[1] for path in rpcs}
         self._methods = {
             path.encode("ascii"): self._method(rpc, counts)

@@ -38,6 +38,8 @@ from kvd.frontend.v3.calls import (
 )
 from kvd.frontend.v3.failures import translate_failure
 from kvd.frontend.v3.long_responses import SHED_ERROR
+from kvd.net.admission.scheduler import Scheduler
+from kvd.net.admission.timing import RequestTiming
 from kvd.net.http2 import frames
 from kvd.net.http2.stream import Stream, StreamReceiver
 from kvd.store.mvcc import rpc_errors
@@ -62,7 +64,7 @@ class UnaryMethod(StreamReceiver):
         self._parse = RequestParser(counts.method).parse
         self.bytes_max = services.bytes_max
         self.deadlines = services.deadlines
-        self._seconds = services.seconds
+        self.seconds = services.seconds
         self.counts = counts
 
     # The ``stream`` argument is unused, because this only updates a counter.
@@ -96,25 +98,28 @@ class UnaryMethod(StreamReceiver):
         """
         layer, caller = stream.layer, cast(Caller, stream.head.context)
         layer.flow.requests += 1
-        started_at = self._seconds()
+        scheduler = layer.scheduler
+        timing = RequestTiming(layer.flow, self.seconds() - scheduler.waited_seconds)
         try:
             ready: Deferred[Any] | None = self._rpc.check_credentials(caller, len(body))
             if ready is None and layer.flow.is_full:
-                ready = layer.scheduler.wait()
+                ready = scheduler.wait()
             if ready is None:
-                response = self._invoke(caller, body)
+                response = self._invoke(scheduler, timing, caller, body)
             else:
-                response = self._invoke_after(ready, caller, body)
+                response = self._invoke_after(ready, scheduler, timing, caller, body)
         except RequestRejected as rejected:
+            self.counts.time_failed(timing, self.seconds())
             self.reject(stream, rejected.rejection)
             return
         except Exception:  # noqa: BLE001 -- a bug must not stop the member
+            self.counts.time_failed(timing, self.seconds())
             self.fail(stream, Failure())
             return
         if isinstance(response, (bytes, ChunkedMessage)):
-            self.respond(stream, response, started_at)
+            self.respond(stream, response, timing)
             return
-        pending = _PendingCall(self, stream, response, started_at)
+        pending = _PendingCall(self, stream, response, timing)
         stream.receiver = pending
         seconds = parse_grpc_timeout(stream.timeout)
         if seconds is not None:
@@ -124,20 +129,35 @@ class UnaryMethod(StreamReceiver):
         else:
             response.addCallbacks(pending.on_response, pending.on_failure)
 
-    def _invoke(self, caller: Caller, body: bytes) -> UnaryResult:
+    def _invoke(
+        self, scheduler: Scheduler, timing: RequestTiming, caller: Caller, body: bytes
+    ) -> UnaryResult:
         request = self._parse(body)
         self.counts.received += 1
         self.counts.received_bytes += len(body)
-        return self._handler(caller, request)
+        if not self.counts.is_patient:  # Otherwise the call would retain its padding.
+            timing.request = body
+        scheduler.timing = timing
+        try:
+            return self._handler(caller, request)
+        finally:
+            scheduler.timing = None
 
     def _invoke_after(
-        self, ready: Deferred[Any], caller: Caller, body: bytes
+        self,
+        ready: Deferred[Any],
+        scheduler: Scheduler,
+        timing: RequestTiming,
+        caller: Caller,
+        body: bytes,
     ) -> Deferred[Encoded]:
-        return ready.addCallback(lambda _: chainable(self._invoke(caller, body)))
+        return ready.addCallback(
+            lambda _: chainable(self._invoke(scheduler, timing, caller, body))
+        )
 
-    def respond(self, stream: Stream, response: Encoded, started_at: float) -> None:
+    def respond(self, stream: Stream, response: Encoded, timing: RequestTiming) -> None:
         """Send a call's response, followed by OK trailers."""
-        self.counts.count_succeeded(self._seconds() - started_at)
+        self.counts.count_succeeded(timing, self.seconds())
         layer = stream.layer
         if isinstance(response, bytes):
             size = len(response)
@@ -223,9 +243,9 @@ class _PendingCall(StreamReceiver):
         method: UnaryMethod,
         stream: Stream,
         response: Deferred[Encoded] | PendingResponse,
-        started_at: float,
+        timing: RequestTiming,
     ) -> None:
-        self._started_at = started_at
+        self._timing = timing
         self._method = method
         self._stream = stream
         self._response: Deferred[Encoded] | PendingResponse | None = response
@@ -235,7 +255,7 @@ class _PendingCall(StreamReceiver):
         if self._response is not None:
             self._end()
             try:
-                self._method.respond(self._stream, response, self._started_at)
+                self._method.respond(self._stream, response, self._timing)
             except Exception:  # noqa: BLE001 -- a bug must not stop the member
                 self._reset_stream()
 
@@ -251,7 +271,7 @@ class _PendingCall(StreamReceiver):
             if not isinstance(failure.value, CancelledError | RequestRejected):
                 _log.failure("internal error after a gRPC call was canceled", failure)
             return
-        self._end()
+        self._end_failed()
         self._method.fail(self._stream, failure)
 
     def _reset_stream(self) -> None:
@@ -266,7 +286,7 @@ class _PendingCall(StreamReceiver):
     @property
     def is_idle(self) -> bool:
         """Whether the method may wait indefinitely, as ``Lock`` does."""
-        return "patient" in self._method.counts.method.traits
+        return self._method.counts.is_patient
 
     def drain(self, stream: Stream) -> None:  # noqa: ARG002
         """Abort a call that may wait indefinitely, because the server is stopping."""
@@ -286,10 +306,15 @@ class _PendingCall(StreamReceiver):
 
     def _abort(self, rejection: Rejection) -> None:
         response = self._response
-        self._end()
+        self._end_failed()
         self._method.reject(self._stream, rejection)
         if response is not None:
             response.cancel()
+
+    def _end_failed(self) -> None:
+        if self._response is not None:
+            self._method.counts.time_failed(self._timing, self._method.seconds())
+        self._end()
 
     def _end(self) -> None:
         self._response = None
@@ -298,7 +323,7 @@ class _PendingCall(StreamReceiver):
     def closed(self, stream: Stream) -> None:  # noqa: ARG002
         """Stop waiting for the response, because the stream was reset or lost."""
         response = self._response
-        self._end()
+        self._end_failed()
         if response is not None:
             self._method.counts.count_failed(Status.CANCELLED)
             response.cancel()

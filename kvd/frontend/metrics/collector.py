@@ -267,6 +267,10 @@ class MemberCollector(Collector):
         for event in EVENTS:
             count = site.admission.events[event]
             yield Sample("kvd_admission_events_total", count, (event,))
+        yield from unlabeled_samples(
+            kvd_admission_contended_seconds_total=site.scheduler.contended_seconds,
+            kvd_slow_requests_total=site.admission.slow_requests.count,
+        )
         ledger = site.admission.ledger
         yield from limit_samples(
             {

@@ -24,6 +24,8 @@ from kvd.frontend.v2.key_responses import (
 )
 from kvd.frontend.v2.watches import Watches
 from kvd.net.admission.scheduler import Scheduler
+from kvd.net.admission.slow_requests import quote_key
+from kvd.net.admission.timing import RequestTiming
 from kvd.net.http.common_responses import INTERNAL_ERROR, method_not_allowed
 from kvd.net.http.exchange import (
     AnyResponse,
@@ -47,17 +49,17 @@ _NO_VALUE_ACTIONS: Final = frozenset(("set", "create", "update", "compareAndSwap
 
 
 class _KeysRequest(ValueClass):
-    """A parsed ``/v2/keys`` request, with its start time in clock seconds."""
+    """A parsed ``/v2/keys`` request, with its timing."""
 
-    __slots__ = ("method", "path", "params", "started_at")
+    __slots__ = ("method", "path", "params", "timing")
 
     def __init__(
-        self, method: str, path: str, params: KeyParams, started_at: float
+        self, method: str, path: str, params: KeyParams, timing: RequestTiming
     ) -> None:
         self.method: Final = method
         self.path: Final = path
         self.params: Final = params
-        self.started_at: Final = started_at
+        self.timing: Final = timing
 
 
 class Keys:
@@ -87,6 +89,8 @@ class Keys:
         )
         self._wall_time_ns = member.wall_time_ns
         self._scheduler = scheduler
+        self._slow_requests = member.admission.slow_requests
+        self._slow_seconds = self._slow_requests.threshold_seconds
         self._cluster_id = f"{member.node.cluster_id:x}"
         self._responses = KeyResponses(member, scheduler)
         self._first_headers = (
@@ -105,7 +109,7 @@ class Keys:
         if len(request.body) > LONG_BYTES:
             reading = read_long_form(self._scheduler, request)
             return reading.addCallback(lambda read: as_chainable(self.handle(read)))
-        started_at = self._seconds()
+        started_at = self._seconds() - self._scheduler.waited_seconds
         try:
             params = read_params(request)
             path = request.path[len(PREFIX) :].removesuffix("/") or "/"
@@ -118,8 +122,9 @@ class Keys:
         self._store.stats.count_get(ok=auth.written)
         if method == "GET" and not (auth.enabled or params.quorum or params.wait):
             self._received["GET"] += 1  # fast path for a plain read
-            return self._read("GET", path, params, started_at)
-        parsed = _KeysRequest(method, path, params, started_at)
+            return self._read("GET", path, params, started_at, None)
+        timing = RequestTiming(self._scheduler.flow, started_at)
+        parsed = _KeysRequest(method, path, params, timing)
         if params.quorum and method == "GET":
             return self._quorum_get(request, parsed)
         if auth.enabled:
@@ -146,12 +151,15 @@ class Keys:
         except RequestError as error:
             return self._error_response(method, error)
         write = _PendingWrite(self, parsed)
+        self._scheduler.timing = parsed.timing
         try:
             proposal = self._member.propose_with_listener(
                 write, "v2", body, request.apply_observer()
             )
         except (RequestError, Unavailable) as error:
             return self._failure_response(error, method)
+        finally:
+            self._scheduler.timing = None
         write.response = PendingResponse(partial(self._member.forget, proposal))
         return write.response
 
@@ -167,7 +175,7 @@ class Keys:
         response: Deferred[AnyResponse] = principal.addCallback(
             self._authorize, request, parsed
         )
-        return response.addErrback(self._on_failure, parsed.method)
+        return response.addErrback(self._on_failure, parsed.method, parsed)
 
     def _authorize(
         self, principal: Principal | None, request: Request, parsed: _KeysRequest
@@ -197,34 +205,70 @@ class Keys:
         :param principal: None if authentication is disabled.
         """
         method, path, params = parsed.method, parsed.path, parsed.params
+        timing = parsed.timing
         if method == "GET":
             if params.quorum:
                 if principal is not None and not params.wait:
                     # Count the request only now, because denied requests must not be
                     # counted.
                     self._received["QGET"] += 1
-                return self._read("QGET", path, params, parsed.started_at)
+                return self._read("QGET", path, params, timing.started_at, timing)
             if params.wait:
                 return self._watch(path, params)
         self._received[method] += 1
         if method in {"GET", "HEAD"}:
-            return self._read(method, path, params, parsed.started_at)
+            return self._read(method, path, params, timing.started_at, timing)
         return as_chainable(self._write(request, parsed, principal))
 
     def _read(
-        self, method: str, path: str, params: KeyParams, started_at: float
+        self,
+        method: str,
+        path: str,
+        params: KeyParams,
+        started_at: float,
+        timing: RequestTiming | None,
     ) -> AnyResponse | Deferred[AnyResponse]:
+        """
+        Read a key or directory.
+
+        :param timing: None on the fast path, which creates one only if it needs it.
+        """
         try:
             event = self._store.get(
                 path, recursive=params.recursive, sorted=params.sorted
             )
         except RequestError as error:
-            return self._error_response(method, error)
+            response = self._error_response(method, error)
+            return self._timed(response, method, path, started_at, timing)
         response = self._responses.event(
             200, self._raft_headers(event.etcd_index), event, bodiless=method == "HEAD"
         )
-        self._durations[method].observe(self._seconds() - started_at)
+        seconds = self._seconds() - started_at
+        self._durations[method].observe(seconds)
+        if seconds < self._slow_seconds and isinstance(response, Response):
+            return response
+        return self._timed(response, method, path, started_at, timing)
+
+    def _timed(
+        self,
+        response: AnyResponse | Deferred[AnyResponse],
+        method: str,
+        path: str,
+        started_at: float,
+        timing: RequestTiming | None,
+    ) -> AnyResponse | Deferred[AnyResponse]:
+        """Return a response, and log its request if it is slow to be ready."""
+        timing = timing or RequestTiming(self._scheduler.flow, started_at)
+        if isinstance(response, Deferred):
+            return response.addCallback(self._timed, method, path, started_at, timing)
+        self._log_if_slow(method, path, timing)
         return response
+
+    def _log_if_slow(self, method: str, path: str, timing: RequestTiming) -> None:
+        seconds = self._seconds() - timing.started_at
+        if seconds >= self._slow_seconds:
+            key = partial(quote_key, path.encode("utf-8", "surrogateescape"))
+            self._slow_requests.add(timing, seconds, f"v2 {method}", key)
 
     def _quorum_get(
         self, request: Request, parsed: _KeysRequest
@@ -241,10 +285,13 @@ class Keys:
                 return self._authenticate(request, parsed)
             return self._execute(request, parsed, None)
 
-        response: Deferred[AnyResponse] = self._member.read_index().addCallback(
-            confirmed
-        )
-        return response.addErrback(self._on_failure, "QGET")
+        self._scheduler.timing = parsed.timing
+        try:
+            confirming = self._member.read_index()
+        finally:
+            self._scheduler.timing = None
+        response: Deferred[AnyResponse] = confirming.addCallback(confirmed)
+        return response.addErrback(self._on_failure, "QGET", parsed)
 
     def _watch(
         self, path: str, params: KeyParams
@@ -291,8 +338,11 @@ class Keys:
         """Build the response to a write that has been applied."""
         event = applied.value
         method = parsed.method
+        seconds = self._seconds() - parsed.timing.started_at
+        if seconds >= self._slow_seconds:
+            self._log_if_slow(method, parsed.path, parsed.timing)
         if isinstance(event, Event):
-            self._durations[method].observe(self._seconds() - parsed.started_at)
+            self._durations[method].observe(seconds)
             action = event.action
             created = action == "create" or (action == "set" and event.prev is None)
             status = 201 if created else 200
@@ -308,7 +358,10 @@ class Keys:
         assert isinstance(event, RequestError)  # noqa: S101 -- for the type checker
         return self._error_response(method, event)
 
-    def _on_failure(self, failure: Failure, method: str) -> AnyResponse:
+    def _on_failure(
+        self, failure: Failure, method: str, parsed: _KeysRequest
+    ) -> AnyResponse:
+        self._log_if_slow(method, parsed.path, parsed.timing)
         error = failure.value
         if isinstance(error, RequestError | Unavailable):
             return self._failure_response(error, method)
@@ -328,8 +381,10 @@ class Keys:
         self._counts.count_failed(method, response.status)
         return response
 
-    def failed(self, error: KvdError, method: str) -> AnyResponse:
+    def failed(self, error: KvdError, parsed: _KeysRequest) -> AnyResponse:
         """Build the response to a write whose proposal failed."""
+        method = parsed.method
+        self._log_if_slow(method, parsed.path, parsed.timing)
         if isinstance(error, RequestError | Unavailable):
             return self._failure_response(error, method)
         _log.error("internal error while handling a v2 write: {error}", error=error)
@@ -398,7 +453,7 @@ class _PendingWrite:
 
     def failed(self, error: KvdError) -> None:
         """Respond to the client with the error that its write failed with."""
-        self.response.deliver(self._keys.failed(error, self._parsed.method))
+        self.response.deliver(self._keys.failed(error, self._parsed))
 
 
 def _operation(method: str, params: KeyParams) -> Op:

@@ -31,6 +31,7 @@ from kvd.frontend.v3.calls import (
     Rpc,
     Rpcs,
     StreamHandler,
+    encoded_size,
     parse_grpc_timeout,
 )
 from kvd.frontend.v3.gateway_errors import error_response, translate_gateway_failure
@@ -38,6 +39,7 @@ from kvd.frontend.v3.gateway_stream import SHORT_BYTES, GatewayStream, MoreInput
 from kvd.frontend.v3.json_body import LONG_BYTES, JsonBody, extract_long_strings
 from kvd.frontend.v3.message_json import response_json, response_json_chunks
 from kvd.net.admission.scheduler import STEP_BYTES
+from kvd.net.admission.timing import RequestTiming
 from kvd.net.http import common_responses
 from kvd.net.http.chunked_body import TOO_LARGE
 from kvd.net.http.exchange import AnyResponse, Client, Request, Response
@@ -215,42 +217,69 @@ class Gateway:
     def _call_unary(
         self, rpc: Rpc, caller: Caller, request: Request, seconds: float | None
     ) -> AnyResponse | Deferred[AnyResponse]:
-        """
-        Parse a JSON request and invoke its unary RPC.
-
-        :raises RequestRejected: the JSON body is invalid.
-        """
+        """Parse a JSON request and invoke its unary RPC."""
         method = rpc.method
         body, request.body = request.body, b""
         scheduler, kind = self._port.scheduler, method.request
-        counts, started_at = self._counts[method.path], self._port.clock.seconds()
+        counts, clock = self._counts[method.path], self._port.clock
         counts.started += 1
-        counts.received += 1
+        timing = RequestTiming(
+            scheduler.flow, clock.seconds() - scheduler.waited_seconds
+        )
+        invoke = partial(self._invoke, rpc, caller, timing)
         try:
             checked = rpc.check_credentials(caller, len(body))
             if checked is None and scheduler.has_time(len(body)):
-                message = JsonBody(body).next(kind) or kind()
-                result = rpc.invoke(caller, message)
+                result = invoke(JsonBody(body).next(kind) or kind())
             else:
                 reading = (checked or succeed(b"")).addCallback(
                     lambda _: scheduler.run_later(_parse_in_steps(kind, body))
                 )
-                result = reading.addCallback(partial(rpc.invoke, caller))
+                result = reading.addCallback(invoke)
         except RequestRejected as error:
-            counts.count_failed(error.rejection.status)
-            raise
-        request.is_open_ended = "patient" in method.traits
+            return self._reject(counts, timing, Failure(error))
+        request.is_open_ended = counts.is_patient
         if seconds is not None:
-            result.addTimeout(seconds, self._port.clock, _on_timeout)
+            result.addTimeout(seconds, clock, _on_timeout)
+        written: Deferred[AnyResponse] = result.addCallback(
+            self._respond, counts, timing
+        )
+        return written.addErrback(partial(self._reject, counts, timing))
 
-        def respond(response: Encoded) -> AnyResponse | Deferred[AnyResponse]:
-            latency = self._port.clock.seconds() - started_at
-            rendered = self._render_response(method, response)
-            counts.count_succeeded(latency)
+    def _invoke(
+        self, rpc: Rpc, caller: Caller, timing: RequestTiming, message: Message
+    ) -> Deferred[Encoded]:
+        counts, scheduler = self._counts[rpc.method.path], self._port.scheduler
+        counts.received += 1
+        counts.received_bytes += message.ByteSize()
+        if not counts.is_patient:
+            timing.request = message
+        scheduler.timing = timing
+        try:
+            return rpc.invoke(caller, message)
+        finally:
+            scheduler.timing = None
+
+    def _respond(
+        self, response: Encoded, counts: CallCounts, timing: RequestTiming
+    ) -> AnyResponse | Deferred[AnyResponse]:
+        def count(rendered: AnyResponse) -> AnyResponse:
+            counts.sent_bytes += encoded_size(response)
+            counts.count_succeeded(timing, self._port.clock.seconds())
             return rendered
 
-        written: Deferred[AnyResponse] = result.addCallback(respond)
-        return written.addErrback(partial(_failure_response, counts))
+        rendered = self._render_response(counts.method, response)
+        if isinstance(rendered, Deferred):
+            return rendered.addCallback(count)
+        return count(rendered)
+
+    def _reject(
+        self, counts: CallCounts, timing: RequestTiming, failure: Failure
+    ) -> Response:
+        rejection = translate_gateway_failure(failure, counts.method.path)
+        counts.count_failed(rejection.status)
+        counts.time_failed(timing, self._port.clock.seconds())
+        return error_response(rejection)
 
     def _render_response(
         self, method: Method, response: Encoded
@@ -322,7 +351,9 @@ class Gateway:
         first: Message | None,
     ) -> Deferred[AnyResponse]:
         method = rpc.method
-        stream = GatewayStream(method, _HEADERS, self._port.admission)
+        stream = GatewayStream(
+            self._counts[method.path], _HEADERS, self._port.admission
+        )
         stream.more = more
         if seconds is not None:
             stream.deadline = self._port.clock.callLater(seconds, stream.expire)
@@ -446,9 +477,3 @@ def _on_timeout(result: object, _seconds: float) -> object:
     Report a call canceled by its deadline as a timeout, whatever error it failed with.
     """
     return Failure(DeferredTimeoutError()) if isinstance(result, Failure) else result
-
-
-def _failure_response(counts: CallCounts, failure: Failure) -> Response:
-    rejection = translate_gateway_failure(failure, counts.method.path)
-    counts.count_failed(rejection.status)
-    return error_response(rejection)

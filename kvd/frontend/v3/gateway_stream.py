@@ -13,6 +13,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall
 from twisted.python.failure import Failure
 
+from kvd.frontend.v3.call_counts import CallCounts
 from kvd.frontend.v3.calls import (
     CHUNK_BYTES,
     BadBodyError,
@@ -33,7 +34,7 @@ from kvd.frontend.v3.long_responses import SHED_ERROR
 from kvd.frontend.v3.message_json import response_json, response_json_chunks
 from kvd.net.admission.control import AdmissionControl
 from kvd.net.http.exchange import AnyResponse, BodySink, Response, StreamedResponse
-from kvd.store.mvcc.messages import Message, Method
+from kvd.store.mvcc.messages import Message
 from kvd.store.mvcc.rpc_errors import CANCELED, Rejection
 
 SHORT_BYTES: Final = 4 << 10
@@ -67,12 +68,13 @@ class GatewayStream:
     """
 
     def __init__(
-        self, method: Method, headers: bytes, admission: AdmissionControl
+        self, counts: CallCounts, headers: bytes, admission: AdmissionControl
     ) -> None:
         self.http_response: Deferred[AnyResponse] = Deferred(self._on_cancelled)
         self.deadline: IDelayedCall | None = None
         self.more: MoreInput | None = None
-        self._method: Final = method
+        self._method: Final = counts.method
+        self._counts: Final = counts
         self._headers: Final = headers
         self._scheduler: Final = admission.scheduler
         self._flow: Final = admission.scheduler.flow
@@ -120,6 +122,7 @@ class GatewayStream:
         """
         if size > SHORT_BYTES:
             self._request_memory.resize(size)
+        self._counts.started += 1
         try:
             self._requests = open_call(caller, self)
         except Exception:  # noqa: BLE001 -- any error fails the call
@@ -155,6 +158,8 @@ class GatewayStream:
                 if message is None:
                     requests.half_closed()
                     return
+                self._counts.received += 1
+                self._counts.received_bytes += message.ByteSize()
                 waiting = requests.received(message)
             except Exception:  # noqa: BLE001 -- any error fails the call
                 self._on_failure(Failure())
@@ -202,6 +207,8 @@ class GatewayStream:
         """Queue a response, to be sent as one line of JSON."""
         if self._last is not None or self._is_closed:
             return
+        self._counts.sent += 1
+        self._counts.sent_bytes += encoded_size(response)
         self._waiting.append(response)
         self._write()
         self._was_blocked |= self.blocked
@@ -210,6 +217,10 @@ class GatewayStream:
         """End the stream after the queued responses, optionally with an error."""
         if self._last is not None or self._is_closed:
             return
+        if rejection is None:
+            self._counts.succeeded += 1
+        else:
+            self._counts.count_failed(rejection.status)
         self._requests = None
         self._last = b"" if rejection is None else stream_error(rejection)
         if self.http_response.called:
@@ -353,6 +364,8 @@ class GatewayStream:
             requests.stop()
 
     def _release(self) -> None:
+        if self._last is None and not self._is_closed:
+            self._counts.count_failed(CANCELED.status)
         self._is_closed = True
         self._requests = None
         self._outlet = None

@@ -349,13 +349,18 @@ class Keys:
             see the space that the previous request has used.
         :param size: the memory that the request takes while it waits.
         """
+        scheduler = self._scheduler
+        timing = scheduler.timing
 
         def begin(ticket: LogTicket) -> Deferred[Encoded]:
+            previous, scheduler.timing = scheduler.timing, timing
             try:
                 return propose(cost(), ticket)
             except Exception:
                 ticket.release()
                 raise
+            finally:
+                scheduler.timing = previous
 
         acquiring = self._responses.charge(
             size, self._log_budget.acquire(least_seconds)

@@ -17,6 +17,7 @@ from kvd.net.admission.ledger import Ledger
 from kvd.net.admission.log_budget import LogBudget
 from kvd.net.admission.principals import Flow, Principal, Share, network_of
 from kvd.net.admission.scheduler import Scheduler
+from kvd.net.admission.slow_requests import SlowRequestLog
 
 _log: Final = Logger(__name__)
 
@@ -75,6 +76,9 @@ class AdmissionControl:
             report=self.report,
         )
         self.log_budget: Final = LogBudget(self.scheduler, self.report)
+        self.slow_requests: Final = SlowRequestLog(
+            self.scheduler, config.warning_unary_request_duration
+        )
         self.events: Final[Counter[str]] = Counter()
         self._unauthenticated: Final = Share(
             self.scheduler.root, _UNAUTHENTICATED_PRICE
@@ -103,11 +107,11 @@ class AdmissionControl:
         """
         root = self.scheduler.root
         if names:
-            return Flow(self._principal(f"user {names[0]}", root))
+            return Flow(self._principal(f"user {names[0]}", root), address)
         if needs_user:
             name = f"unauthenticated {network_of(address)}"
-            return Flow(self._principal(name, self._unauthenticated))
-        return Flow(self._principal(f"address {network_of(address)}", root))
+            return Flow(self._principal(name, self._unauthenticated), address)
+        return Flow(self._principal(f"address {network_of(address)}", root), address)
 
     def identify(self, flow: Flow | None, user: str) -> None:
         """Charge a connection's work to the user who has authenticated on it."""

@@ -119,8 +119,10 @@ class Flow(Share):
     A flow counts CPU time and requests itself, so that an uncontended request does not
     have to update its ancestors in the fair-share tree.
 
+    :ivar address: the client's IP address; empty if it has none.
     :ivar user: the user who last authenticated on it; empty if there is none.
     :ivar tasks: work that waits for CPU time, oldest first.
+    :ivar ready_at: while it has tasks, the time since which it has waited for its turn.
     :ivar held: requests that wait for the backlog to shrink, oldest first.
     :ivar backlog_bytes: memory that the flow will release without further input, such
         as unsent responses.
@@ -128,10 +130,12 @@ class Flow(Share):
     :ivar apply_seconds: the time it took to apply the flow's latest write.
     """
 
-    def __init__(self, principal: Principal) -> None:
+    def __init__(self, principal: Principal, address: str = "") -> None:
         super().__init__(principal)
         self.principal = principal
+        self.address: Final = address
         self.user = ""
+        self.ready_at = 0.0
         self.tasks: Final[deque[Task]] = deque()
         self.held: Final[dict[Task, None]] = {}
         self.backlog_bytes = 0

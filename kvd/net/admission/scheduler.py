@@ -25,6 +25,7 @@ from twisted.python.failure import Failure
 
 from kvd.base.after_reading import AfterReading
 from kvd.net.admission.principals import Flow, Principal, Share, Task
+from kvd.net.admission.timing import RequestTiming
 
 T = TypeVar("T")
 
@@ -69,6 +70,10 @@ class Scheduler:
     :ivar background: the flow for work that is not done for any one client.
     :ivar contended_seconds: total duration of the time slices that ended with work left
         over.
+    :ivar since: when the current connection's work started to run.
+    :ivar waited_seconds: how long the running task's connection waited for the CPU.
+    :ivar timing: the timing of the request whose handler is being called, or None.
+        Proposals and linearizable reads record their wait for Raft in it.
     """
 
     def __init__(
@@ -84,7 +89,9 @@ class Scheduler:
         self.background: Final = Flow(Principal(self.root, "member"))
         self.current: Flow | None = None
         self.contended_seconds = 0.0
-        self._since = 0.0  # when the current connection's work started to run
+        self.since = 0.0
+        self.waited_seconds = 0.0
+        self.timing: RequestTiming | None = None
         self._left_seconds = QUANTUM_SECONDS
         # The value of after_reading.read_count when the current time slice started.
         self._read_count = 0
@@ -97,6 +104,11 @@ class Scheduler:
     def flow(self) -> Flow:
         """The connection whose work is running, or else the background flow."""
         return self.current or self.background
+
+    def cpu_seconds_of(self, flow: Flow) -> float:
+        """Return a flow's CPU time, including the unit of work that is running."""
+        running = self._seconds() - self.since if flow is self.current else 0.0
+        return flow.cpu_seconds + running
 
     # -- Running work at once ----------------------------------------------------------
 
@@ -121,7 +133,7 @@ class Scheduler:
         """
         now, previous = self._seconds(), self.current
         if previous is not None:
-            seconds = now - self._since
+            seconds = now - self.since
             previous.cpu_seconds += seconds
             self._left_seconds -= seconds
             if self._left_seconds <= 0 or self._is_scheduled:
@@ -130,7 +142,7 @@ class Scheduler:
             flow.cpu_seconds += used_seconds
             if self._is_scheduled or used_seconds > QUANTUM_SECONDS:
                 _advance(flow, used_seconds)
-        self.current, self._since = flow, now
+        self.current, self.since = flow, now
         return previous
 
     def enter(self, flow: Flow) -> bool:
@@ -145,13 +157,13 @@ class Scheduler:
             return False
         is_same_read = self._read_count == self._after_reading.read_count
         if (is_same_read and self._left_seconds > 0) or self.may_run():
-            self.current, self._since = flow, self._seconds()
+            self.current, self.since = flow, self._seconds()
             return True
         return False
 
     def leave(self, flow: Flow) -> None:
         """Charge a connection for the CPU time that it has used since :meth:`enter`."""
-        seconds = self._seconds() - self._since
+        seconds = self._seconds() - self.since
         self.current = None
         flow.cpu_seconds += seconds
         self._left_seconds -= seconds
@@ -169,7 +181,7 @@ class Scheduler:
             return size <= SHORT_BYTES
         now = self._seconds()
         if self.current is not None:
-            return now - self._since < self._left_seconds
+            return now - self.since < self._left_seconds
         if not self._background_until:
             self._background_until = now + QUANTUM_SECONDS
             self._schedule()
@@ -193,6 +205,8 @@ class Scheduler:
     def later(self, task: Task, flow: Flow | None = None) -> None:
         """Queue a task for a connection, by default the one whose work is running."""
         flow = flow or self.flow
+        if not flow.tasks:
+            flow.ready_at = self._seconds()
         flow.tasks.append(task)
         self._enqueue(flow)
         self._schedule()
@@ -313,12 +327,14 @@ class Scheduler:
         flow = cast(Flow, share)
         task = flow.tasks.popleft()
         previous = self.switch(flow)
-        self._since -= _TASK_SECONDS_MIN
+        self.waited_seconds = max(self.since - flow.ready_at, 0.0)
+        self.since -= _TASK_SECONDS_MIN
         try:
             task()
         except Exception:  # noqa: BLE001 -- reported, and other work continues
             _log.failure("internal error in a background task")
         self.switch(previous)
+        self.waited_seconds, flow.ready_at = 0.0, self.since
         # Requeue the task's connection and its ancestors only now, so that their queue
         # positions include the CPU time of this task.
         for share in reversed(path):

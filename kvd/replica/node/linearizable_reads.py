@@ -12,6 +12,7 @@ from twisted.internet.defer import Deferred
 from kvd.errors import Unavailable, UnavailableReason
 from kvd.net.admission.principals import Flow
 from kvd.net.admission.scheduler import Scheduler
+from kvd.net.admission.timing import RequestTiming
 
 
 class _PendingRead(NamedTuple):
@@ -19,6 +20,7 @@ class _PendingRead(NamedTuple):
     started_at: float
     needs_apply: bool
     flow: Flow
+    timing: RequestTiming | None
 
 
 class _ReadIndexRound(NamedTuple):
@@ -88,7 +90,10 @@ class LinearizableReads:
             )
         result: Deferred[int] = Deferred()
         flow = self._scheduler.current or self._scheduler.background
-        self._queued.append(_PendingRead(result, now, needs_apply, flow))
+        timing = self._scheduler.timing
+        if timing is not None:
+            timing.submitted_at = now
+        self._queued.append(_PendingRead(result, now, needs_apply, flow, timing))
         self._count += 1
         return result
 
@@ -132,8 +137,10 @@ class LinearizableReads:
         while self._confirmed and self._confirmed[0][0] <= applied_index:
             _, waiter = self._confirmed.popleft()
             self._count -= 1
-            result, _, _, flow = waiter
+            result, _, _, flow, timing = waiter
             scheduler.switch(flow)
+            if timing is not None:
+                timing.confirmed_at, timing.cpu_mark = scheduler.since, flow.cpu_seconds
             if flow.is_full or not scheduler.may_run():
                 # The read will see a newer state, which is just as linearizable.
                 scheduler.start_later(flow, partial(_fire, result, applied_index))

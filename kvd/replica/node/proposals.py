@@ -13,6 +13,7 @@ from kvd.errors import KvdError, Unavailable, UnavailableReason
 from kvd.net.admission.control import AdmissionControl
 from kvd.net.admission.ledger import SMALL_BYTES, Reservation
 from kvd.net.admission.principals import Flow
+from kvd.net.admission.timing import RequestTiming
 from kvd.raft.messages import ENTRIES_MAX, EntryKind, Propose
 from kvd.replica.apply.request import RequestId
 from kvd.replica.node.interfaces import AppliedResult, ApplyObserver, ProposalListener
@@ -26,11 +27,16 @@ OBSERVERS_MAX: Final = 50_000
 class Waiter(ValueClass):
     """A listener for a proposal's result, its start time, and the flow that pays."""
 
-    __slots__ = ("listener", "started_at", "flow")
+    __slots__ = ("listener", "started_at", "flow", "timing")
 
     def __init__(
-        self, listener: ProposalListener, started_at: float, flow: Flow | None
+        self,
+        listener: ProposalListener,
+        started_at: float,
+        flow: Flow | None,
+        timing: RequestTiming | None,
     ) -> None:
+        self.timing: Final = timing
         self.flow: Final = flow
         self.listener: Final = listener
         self.started_at: Final = started_at
@@ -169,8 +175,11 @@ class ProposalTracker:
             raise Unavailable(
                 UnavailableReason.TOO_MANY_REQUESTS, may_take_effect=False
             )
+        timing = self._scheduler.timing
+        if timing is not None:
+            timing.submitted_at = now
         self._waiters[request_id.sequence] = Waiter(
-            listener, now, self._scheduler.current
+            listener, now, self._scheduler.current, timing
         )
 
     def observe(self, request_id: RequestId, observer: ApplyObserver) -> None:
@@ -226,6 +235,10 @@ class ProposalTracker:
                 if waiter.flow is not None:
                     waiter.flow.apply_seconds = apply_seconds
                 previous = self._scheduler.switch(waiter.flow, apply_seconds)
+                timing = waiter.timing
+                if timing is not None:
+                    timing.confirmed_at = self._scheduler.since - apply_seconds
+                    timing.cpu_mark = timing.flow.cpu_seconds - apply_seconds
                 waiter.listener.applied(applied)
                 self._scheduler.switch(previous)
 

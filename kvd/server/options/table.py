@@ -251,6 +251,13 @@ OPTIONS: Final = (
         difference="Any other value is an error; etcd treats it as basic",
     ),
     Option(
+        "warning-unary-request-duration",
+        Milliseconds(),
+        "log requests that take at least this long, except those that wait for a lock "
+        "or an event; 0 disables the warning",
+        difference="It also applies to v2 key requests. In etcd, 0 means the default",
+    ),
+    Option(
         "strict-reconfig-check",
         Boolean(),
         "reject membership changes that would cause loss of quorum",

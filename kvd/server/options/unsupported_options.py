@@ -175,7 +175,6 @@ UNSUPPORTED: Final = (
     _no_op_boolean("socket-reuse-address", "kvd always sets SO_REUSEADDR"),
     _switch("socket-reuse-port", "kvd does not share a port between processes"),
     _duration("warning-apply-duration", _STALL_WARNING_INSTEAD, "100ms"),
-    _duration("warning-unary-request-duration", _STALL_WARNING_INSTEAD, "300ms"),
     _switch("unsafe-no-fsync", "kvd always fsyncs a write before acknowledging it"),
     _switch("enable-pprof", "pprof profiles only Go programs"),
     _switch("enable-log-rotation", _USE_LOGROTATE),

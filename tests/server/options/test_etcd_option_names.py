@@ -53,6 +53,7 @@ election-timeout 5000
 enable-grpc-gateway false
 experimental-enable-lease-checkpoint true
 experimental-snapshot-catchup-entries 7
+experimental-warning-unary-request-duration 7s
 experimental-watch-progress-notify-interval 7s
 force-new-cluster true
 grpc-keepalive-interval 7s
@@ -105,6 +106,7 @@ tls-max-version TLS1.3
 tls-min-version TLS1.3
 trusted-ca-file x
 wal-dir x
+warning-unary-request-duration 7s
 watch-progress-notify-interval 7s
 """
 
@@ -160,7 +162,6 @@ experimental-memory-mlock true
 experimental-peer-skip-client-san-verification true
 experimental-txn-mode-write-with-shared-buffer false
 experimental-warning-apply-duration 7s
-experimental-warning-unary-request-duration 7s
 grpc-keepalive-min-time 7s
 log-rotation-config-json {"maxsize": 7}
 memory-mlock true
@@ -173,7 +174,6 @@ socket-reuse-port true
 unsafe-no-fsync true
 v2-deprecation gone
 warning-apply-duration 7s
-warning-unary-request-duration 7s
 cluster-active-size 7
 cluster-remove-delay 7
 cluster-sync-interval 7

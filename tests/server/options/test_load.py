@@ -757,6 +757,7 @@ def test_every_option_can_be_set_by_each_source(option):
         "feature-gates": "LeaseCheckpoint=true",
         "grpc-keepalive-interval": "1h",
         "watch-progress-notify-interval": "1h",
+        "warning-unary-request-duration": "1s",
         "auto-compaction-mode": "revision",
         "auto-compaction-retention": "5m",
         "grpc-keepalive-timeout": "1m1.5s",

@@ -1,0 +1,174 @@
+"""The slow-request log, through every API of a member on a simulated clock."""
+
+import pytest
+from twisted.logger import formatEvent, globalLogPublisher
+
+from kvd.net.admission.slow_requests import LINES_PER_SECOND_MAX
+from kvd.store.mvcc import messages as pb
+from tests.client_port import Client
+
+PUT = pb.PutRequest(key=b"/k", value=b"secret")
+V2_PUT = "PUT /v2/keys/k?value=secret HTTP/1.1\r\nHost: k\r\n\r\n"
+V2_GET = "GET /v2/keys/k?quorum={} HTTP/1.1\r\nHost: k\r\n\r\n"
+
+
+@pytest.fixture
+def slow():
+    events = []
+
+    def observe(event):
+        if "queued_ms" in event:
+            events.append(event)
+
+    globalLogPublisher.addObserver(observe)
+    yield events
+    globalLogPublisher.removeObserver(observe)
+
+
+def grpc(method, request, address="10.0.0.7", **options):
+    def send(member):
+        client = member.connect(address, **options)
+        client.start(method, request)
+        # Without a read batch, Raft does not run before the next iteration.
+        client._send_data()
+        data, client._output = bytes(client._output), bytearray()
+        client.client.send(data)
+
+    return send
+
+
+def gateway(path, **document):
+    return lambda member: member.post("10.0.0.7", path, document)
+
+
+def v2(text):
+    return lambda member: Client(member, "10.0.0.7").send(text)
+
+
+def phases(event):
+    return [event[f"{name}_ms"] for name in ("queued", "replicating", "executing")]
+
+
+def finish_after(member, seconds):
+    member.clock.rightNow += seconds
+    member.settle()
+
+
+RANGE_TXN = pb.TxnRequest(
+    compare=[pb.Compare(key=b"a", range_end=b"b")],
+    success=[pb.RequestOp(request_put=PUT)],
+)
+THROUGH_RAFT = [
+    (grpc("Put", PUT), "/etcdserverpb.KV/Put", "'/k'"),
+    (grpc("Range", pb.RangeRequest(key=b"a", range_end=b"b")), "Range", "['a', 'b')"),
+    (grpc("Txn", RANGE_TXN), "Txn", "['a', 'b') and 1 more"),
+    (grpc("Compact", pb.CompactionRequest(revision=99)), "Compact", "no keys"),
+    (gateway("kv/put", key=b"/k", value=b"secret"), "Put", "'/k'"),
+    (gateway("kv/range", key=b"/k", revision=99), "Range", "'/k'"),
+    (v2(V2_PUT), "v2 PUT", "'/k'"),
+    (v2(V2_GET.format("true")), "v2 QGET", "'/k'"),
+]
+
+
+@pytest.mark.parametrize(("send", "method", "keys"), THROUGH_RAFT)
+def test_request_that_waits_for_raft_is_logged_as_replicating(
+    start_member, slow, send, method, keys
+):
+    member = start_member()
+    send(member)
+    finish_after(member, 0.29)
+    assert not slow
+    send(member)
+    finish_after(member, 0.4)
+    (event,) = slow
+    assert event["method"].endswith(method)
+    assert (event["keys"], event["address"]) == (keys, "10.0.0.7")
+    assert phases(event) == [0, 400, 0]
+    assert "secret" not in formatEvent(event)
+
+
+@pytest.mark.parametrize(
+    "send",
+    [
+        grpc("Range", pb.RangeRequest(key=b"/k", serializable=True)),
+        gateway("kv/range", key=b"/k", serializable=True),
+        v2(V2_GET.format("false")),
+    ],
+)
+def test_request_that_waits_for_the_cpu_is_logged_as_queued(start_member, slow, send):
+    member = start_member()
+    scheduler, connect = member.admission.scheduler, member.connect
+
+    def connect_and_contend(address):
+        client = connect(address)
+        scheduler.later(lambda: None)
+        return client
+
+    member.connect = connect_and_contend
+    scheduler.later(lambda: None)
+    send(member)
+    finish_after(member, 0.4)
+    assert [phases(event) for event in slow] == [[400, 0, 0]]
+
+
+def test_slow_apply_is_logged_as_executing(start_member, slow, monkeypatch):
+    member = start_member()
+    apply = type(member.v3).apply
+
+    def apply_slowly(self, **entry):
+        member.clock.rightNow += 0.3
+        return apply(self, **entry)
+
+    monkeypatch.setattr(type(member.v3), "apply", apply_slowly)
+    grpc("Put", PUT)(member)
+    finish_after(member, 0.1)
+    assert [phases(event) for event in slow] == [[0, 100, 300]]
+
+
+def test_write_that_its_client_abandons_is_logged_as_replicating(start_member, slow):
+    member = start_member()
+    grpc("Put", PUT)(member)
+    member.clock.rightNow += 0.4
+    member.clients[-1].lose()
+    assert [phases(event) for event in slow] == [[0, 400, 0]]
+
+
+def test_slow_request_line_names_the_user_and_escapes_a_long_key(start_member, slow):
+    member = start_member()
+    token = member.enable_auth()
+    grpc("Put", pb.PutRequest(key=b"\n\x1b" + b"k" * 999), token=token)(member)
+    finish_after(member, 0.4)
+    (line,) = map(formatEvent, slow)
+    assert "by 'user root' from 10.0.0.7 took 400 ms" in line
+    assert line.isprintable()
+    assert len(line) < 400
+
+
+def test_slow_requests_are_logged_once_per_client_and_second(start_member, slow):
+    member = start_member()
+    for address in ["flood"] * 20 + [f"host{number}" for number in range(10)]:
+        Client(member, address).send(V2_PUT)
+    finish_after(member, 0.4)
+    assert len({event["principal"] for event in slow}) == LINES_PER_SECOND_MAX
+    assert len(slow) == LINES_PER_SECOND_MAX
+    member.wait(1)
+    Client(member, "flood").send(V2_PUT)
+    finish_after(member, 0.4)
+    assert member.admission.slow_requests.count == 31
+    assert len(slow) + sum(event["omitted"] for event in slow) == 31
+
+
+def test_zero_threshold_disables_the_slow_request_log(start_member, slow):
+    member = start_member(warning_unary_request_duration=0)
+    grpc("Put", PUT)(member)
+    finish_after(member, 0.4)
+    assert not slow
+
+
+def test_waiting_for_a_lock_is_not_a_slow_request(start_member, slow):
+    member = start_member()
+    lease = member.call("LeaseGrant", pb.LeaseGrantRequest(TTL=60)).ID
+    client = member.post("a", "lock/lock", {"name": b"lock", "lease": lease})
+    finish_after(member, 0.4)
+    assert b"200 OK" in client.output
+    assert not slow
