@@ -148,9 +148,12 @@ force-new-cluster: false
 # /readyz
 listen-metrics-urls: ""
 
-# level of detail of metrics; basic and extensive are the same in kvd, whereas
-# extensive adds gRPC histograms in etcd
+# level of detail of metrics; extensive adds grpc_server_handling_seconds
 metrics: basic
+
+# log requests that take at least this long, except those that wait for a lock
+# or an event; 0 disables the warning
+warning-unary-request-duration: 300ms
 
 # reject membership changes that would cause loss of quorum
 strict-reconfig-check: true

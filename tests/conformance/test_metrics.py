@@ -31,6 +31,12 @@ _TYPE = re.compile(r"# TYPE (\S+) (\S+)")
 _SAMPLE = re.compile(r"([a-z_]+)(?:\{(.*)\})? (\S+)")
 _LABEL = re.compile(r'(\w+)="([^"]*)"')
 _PARTS = ("_bucket", "_sum", "_count")
+# etcd 3.4 lacks the first. The others are counters there (see docs/differences.rst).
+UNLIKE = {
+    "etcd_server_request_duration_seconds",
+    "etcd_server_health_success",
+    "etcd_server_health_failures",
+}
 # Counters that the same requests must increase by the same amount.
 RISING = (
     "etcd_http_received_total",
@@ -101,7 +107,7 @@ def assert_alike(
     """
     Assert that etcd also has each of the subject's metrics, and return their names.
     """
-    ours = {name for name in subject.types if name.startswith(prefix)}
+    ours = {name for name in subject.types if name.startswith(prefix)} - UNLIKE
     for name in ours:
         assert oracle.types.get(name) == subject.types[name], name
         assert oracle.labels[name] == subject.labels[name], name
@@ -132,7 +138,8 @@ def test_metric_types_labels_and_buckets_match_etcd(pair) -> None:
     if SUBJECT is Implementation.KVD:
         # Metrics that exist only in a multi-member cluster are compared below.
         expected = {item.name for item in (*ETCD, *PROCESS)}
-        missing = expected - subject.types.keys()
+        missing = expected - subject.types.keys() - UNLIKE
+        missing.remove("grpc_server_handling_seconds")  # needs metrics: extensive
         assert all(name.startswith("etcd_network_") for name in missing)
     assert len(ours) > 20
 

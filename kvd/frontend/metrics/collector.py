@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from operator import add
 
 import attrs
 from prometheus_client.metrics_core import Metric
@@ -32,6 +33,7 @@ from kvd.replica.archive.uploader import Uploader
 from kvd.replica.node.node import Node
 from kvd.replica.storage.persistence import Storage
 from kvd.replica.transport.transport import AmpTransport
+from kvd.store.mvcc.intervals import EVERYTHING
 from kvd.store.mvcc.rpc_errors import Status
 from kvd.store.v2.stats import StoreStats
 
@@ -44,6 +46,9 @@ _WRITES = (
     ("compareAndSwap", "compare_and_swaps"),
     ("compareAndDelete", "compare_and_deletes"),
 )
+
+_WATCH = "/etcdserverpb.Watch/Watch"
+_TIMED_SERVICES = ("etcdserverpb.KV", "etcdserverpb.Lease", "etcdserverpb.Auth")
 
 # The gRPC status names as Go spells them.
 _STATUS_WORDS = {
@@ -104,7 +109,9 @@ class MemberCollector(Collector):
         raft = status.raft
         yield from self._server_samples(raft)
         yield from self._request_samples()
-        yield from call_samples(self.site.services.counts)
+        calls, config = self.site.services.counts, self.site.member.config
+        yield from call_samples(calls)
+        yield from latency_samples(calls, is_extensive=config.metrics == "extensive")
         yield from self._v2_store_samples()
         yield from self._v3_store_samples()
         yield from self._consistency_samples(raft)
@@ -135,6 +142,7 @@ class MemberCollector(Collector):
             etcd_server_proposals_failed_total=node.proposals.expired,
             etcd_server_read_indexes_failed_total=node.reads.expired,
             etcd_server_snapshot_apply_in_progress_total=node.driver.is_restoring,
+            etcd_server_slow_apply_total=node.driver.slow_applies,
             kvd_feature_level=cluster.feature_level,
             kvd_feature_level_max=cluster.feature_level_max,
             kvd_raft_term=raft.term,
@@ -158,6 +166,8 @@ class MemberCollector(Collector):
                 yield Sample("etcd_http_successful_duration_seconds", taken, (method,))
         yield Sample("kvd_health_checks_total", counts.healthy, ("true",))
         yield Sample("kvd_health_checks_total", counts.unhealthy, ("false",))
+        yield Sample("etcd_server_health_success", counts.healthy)
+        yield Sample("etcd_server_health_failures", counts.unhealthy)
         yield Sample("kvd_connections", len(self.site.connections))
         yield Sample("kvd_watches", self.site.watches.watcher_count)
 
@@ -183,13 +193,30 @@ class MemberCollector(Collector):
         )
 
     def _v3_store_samples(self) -> Iterator[Sample]:
-        v3 = self.site.member.v3
+        v3, watches = self.site.member.v3, self.watches
+        streams = [
+            calls.in_flight
+            for calls in self.site.services.counts
+            if calls.method.path == _WATCH
+        ]
         yield from unlabeled_samples(
             etcd_mvcc_db_total_size_in_bytes=v3.database_size,
             etcd_mvcc_db_total_size_in_use_in_bytes=v3.database_size,
             kvd_mvcc_live_bytes=v3.live_size,
             etcd_server_quota_backend_bytes=self.quota.bytes_max,
-            etcd_debugging_mvcc_watcher_total=self.watches.watcher_count,
+            etcd_debugging_mvcc_watcher_total=watches.watcher_count,
+            etcd_debugging_mvcc_slow_watcher_total=max(
+                watches.watcher_count - v3.synced_watcher_count, 0
+            ),
+            etcd_debugging_mvcc_watch_stream_total=sum(streams),
+            etcd_debugging_mvcc_events_total=watches.events_sent,
+            etcd_debugging_mvcc_keys_total=v3.count(EVERYTHING),
+            etcd_debugging_mvcc_current_revision=v3.revision,
+            etcd_debugging_mvcc_compact_revision=max(v3.compacted_revision, 0),
+            etcd_mvcc_put_total=v3.puts,
+            etcd_mvcc_delete_total=v3.deletes,
+            etcd_mvcc_range_total=v3.ranges,
+            etcd_mvcc_txn_total=v3.txns,
             etcd_debugging_auth_revision=v3.accounts.revision,
             etcd_debugging_lease_granted_total=v3.leases_granted,
             etcd_debugging_lease_revoked_total=v3.leases_revoked,
@@ -306,13 +333,42 @@ def call_samples(counts: Sequence[CallCounts]) -> Iterator[Sample]:
         yield Sample("grpc_server_started_total", calls.started, labels)
         yield Sample("grpc_server_msg_received_total", calls.received, labels)
         yield Sample("grpc_server_msg_sent_total", calls.sent, labels)
-        for status, count in {Status.OK: calls.succeeded, **calls.failed}.items():
+        # Without a series for some server error, etcd's error rates would have no data.
+        handled = {Status.OK: calls.succeeded, Status.UNAVAILABLE: 0, **calls.failed}
+        for status, count in handled.items():
             code = _STATUS_WORDS[Status(status)]
             yield Sample("grpc_server_handled_total", count, (*labels, code))
     received_bytes = sum(calls.received_bytes for calls in counts)
     yield Sample("etcd_network_client_grpc_received_bytes_total", received_bytes)
     sent_bytes = sum(calls.sent_bytes for calls in counts)
     yield Sample("etcd_network_client_grpc_sent_bytes_total", sent_bytes)
+
+
+def latency_samples(
+    counts: Sequence[CallCounts], *, is_extensive: bool
+) -> Iterator[Sample]:
+    """Yield the latency histograms of the unary methods that have been called."""
+    for calls in counts:
+        _, service, method = calls.method.path.split("/")
+        both = Histogram(calls.durations.bounds)
+        outcomes = {"true": calls.durations, "false": calls.failed_durations}
+        for success, durations in outcomes.items():
+            both.counts = list(map(add, both.counts, durations.counts))
+            both.total += durations.total
+            if service in _TIMED_SERVICES and any(durations.counts):
+                labels = (_request_type(method), success)
+                yield Sample("etcd_server_request_duration_seconds", durations, labels)
+        if is_extensive and any(both.counts):
+            yield Sample(
+                "grpc_server_handling_seconds", both, (calls.kind, service, method)
+            )
+
+
+def _request_type(method: str) -> str:
+    """Return a method's name as the ``type`` label of etcd's metrics has it."""
+    if method.startswith(("User", "Role")):
+        return f"Auth{method}"
+    return "Compaction" if method == "Compact" else method
 
 
 def _v2_write_count(stats: StoreStats, counter_name: str) -> int:

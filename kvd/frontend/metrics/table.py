@@ -60,6 +60,11 @@ counter   grpc_server_started_total{grpc_type,grpc_service,grpc_method}  Number 
 counter   grpc_server_msg_received_total{grpc_type,grpc_service,grpc_method}  Number of gRPC messages received from clients
 counter   grpc_server_msg_sent_total{grpc_type,grpc_service,grpc_method}  Number of gRPC messages sent to clients
 counter   grpc_server_handled_total{grpc_type,grpc_service,grpc_method,grpc_code}  Number of gRPC calls completed, by status code
+histogram grpc_server_handling_seconds{grpc_type,grpc_service,grpc_method}  Latency of unary calls, from the complete request to the response; only with metrics: extensive
+histogram etcd_server_request_duration_seconds{type,success}  Latency of unary calls to the KV, Lease and Auth services; read-only transactions have the type Txn too
+counter   etcd_server_slow_apply_total                        Number of Raft log entries that took more than 100 ms to apply
+gauge     etcd_server_health_success                          Number of successful /health checks since startup
+gauge     etcd_server_health_failures                         Number of failed /health checks since startup
 counter   etcd_network_client_grpc_received_bytes_total       Bytes of gRPC messages received from clients
 counter   etcd_network_client_grpc_sent_bytes_total           Bytes of gRPC messages sent to clients
 counter   etcd_debugging_store_reads_total{action}            Number of v2 reads served by this member, including failed ones
@@ -71,6 +76,16 @@ gauge     etcd_mvcc_db_total_size_in_bytes                    Size of the v3 sto
 gauge     etcd_mvcc_db_total_size_in_use_in_bytes             Same as the total size, because the v3 store has no fragmentation
 gauge     etcd_server_quota_backend_bytes                     Storage quota of the v3 store; a negative value means no limit
 gauge     etcd_debugging_mvcc_watcher_total                   Number of open v3 watchers
+gauge     etcd_debugging_mvcc_slow_watcher_total              Number of v3 watchers that are catching up, or waiting for their client to read
+gauge     etcd_debugging_mvcc_watch_stream_total              Number of open v3 watch streams
+counter   etcd_debugging_mvcc_events_total                    Number of events sent to v3 watchers
+gauge     etcd_debugging_mvcc_keys_total                      Number of v3 keys, excluding deleted ones
+gauge     etcd_debugging_mvcc_current_revision                Current revision of the v3 store
+gauge     etcd_debugging_mvcc_compact_revision                Revision of the last compaction; 0 if there was none
+counter   etcd_mvcc_put_total                                 Number of v3 puts applied by this member, including those in transactions
+counter   etcd_mvcc_delete_total                              Number of v3 range deletions applied by this member, including those in transactions
+counter   etcd_mvcc_range_total                               Number of v3 ranges evaluated by this member, including those in transactions but not RangeStream
+counter   etcd_mvcc_txn_total                                 Number of v3 transactions in which this member executed more than one operation
 gauge     etcd_debugging_auth_revision                        Revision of the v3 users and roles; starts at 1 and increases with each change
 counter   etcd_debugging_lease_granted_total                  Number of lease grants applied by this member
 counter   etcd_debugging_lease_revoked_total                  Number of leases revoked, by clients or on expiry

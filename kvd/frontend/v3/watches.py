@@ -97,6 +97,7 @@ class Watches:
         self._progress_seconds = config.watch_progress_seconds
         self.watcher_limit = SharedLimit(config.watchers_max)
         self.ledger = context.admission.ledger
+        self.events_sent = 0
         # Whether a task is scheduled to let lagging watchers catch up.
         self._is_catching_up = False
         # Calls that have a pending progress request.
@@ -630,6 +631,7 @@ class _OpenWatcher:
             service.record_activity(self)
         events = service.encode_events(changes, previous=self._previous)
         if events is not None:
+            service.events_sent += len(changes)
             self._call.outlet.send(self._response_prefix(revision) + events)
             return
         self._call.fell_behind()
@@ -649,6 +651,7 @@ class _OpenWatcher:
             changes = yield from _filter_changes(self._unwanted, changes)
             if not changes:
                 return []
+        self._service.events_sent += len(changes)
         return (
             yield from change_responses(
                 self._response_prefix,

@@ -87,6 +87,8 @@ UNARCHIVED_BYTES_MAX: Final = 32 << 20
 
 RESTORE_CHUNK_BYTES: Final = 1 << 20
 
+_SLOW_APPLY_SECONDS: Final = 0.1  # etcd's default for warning-apply-duration
+
 
 @attrs.frozen
 class DriverCallbacks:
@@ -148,6 +150,7 @@ class Driver:
         self._unfinished: ApplyResult | None = None
         # Time spent so far on the entry that is being applied incrementally.
         self._unfinished_seconds = 0.0
+        self.slow_applies = 0  # entries that took more than _SLOW_APPLY_SECONDS
         self._is_publishing = False
         # Watchers have received all events up to this Raft index.
         self._published_index = 0
@@ -385,6 +388,8 @@ class Driver:
                     self._schedule_iteration()
                     break
                 self._unfinished_seconds = 0.0
+                if now - started_at > _SLOW_APPLY_SECONDS:
+                    self.slow_applies += 1
                 if outcome.request is not None:
                     applied = AppliedResult(entry.index, entry.term, outcome.value)
                     results.append((outcome.request, applied, now - started_at))

@@ -246,8 +246,7 @@ OPTIONS: Final = (
     Option(
         "metrics",
         Choice(("basic", "extensive")),
-        "level of detail of metrics; basic and extensive are the same in kvd, whereas "
-        "extensive adds gRPC histograms in etcd",
+        "level of detail of metrics; extensive adds grpc_server_handling_seconds",
         difference="Any other value is an error; etcd treats it as basic",
     ),
     Option(

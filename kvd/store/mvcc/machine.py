@@ -175,6 +175,8 @@ class V3:
         self.leases: dict[int, Lease] = {}
         self.lease_changes: list[int] | None = None
         self.leases_granted = self.leases_revoked = 0
+        # The operations executed since startup. Snapshots do not include them.
+        self.puts = self.deletes = self.ranges = self.txns = 0
         self._lease_sum = 0  # A checksum of all leases.
         self._alarms: dict[tuple[int, int], None] = {}
         self.accounts = Accounts()
@@ -287,6 +289,7 @@ class V3:
         if rejection is not None:
             return rejection
         before = transaction.put(put)
+        self.puts += 1
         transaction.make_changes()
         return ApplyResult(
             self._store.revision, PutResult(before if put.prev_kv else None)
@@ -308,6 +311,8 @@ class V3:
         for key, value, lease in puts:
             transaction.put_record(key, value, lease, live.get(key))
         transaction.make_changes()
+        self.puts += len(puts)
+        self.txns += len(puts) > 1
         done = PutResult(None)
         results: list[OperationResult] = [done] * len(puts)
         return ApplyResult(
@@ -324,7 +329,14 @@ class V3:
             return rejection
         result = yield from transaction.run(branch)
         yield from transaction.commit()
+        self._count_operations(transaction)
         return ApplyResult(self._store.revision, result)
+
+    def _count_operations(self, transaction: Transaction) -> None:
+        self.puts += transaction.puts
+        self.deletes += transaction.deletes
+        self.ranges += transaction.ranges
+        self.txns += transaction.puts + transaction.deletes + transaction.ranges > 1
 
     def _apply_delete(
         self, request: DeleteRangeRequest
@@ -332,6 +344,7 @@ class V3:
         transaction = Transaction(self._store, self.leases)
         deleted: DeleteResult = yield from transaction.delete(request)
         yield from transaction.commit()
+        self.deletes += 1
         return ApplyResult(self._store.revision, deleted)
 
     def _apply_compaction(self, request: CompactionRequest) -> ApplyResult | Rejection:
@@ -707,6 +720,7 @@ class V3:
 
         :returns: None if the request needs :meth:`find` instead.
         """
+        self.ranges += 1  # Every Range call starts here.
         return evaluate_short_range(self._store, request)
 
     def find(
@@ -761,6 +775,7 @@ class V3:
         rejection = transaction.check(branch)
         if rejection is not None:
             raise RequestRejected(rejection)
+        self._count_operations(transaction)
         return ApplyResult(revision, result)
 
     def hash_kv(self, revision: int) -> Generator[None, None, tuple[int, int]]:
@@ -840,6 +855,11 @@ class V3:
         if not self._live.remove(watcher):
             self._near.remove(watcher)
             self._far.remove(watcher)
+
+    @property
+    def synced_watcher_count(self) -> int:
+        """Number of watchers that receive changes as they are applied."""
+        return self._live.watcher_count
 
     def is_synced(self, watcher: Watcher) -> bool:
         """True if a watcher has received every applied change."""

@@ -102,6 +102,7 @@ class Transaction:
         self._detached: list[tuple[int, bytes]] = []
         self._key_set_changed = False
         self._step_keys = 0  # Keys examined by all operations in the current step.
+        self.puts = self.deletes = self.ranges = 0  # The operations of :meth:`run`.
 
     def _fills_step(self, keys: int) -> bool:
         """Count examined keys; if the result is true, the caller must yield."""
@@ -201,15 +202,18 @@ class Transaction:
         for operation in branch.operations:
             kind = operation.WhichOneof("request")
             if kind == "request_put":
+                self.puts += 1
                 put = operation.request_put
                 before = self.put(put)
                 results.append(PutResult(before if put.prev_kv else None))
             elif kind == "request_delete_range":
+                self.deletes += 1
                 deleted = yield from self.delete(operation.request_delete_range)
                 results.append(deleted)
             elif kind == "request_txn":
                 results.append((yield from self.run(next(inner))))
             else:
+                self.ranges += 1
                 results.append(self._defer_range(operation.request_range))
             if not self._changes:
                 unchanged += 1

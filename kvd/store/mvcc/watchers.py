@@ -197,6 +197,11 @@ class WatcherGroup:
         """
         return self._first_gathered if self.has_pending_changes else self.position
 
+    @property
+    def watcher_count(self) -> int:
+        """Number of watchers in this group."""
+        return self._index.size
+
     def has(self, watcher: Watcher) -> bool:
         """True if a watcher belongs to this group."""
         return self._index.has(watcher)

@@ -181,6 +181,7 @@ def test_grpc_calls_are_counted_by_method_and_status():
     assert page["grpc_server_handled_total", *put, "Internal"] == 1
     assert page["grpc_server_msg_received_total", *put] == 1
     assert page["grpc_server_handled_total", *watch, "OK"] == 0
+    assert page["grpc_server_handled_total", *watch, "Unavailable"] == 0
     assert page["grpc_server_handled_total", *watch, "Canceled"] == 1
     assert page[("etcd_network_client_grpc_received_bytes_total",)] == 5
     names = {name for name, *_ in page}
