@@ -27,11 +27,13 @@ from kvd.frontend.ui.current_user import describe_current_user
 from kvd.frontend.ui.endpoints import (
     Attachment,
     Endpoint,
+    EndpointResult,
     EventStream,
     Query,
     QueryError,
     bad_request,
     encode_json,
+    forbidden,
 )
 from kvd.frontend.ui.events import EventsEndpoint
 from kvd.frontend.ui.keys import KeysEndpoints
@@ -140,6 +142,12 @@ class UiApi:
         """List leases and locks."""
         return await self._serve(request, self._leases.handle)
 
+    @app.route("/clients", methods=["GET"])
+    @endpoint
+    async def clients(self, request: server.Request) -> AnyResponse:
+        """List the heaviest clients."""
+        return await self._serve(request, self._top_clients)
+
     @app.route("/events", methods=["GET"])
     @endpoint
     async def events(self, request: server.Request) -> AnyResponse:
@@ -180,6 +188,13 @@ class UiApi:
         return ResponseResource(
             self._json_response(error.status, _JSON + error.headers, value)
         )
+
+    async def _top_clients(self, query: Query) -> EndpointResult:
+        """Rank the clients, for the same root users as ``/debug/clients``."""
+        viewer = query.viewer
+        if not (viewer.is_root if self._member.auth.enabled else viewer.is_v3_root):
+            raise forbidden(viewer, "the list of clients", read=())
+        return await self._scheduler.run_later(self._port.top_clients.report())
 
     async def _serve(
         self, web_request: server.Request, operation: Endpoint, *, early: bool = False

@@ -8,6 +8,7 @@ import "./keys.js";
 import "./cluster.js";
 import "./events.js";
 import "./leases.js";
+import "./clients.js";
 
 const CHANGES_MS = 10 * 60 * 1000;
 

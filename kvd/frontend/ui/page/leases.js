@@ -1,33 +1,9 @@
 // The Leases screen: v3 leases, and locks with their holders and waiters.
-import { api, format, html, link, registerScreen, useEffect, useState } from "./shell.js";
+import { format, html, link, registerScreen, usePolled, useState } from "./shell.js";
 import { Table } from "./cluster.js";
 import { Waiting } from "./keys.js";
 
-const POLL_MS = 2000;
 const TYPING_MS = 250;
-
-function useLeases(match) {
-  const [state, setState] = useState({});
-  useEffect(() => {
-    const controller = new AbortController();
-    const load = async () => {
-      try {
-        if (!document.hidden) setState({ found: await api("leases", { root: "v3", match }, { signal: controller.signal }) });
-      } catch (problem) {
-        if (controller.signal.aborted) return;
-        setState({ problem });
-        if (problem.status === 401 || problem.status === 403) return;
-      }
-      if (!controller.signal.aborted) timer = setTimeout(load, POLL_MS);
-    };
-    let timer = setTimeout(load, match ? TYPING_MS : 0);
-    return () => {
-      controller.abort();
-      clearTimeout(timer);
-    };
-  }, [match]);
-  return state;
-}
 
 const keyLink = (key, text = key) => html`<a class="mono" href=${link.keys("v3", key)}>${text}</a>`;
 const rest = (count) => count > 0 && html`<div class="dim">and ${format.number(count)} more</div>`;
@@ -67,9 +43,9 @@ function Lists({ leases, locks, count, more }) {
 
 function Leases() {
   const [match, setMatch] = useState("");
-  const { found, problem } = useLeases(match);
+  const { found, problem } = usePolled("leases", { root: "v3", match }, match, match ? TYPING_MS : 0);
   const label = "Filter by key or lease ID";
-  return html`<main class="screen" id="leases" aria-label="Leases">
+  return html`<main class="screen report" aria-label="Leases">
     <div class="now scroll">
       <header class="verdict">
         <h1>Leases and locks</h1>

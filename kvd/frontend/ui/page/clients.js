@@ -1,0 +1,39 @@
+// The Clients screen: the heaviest clients of the member that serves the page.
+import { format, html, registerScreen, usePolled, useState } from "./shell.js";
+import { Table } from "./cluster.js";
+import { Waiting } from "./keys.js";
+
+const RANKED = { cpu: "CPU", memory_bytes: "Memory", requests_per_second: "Requests/s", watchers: "Watchers" };
+const NAMES = ["Client", ...Object.values(RANKED), "Connections", "Throttled", "Shed"];
+
+const clientRow = (client) => [
+  client.name,
+  `${(100 * client.cpu).toFixed(1)} %`,
+  format.bytes(client.memory_bytes),
+  client.requests_per_second.toFixed(1),
+  ...[client.watchers, client.connections, client.throttled, client.shed].map(format.number),
+];
+
+function Ranking({ seconds, clients, sort }) {
+  if (!seconds) return html`<p class="dim">Measuring…</p>`;
+  const rows = [...clients].sort((a, b) => b[sort] - a[sort]).map(clientRow);
+  return html`<${Table} label="Heaviest clients" words=${1} names=${NAMES} rows=${rows} />`;
+}
+
+function Clients({ me }) {
+  const [sort, setSort] = useState("cpu");
+  const { found, problem } = usePolled("clients", { root: "v3" }, me.user);
+  return html`<main class="screen report" aria-label="Clients">
+    <div class="now scroll">
+      <header class="verdict">
+        <h1>Heaviest clients of ${me.member}</h1>
+        <select class="input" aria-label="Sort by" onChange=${(event) => setSort(event.target.value)}>
+          ${Object.entries(RANKED).map(([field, name]) => html`<option value=${field}>Sort by ${name}</option>`)}
+        </select>
+      </header>
+      ${found ? html`<${Ranking} ...${found} sort=${sort} />` : problem ? html`<p role="alert">${problem.message}</p>` : html`<${Waiting} />`}
+    </div>
+  </main>`;
+}
+
+registerScreen({ name: "clients", title: "Clients", hotkey: "t", component: Clients });

@@ -1,0 +1,22 @@
+"""Who may see the heaviest clients in the web UI."""
+
+from tests.frontend.ui.test_permissions import as_user, guarded, users  # noqa: F401
+
+
+def statuses(page, *names):
+    logins = [{}, *map(as_user, names)]
+    return [page.request_api("clients", root="v3", **one).status for one in logins]
+
+
+def test_web_ui_lists_clients_to_anyone_without_authentication(page):
+    page.admission.open_flow("10.0.0.7").watchers = 3
+    (row,) = page.api("clients", root="v3")["clients"]
+    assert (row["name"], row["watchers"]) == ("address 10.0.0.7", 3)
+
+
+def test_web_ui_lists_clients_only_to_the_v2_root(guarded):  # noqa: F811
+    assert statuses(guarded, "ann", "root") == [401, 403, 200]
+
+
+def test_web_ui_lists_clients_only_to_the_v3_root(users):  # noqa: F811
+    assert statuses(users, "bob", "root") == [401, 403, 200]
