@@ -211,7 +211,8 @@ def _encode_append(message: m.AppendEntries) -> bytes:
     header = _APPEND.pack(prev_index, prev_term, commit, count)
     if not count:
         return header
-    # Fast path for a single entry: the columnar encoder is several times slower.
+    # Fast path for a single entry: the general encoder below, which groups the entries'
+    # fields into columns, is several times slower.
     if count == 1:
         _, term, kind, body = entries[0]
         return b"".join(
@@ -233,7 +234,8 @@ def _decode_append(
         prev_term <= term, "the previous entry's term is higher than the leader's term"
     )
     entries: tuple[Entry, ...] = ()
-    if count == 1:  # Fast path for a single entry, as in the encoder.
+    # Fast path for the common AppendEntries message with a single entry.
+    if count == 1:
         entry_term, length, kind = _unpack(_SINGLE_ENTRY_HEADER, data, offset)
         _check(prev_term <= entry_term <= term, "the term of the entry is out of order")
         _check(kind < len(_KINDS), "unknown Raft entry type")

@@ -72,7 +72,7 @@ class Raft(State):
         return self.leaving_at != 0
 
     def applied_bytes(self, after: int) -> int:
-        """Return the total size of the applied in-memory entries after ``after``."""
+        """Return the size in bytes of the applied log entries above index ``after``."""
         return self.log.bytes_between(after, self.applied_index)
 
     def status(self) -> RaftStatus:
@@ -114,7 +114,9 @@ class Raft(State):
         dispatch.step(self, message)
 
     def report_disk(self, *, writable: bool) -> None:
-        """Set whether the local disk is writable, which heartbeat responses report."""
+        """
+        Set whether the local disk is writable; heartbeat responses tell the leader.
+        """
         self.writable = writable
 
     # -- Requests ----------------------------------------------------------------------
@@ -182,7 +184,11 @@ class Raft(State):
     # -- Completion reports from the driver --------------------------------------------
 
     def persisted(self, persist: Persist) -> None:
-        """Record that ``persist`` is durable. The driver then sends its messages."""
+        """
+        Record that the disk write ``persist`` is durable.
+
+        The driver then sends the messages in ``persist.after_sync``.
+        """
         ready.persisted(self, persist)
 
     def applied(self, index: int) -> None:

@@ -45,10 +45,14 @@ from kvd.raft.messages import (
 from kvd.raft.state import State
 
 TERM_STEP_MAX: Final = 1 << 32
-"""How far a message's term may exceed ours: one election per second for a century."""
+"""
+The most by which a message's term may exceed this member's term.
+
+It allows for one election per second for a century.
+"""
 
 TERM_FIRST_MAX: Final = 1 << 62
-"""The highest term that a member at term 0 accepts: half of the valid range."""
+"""The highest term that a new member (at term 0) accepts: half of the 63-bit range."""
 
 
 def step(state: State, message: Message) -> None:
@@ -97,7 +101,8 @@ def step(state: State, message: Message) -> None:
         case TransferRequest():
             transfer.handle_transfer_request(state, message)
         case ChangeRejected():
-            # The driver handles this message, because it tracks the waiting request.
+            # The core ignores a rejected membership change. Its driver handles the
+            # message, because the driver tracks the client request that is waiting.
             pass
         case _:
             assert_never(message)
@@ -124,10 +129,10 @@ def _is_current_response(
     state: State, message: AppendResponse | HeartbeatResponse
 ) -> bool:
     """
-    True if a response is addressed to this member as the current term's leader.
+    True if this member is the leader of the term that a peer's response carries.
 
-    A higher term makes this member step down, unless the sender is not in the
-    configuration.
+    A response with a higher term makes this member step down, unless the sender is not
+    in the configuration.
     """
     if message.term > state.term and state.is_member(message.sender):
         roles.become_follower(state, message.term, NOBODY)
@@ -140,8 +145,9 @@ def _is_from_leader(
     """
     True if the sender leads the current or a later term. If so, follow it.
 
-    A stale leader is sent the current term. Otherwise a member whose term has run ahead
-    could never rejoin the cluster.
+    A leader with an older term is sent this member's term, which makes it step down.
+    Otherwise a member whose term is ahead of the leader's could never rejoin the
+    cluster.
     """
     if message.term < state.term:
         state.after_sync.append(

@@ -28,7 +28,7 @@ def tick(state: State) -> None:
 
 def _tick_non_leader(state: State) -> None:
     if state.role is Role.FOLLOWER and state.is_sole_voter and state.may_campaign:
-        campaign(state)  # The only voter need not wait for a timeout.
+        campaign(state)  # A sole voter need not wait for the election timeout.
     elif state.election_elapsed >= state.election_timeout:
         if not state.may_campaign:
             if state.leader != NOBODY:
@@ -60,7 +60,11 @@ def _tick_leader(state: State) -> None:
 
 
 def is_quorum_active(state: State) -> bool:
-    """True if a majority, including this leader, responded since the last check."""
+    """
+    True if a majority of voters responded since the last check-quorum round.
+
+    The leader counts itself as having responded.
+    """
     voters = state.configuration.voters
     active = sum(
         1 for voter in voters if voter == state.me or state.progress[voter].active
@@ -179,7 +183,7 @@ def handle_request_vote(state: State, message: RequestVote) -> None:
 
 
 def may_vote_for(state: State, message: RequestVote) -> bool:
-    """True if granting the request cannot conflict with a vote already cast."""
+    """True if granting a vote request cannot conflict with a vote already cast."""
     return (
         state.vote == message.sender
         or (state.vote == NOBODY and state.leader == NOBODY)
@@ -236,9 +240,9 @@ def is_transfer(state: State, message: RequestVote) -> bool:
 
 def has_live_leader(state: State) -> bool:
     """
-    True if a leader made contact within the minimum election timeout.
+    True if this member heard from a leader within the minimum election timeout.
 
-    Such a member ignores vote requests (Raft thesis 4.2.3).
+    While that is true, the member ignores vote requests (Raft thesis 4.2.3).
     """
     return (
         state.config.check_quorum

@@ -61,7 +61,9 @@ def check_append_is_contiguous(log: Log, first: Entry) -> None:
 
 
 def check_entries_are_consecutive(entry: Entry, after: Entry) -> None:
-    """Check that ``after`` may follow ``entry`` in a log recovered from disk."""
+    """
+    Check that entry ``after`` has the next index and no lower term than ``entry``.
+    """
     if after[0] != entry[0] + 1 or after[1] < entry[1]:
         raise InvariantViolated(
             f"the Raft log is out of order: entry {after[0]} (term {after[1]}) "

@@ -23,14 +23,16 @@ from kvd.raft.messages import Entry, EntryKind, new_entry
 
 UNKNOWN_TERM: Final = -1  # Never equal to a real term.
 ENTRY_OVERHEAD_BYTES: Final = 24
-"""Added to the length of each entry's data to get its size."""
+"""Fixed overhead that is added to a log entry's payload length in all size limits."""
 
 
 def make_entries(
     first: int, term: int, kind: EntryKind, payloads: Sequence[bytes]
 ) -> list[Entry]:
     """Build consecutive entries of one kind, starting at index ``first``."""
-    if len(payloads) == 1:  # Fast path: takes a sixth of the instructions.
+    # Fast path for a single entry, which needs a sixth of the CPU instructions of the
+    # general code below.
+    if len(payloads) == 1:
         return [new_entry((first, term, kind, payloads[0]))]
     indexes = range(first, first + len(payloads))
     return list(map(new_entry, zip(indexes, repeat(term), repeat(kind), payloads)))
@@ -69,7 +71,9 @@ class Log:
 
     def reset(self, offset: int, offset_term: int) -> None:
         """
-        Discard all entries, because a snapshot that is not yet durable replaces them.
+        Discard all log entries, because a snapshot from the leader replaces them.
+
+        The snapshot is not durable yet, so no index counts as durable.
         """
         self.entries: list[Entry] = []
         self.changes: list[int] = []
@@ -102,7 +106,9 @@ class Log:
         """Return the entries from ``first`` to ``last`` inclusive, which must exist."""
         sliced = self._cached_slice
         if sliced[0] == first and sliced[1] == last:
-            return sliced[2]  # Followers at the same position share one tuple.
+            # Reuse the last slice, since followers often need the same range of
+            # entries.
+            return sliced[2]
         start = first - self.offset - 1
         invariant(start >= 0, "requested a Raft entry that has been compacted")
         entries = tuple(self.entries[start : last - self.offset])
@@ -130,7 +136,10 @@ class Log:
 
     def tail(self, last: int, bytes_max: int) -> int:
         """
-        Return the lowest index i such that entries (i, last] fit in ``bytes_max``.
+        Return the index after which the newest entries up to ``last`` fit in
+        ``bytes_max``.
+
+        The result is the lowest index i for which the entries in (i, last] fit.
         """
         threshold = self._bytes_to(last) - bytes_max
         if self._base >= threshold:

@@ -30,7 +30,11 @@ from kvd.raft.quorum import majority, quorum_value
 from kvd.raft.state import State
 
 LAG_MAX = 1000
-"""Maximum lag in entries for promoting a learner: under a second of heavy load."""
+"""
+The most entries that a learner may be behind the commit index and still be promoted.
+
+Under heavy load, this is less than a second of writes.
+"""
 
 
 def configuration_after(
@@ -91,17 +95,18 @@ def handle_forwarded_change(state: State, sender: int, data: bytes) -> None:
 
 def _detect_own_removal(state: State) -> None:
     """
-    Set ``leaving_at`` if the pending change removes or demotes this leader.
+    Set ``leaving_at`` if the pending membership change removes or demotes this leader.
 
-    The leader then stops accepting proposals, because another member can win its vote
-    only with an equally long log.
+    The leader then stops accepting proposals, so that the others can catch up. Its
+    successor may need its vote, which it grants only to a candidate whose log is as
+    long as its own.
     """
     if state.me not in _pending_configuration(state).voters:
         state.leaving_at = state.log.changes[-1]
 
 
 def _pending_configuration(state: State) -> Configuration:
-    """Return the configuration that will result from the pending change, if any."""
+    """Return the configuration that will apply after any pending membership change."""
     if not state.has_unapplied_change:
         return state.configuration
     index = state.log.changes[-1]
@@ -119,7 +124,7 @@ def is_leader_leaving(state: State) -> bool:
 
 
 def on_elected(state: State) -> None:
-    """Check whether a previous leader's pending change removes this new leader."""
+    """After an election, check whether an unapplied change removes this new leader."""
     if state.has_unapplied_change:
         _detect_own_removal(state)
 
@@ -219,7 +224,7 @@ def apply(state: State, change: ConfigChange) -> Configuration:
 
 
 def _update_progress(state: State, member_id: int) -> None:
-    """Add or remove the leader's progress record for a changed member."""
+    """Add or remove the leader's ``Progress`` for a member that joined or left."""
     progress = state.progress.get(member_id)
     if not state.is_member(member_id):
         if progress is not None and member_id != state.me:
@@ -229,7 +234,8 @@ def _update_progress(state: State, member_id: int) -> None:
             del state.progress[member_id]
     elif progress is None:
         added = Progress(member_id, match=0, next_index=state.log.last)
-        added.active = True  # Give the member an election timeout to respond.
+        # Count a new member as active, so that it has an election timeout to respond.
+        added.active = True
         state.progress[member_id] = added
     if state.transferring_to not in {NOBODY, *state.configuration.voters}:
         transfer.abort(state, "the target is no longer a voting member")
@@ -241,12 +247,15 @@ def _update_progress(state: State, member_id: int) -> None:
 
 def advance_established(state: State) -> None:
     """
-    Advance the leader's ``established`` index.
+    Advance ``established``, the index up to which a majority knows membership changes.
 
-    A membership change is established once a majority of the resulting configuration
-    has recorded on disk that it is committed. A change therefore counts only after it
-    is applied. The index advances over all entries, because a member that compacted its
-    log no longer knows which entries were changes, and waits for an index beyond them.
+    A membership change is *established* once a majority of the resulting configuration
+    has recorded on disk that it is committed. The leader knows that configuration only
+    after applying the change, so the index never passes the applied index.
+
+    The index also advances over ordinary entries. A member that has compacted its log
+    no longer knows which entries were membership changes, so it waits until the index
+    passes all of them.
     """
     settled = quorum_value(
         [
@@ -257,18 +266,21 @@ def advance_established(state: State) -> None:
     before = state.established
     state.established = max(before, min(settled, state.applied_index))
     if state.log.has_change_between(before, state.established):
-        reads.start_round(state)  # Heartbeats announce the new established index.
+        # Send heartbeats now, to tell followers that a majority has stored the commit
+        # of the membership change.
+        reads.start_round(state)
     if not state.is_voter and state.is_established:
         _step_down(state)
 
 
 def _step_down(state: State) -> None:
     """
-    Step down once this leader's removal or demotion is established (thesis 4.2.2).
+    Step down as a leader that was removed or demoted (thesis 4.2.2).
 
-    Until then, members that still use the old configuration may need its vote. The
-    leader sends TimeoutNow to the voter with the longest log, preferring one whose disk
-    is writable.
+    This happens only once a majority has recorded on disk that the change is committed.
+    Until then, members that still use the old configuration may need this leader's
+    vote. The leader sends TimeoutNow to the voter with the longest log, preferring one
+    whose disk is writable.
     """
     voters = [state.progress[voter] for voter in state.configuration.voters]
     best = max(voters, key=lambda it: (it.match, it.writable, it.member_id))

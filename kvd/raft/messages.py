@@ -18,7 +18,11 @@ from kvd.base.value_class import ValueClass
 
 NOBODY: Final = 0
 ENTRIES_MAX: Final = 20_000
-"""Maximum entries per message. Only near-empty entries reach it within 1 MiB."""
+"""
+Maximum number of log entries in one Raft message.
+
+The 1 MiB size limit of a message is reached first, unless the entries are nearly empty.
+"""
 
 
 class EntryKind(IntEnum):
@@ -59,7 +63,9 @@ class HardState(ValueClass):
 
 @attrs.frozen
 class Configuration:
-    """The IDs of the cluster's voters and learners, as of the applied changes."""
+    """
+    The IDs of the voters and learners, after the membership changes applied so far.
+    """
 
     voters: frozenset[int] = frozenset()
     learners: frozenset[int] = frozenset()
@@ -68,10 +74,11 @@ class Configuration:
 class ChangeKind(IntEnum):
     """The kinds of single-member configuration change (Raft thesis 4.1)."""
 
-    ADD_VOTER = 0  # also promotes a learner
+    ADD_VOTER = 0  # Adds a new voter, or promotes an existing learner.
     ADD_LEARNER = 1
     REMOVE = 2
-    UPDATE = 3  # Changes only the context, such as peer URLs.
+    # Updates a member's record, such as its peer URLs, but not its voting status.
+    UPDATE = 3
 
 
 @attrs.frozen
@@ -114,9 +121,12 @@ class RequestVote(NamedTuple):
     term: int
     last_index: int
     last_term: int
-    # A pre-vote (thesis 9.6): term is the one that the sender would campaign in.
+    # True for a pre-vote (thesis 9.6). ``term`` is then the term that the sender would
+    # campaign in.
     pre: bool
-    transfer: bool  # A leadership transfer, which overrides an active leader.
+    # True if the election is for a leadership transfer. Voters then respond even though
+    # they have an active leader.
+    transfer: bool
     commit: int = 0
     commit_term: int = 0
 
@@ -220,7 +230,7 @@ class TimeoutNow(NamedTuple):
 
 
 class Propose(NamedTuple):
-    """Proposals that a follower forwards to the leader. They travel only one hop."""
+    """Proposals that a follower forwards to the leader. They are never re-forwarded."""
 
     to: int
     sender: int
@@ -310,7 +320,11 @@ class Role(Enum):
 
 @attrs.frozen
 class Read:
-    """A confirmed read, which may be served once ``index`` has been applied."""
+    """
+    A linearizable read that a quorum has confirmed (ReadIndex).
+
+    It may be served once the log has been applied up to ``index``.
+    """
 
     context: int
     index: int

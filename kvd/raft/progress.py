@@ -104,7 +104,9 @@ class Progress:
 
     def become_probe(self, *, paused: bool = False) -> None:
         """
-        Enter the PROBE state. If ``paused``, wait for the member to respond first.
+        Enter the PROBE state, in which the leader sends one append at a time.
+
+        :param paused: send nothing until the member has responded to a heartbeat.
         """
         if self.state is ProgressState.SNAPSHOT:
             self.next = max(self.match, self.snapshot_index) + 1
@@ -146,7 +148,9 @@ class Progress:
 
     def record_ack(self, index: int, last: int) -> bool:
         """
-        Record an acknowledgment up to ``index``; return whether ``match`` advanced.
+        Record that the member has stored the log up to ``index``.
+
+        :returns: True if its match index advanced.
         """
         inflight = self.inflight
         while inflight and inflight[0][0] <= index:

@@ -43,13 +43,20 @@ def request_read_index(state: State, context: int) -> bool:
 
 
 def handle_read_index_request(state: State, message: ReadIndexRequest) -> None:
-    """Queue a follower's read. If that is impossible, it times out at the follower."""
+    """
+    Queue a follower's ReadIndex request for the next heartbeat round.
+
+    The request is dropped, and times out at the follower, if this member is not the
+    leader or has too many pending reads.
+    """
     if state.role is Role.LEADER and len(state.reads) < state.config.reads_pending_max:
         _enqueue_read(state, message.sender, message.context)
 
 
 def handle_read_index_response(state: State, message: ReadIndexResponse) -> None:
-    """Deliver a read that the leader confirmed, unless it was already dropped."""
+    """
+    Pass a read index from the leader to the driver, unless the read has timed out.
+    """
     reads = state.reads
     context = reads.forwarded.pop(message.context, None)
     if context is None:
@@ -74,10 +81,10 @@ def _deliver_read_index(state: State, requester: int, context: int, index: int) 
 
 def may_start_round(state: State) -> bool:
     """
-    True if waiting reads can start a heartbeat round now.
+    True if the leader can now send heartbeats to confirm its waiting reads.
 
-    The leader must have committed an entry in its term, and no round for reads may be
-    in flight.
+    The leader must have committed an entry in its term, and no heartbeat round for
+    earlier reads may be in flight.
     """
     reads = state.reads
     return bool(reads.waiting) and not reads.rounds and state.has_committed_in_term
@@ -91,8 +98,9 @@ def start_round(state: State) -> None:
     reads, learners = state.reads, state.configuration.learners
     for member_id, progress in state.progress.items():
         if member_id != me:
-            # A learner may have restarted with an empty disk. It therefore gets the
-            # commit index only from appends, which verify its log.
+            # A learner may have restarted with an empty disk, so its match index cannot
+            # be trusted. It gets the commit index only from AppendEntries, which first
+            # checks that its log matches.
             known = 0 if member_id in learners else min(progress.match, safe_commit)
             state.messages.append(
                 Heartbeat(member_id, me, term, known, number, state.established)

@@ -82,7 +82,8 @@ def _next_persist(state: State) -> Persist | None:
     if state.persisting is not None:
         return None
     if not _must_persist(state):
-        # Everything that the delayed messages depend on is already durable.
+        # No disk write is needed, so the messages that were waiting for one can be sent
+        # now.
         state.messages += state.after_sync
         state.after_sync = []
         return None
@@ -123,7 +124,7 @@ def _next_committed(state: State) -> tuple[Entry, ...]:
 
 
 def persisted(state: State, persist: Persist) -> None:
-    """Record that ``persist`` is durable, and act on the newly durable state."""
+    """Record that the disk write ``persist`` is complete, and act on what it stored."""
     invariant(
         persist is state.persisting, "the completed Persist is not the one in progress"
     )
@@ -132,7 +133,8 @@ def persisted(state: State, persist: Persist) -> None:
         settled = state.settled_commit
         state.durable_state = persist.hard_state
         if state.settled_commit > settled:
-            # A membership change's commit is now on disk, and may be announced.
+            # The disk now records that a membership change is committed, so this member
+            # may tell its peers about that commit.
             if state.role is Role.LEADER:
                 state.send_wanted = True
             elif state.leader != NOBODY:

@@ -48,7 +48,9 @@ def append_as_leader(state: State, kind: EntryKind, payloads: Sequence[bytes]) -
 
 
 def propose(state: State, proposals: Sequence[bytes]) -> bool:
-    """Append one entry per proposal, or return False and append none."""
+    """
+    Append one log entry per proposal; return False if the leader rejects them all.
+    """
     size = sum(len(data) + ENTRY_OVERHEAD_BYTES for data in proposals)
     if state.transferring_to != NOBODY or state.leaving_at:
         return False
@@ -137,7 +139,11 @@ def _append(state: State, progress: Progress, entries: tuple[Entry, ...]) -> Non
 
 
 def _send_and_probe(state: State, progress: Progress) -> None:
-    """Send pending entries, then an empty append that detects lost appends."""
+    """
+    Send a follower its missing entries, followed by an empty AppendEntries.
+
+    The follower rejects the empty message if an earlier one was lost.
+    """
     send(state, progress)
     if progress.state is ProgressState.REPLICATE:
         send_empty(state, progress)
@@ -145,7 +151,9 @@ def _send_and_probe(state: State, progress: Progress) -> None:
 
 def _send_snapshot(state: State, progress: Progress) -> None:
     if not progress.recently_active:
-        progress.paused = True  # Wait for the next heartbeat response.
+        # The follower seems to be down. Postpone the snapshot until it responds to a
+        # heartbeat.
+        progress.paused = True
         return
     meta = invariants.require_covering_snapshot(state)
     state.messages.append(
@@ -197,14 +205,17 @@ def handle_heartbeat_response(state: State, message: HeartbeatResponse) -> None:
     progress.settled = max(progress.settled, message.settled)
     progress.writable = message.writable
     if message.sender in state.configuration.learners:
-        # The learner may have lost its disk.
+        # A learner that once stored entries but now reports commit index 0 may have
+        # lost its disk.
         if progress.match and not message.settled:
             handle_unreachable(state, message.sender)
         elif progress.stalled and message.settled < state.settled_commit:
             # Heartbeats to learners carry no commit index, so resend it in an append.
             progress.sent_commit = 0
             if progress.state is ProgressState.PROBE:
-                # Otherwise a demoted voter that has every entry would get no append.
+                # Reset the match index to force a probe. Otherwise a voter that was
+                # demoted to learner and has every entry would get no append, and so no
+                # commit index.
                 progress.match = 0
     if not progress.stalled:
         return
@@ -285,16 +296,17 @@ def handle_append(state: State, message: AppendEntries) -> None:
     if commit > state.commit:
         state.commit_to(commit)
         if not message.entries:
-            # The append only announced a commit index, so it needs no response. If an
-            # earlier response was lost, the leader probes after the next heartbeat.
-            # That probe carries a known commit index and gets a response.
+            # This empty append only advanced the commit index, so it needs no response.
+            # If the leader is missing an earlier response, it sends another empty
+            # append after the next heartbeat. That one does not advance the commit
+            # index, so it gets a response.
             return
     acknowledge_append(state, message.sender, last_new)
 
 
 def verified_commit_index(message: AppendEntries, last_new: int) -> int:
     """
-    Return the leader's commit index, capped at the last verified entry.
+    Return the leader's commit index, capped at the last entry known to match its log.
 
     See Raft paper figure 2, AppendEntries rule 5.
     """
@@ -327,7 +339,12 @@ def acknowledge_append(state: State, leader: int, index: int) -> None:
 
 
 def _reject_append(state: State, message: AppendEntries) -> None:
-    """Reject an append, with a hint that skips whole terms (end of Raft paper 5.3)."""
+    """
+    Reject an AppendEntries, with a hint at where the two logs may still agree.
+
+    The hint lets the leader skip whole terms of conflicting entries (end of Raft paper
+    5.3).
+    """
     log = state.log
     hint = log.last_at_or_before(min(message.prev_index, log.last), message.prev_term)
     hint_term = max(log.term(hint), 0)
@@ -354,13 +371,14 @@ def handle_heartbeat(state: State, message: Heartbeat) -> None:
 
 def send_heartbeat_response(state: State, number: int) -> None:
     """
-    Report the settled commit index to the leader.
+    Send the leader a heartbeat response with this member's ``settled_commit``.
 
-    The response does not wait for the disk, so a slow disk neither deposes the leader
-    nor delays reads.
+    That is the commit index, held back before any membership change whose commit is not
+    on the local disk yet. The response does not wait for the disk, so a slow disk
+    neither deposes the leader nor delays reads.
 
-    :param number: the heartbeat round being acknowledged, or 0 for an unsolicited
-        report.
+    :param number: the heartbeat round being acknowledged, or 0 if the response is
+        unsolicited.
     """
     state.messages.append(
         HeartbeatResponse(

@@ -73,8 +73,8 @@ def on_transfer_finished(state: State, member_id: int, ok: bool) -> None:
     """
     Return a follower to the PROBE state after a snapshot transfer.
 
-    Probing waits for the follower's next response, which delays a retry after a
-    failure.
+    The leader sends nothing more until the follower next responds, so a failed transfer
+    is not retried at once.
     """
     progress = state.progress.get(member_id)
     if progress is None or progress.state is not ProgressState.SNAPSHOT:
@@ -86,7 +86,9 @@ def on_transfer_finished(state: State, member_id: int, ok: bool) -> None:
 
 
 def tick(state: State) -> None:
-    """Fail any snapshot transfer whose outcome was not reported in time."""
+    """
+    Treat a snapshot transfer as failed after ``snapshot_retry_ticks`` without a result.
+    """
     for member_id, progress in state.progress.items():
         if progress.state is ProgressState.SNAPSHOT:
             progress.snapshot_ticks += 1

@@ -188,7 +188,8 @@ class State:
         changes = self.log.changes
         durable = self.durable_state.commit
         if self.incoming is not None or self._is_saving_snapshot:
-            return durable  # The received snapshot is not on disk yet.
+            # Hold the commit index back until the leader's snapshot is on disk.
+            return durable
         if not changes or changes[-1] <= durable:
             return self.commit
         first = next(index for index in changes if index > durable)
@@ -197,7 +198,8 @@ class State:
     @property
     def is_established(self) -> bool:
         """
-        True if a majority has recorded on disk the commit of every applied change.
+        True if a majority has recorded on disk that all applied membership changes
+        committed.
 
         Until then, the vote of a removed member may still be needed.
         """
@@ -235,11 +237,13 @@ class State:
 
     def may_be_led_by(self, member_id: int) -> bool:
         """
-        True if a member outside the local configuration could be the leader.
+        True if a member that is missing from the local configuration could be the
+        leader.
 
         That is the case if this member already follows it. It is also the case if there
-        is no leader and all committed entries are applied, because a later change may
-        have added the member. A sole voter always leads itself.
+        is no leader and all committed entries are applied, because a membership change
+        that this member has not received yet may have added it. A sole voter always
+        leads itself.
         """
         if self.leader != NOBODY:
             return self.leader == member_id

@@ -14,7 +14,7 @@ class ProgressStatus:
     member_id: int
     match: int
     next: int
-    state: str  # probe, replicate, snapshot
+    state: str  # The replication state: "probe", "replicate" or "snapshot".
     recently_active: bool
     writable: bool
 

@@ -38,7 +38,9 @@ def start(state: State, target: int) -> bool:
 
 
 def handle_transfer_request(state: State, message: TransferRequest) -> None:
-    """Handle a transfer request from a follower. It is never forwarded again."""
+    """
+    Start the leadership transfer that a follower requested, if this is the leader.
+    """
     if state.role is Role.LEADER:
         start(state, message.target)
 
