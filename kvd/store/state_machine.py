@@ -1,4 +1,4 @@
-"""The interface between the state machines and the applier."""
+"""The interface that each state machine implements to have Raft entries applied."""
 
 from __future__ import annotations
 
@@ -56,7 +56,9 @@ def run_to_completion(steps: Generator[None, None, T]) -> T:
 @attrs.frozen
 class MissedChanges:
     """
-    Tells a change observer that a snapshot or import skipped a range of changes.
+    Tells an ``observe_changes`` callback about changes that it will never receive.
+
+    A snapshot restore or key import has skipped over them.
 
     :ivar machine: the name of the state machine.
     :ivar first: the index or revision of the first skipped change.
@@ -113,7 +115,9 @@ class ChunkReader:
         self.at = 0
 
     def fill(self, size: int) -> None:
-        """Buffer at least ``size`` unread bytes, raising StorageError at the end."""
+        """
+        Buffer at least ``size`` unread bytes; raise StorageError if the stream ends.
+        """
         parts = [self.data[self.at :]]
         have = len(parts[0])
         while have < size:
@@ -162,7 +166,11 @@ class StateMachine(Protocol):
         """
 
     def internal_writes(self, writes: Sequence[InternalWrite]) -> None:
-        """Account for another state machine's internal writes. Only v2 does so."""
+        """
+        Emulate the writes that etcd makes to its v2 store for member and auth data.
+
+        The v2 state machine advances its index and statistics. The others do nothing.
+        """
 
     def publish(self) -> bool:
         """
@@ -192,7 +200,9 @@ class InternalWriter(Protocol):
     """A state machine for data that etcd keeps in its v2 store, such as members."""
 
     def take_writes(self) -> Sequence[InternalWrite]:
-        """Return and clear the pending internal writes, for the v2 store to count."""
+        """
+        Return and clear the v2 store writes that etcd would have made for this data.
+        """
 
 
 class InternalWriterMachine:
@@ -206,12 +216,16 @@ class InternalWriterMachine:
         self._writes: list[InternalWrite] = []
 
     def take_writes(self) -> list[InternalWrite]:
-        """Return and clear the pending internal writes, for the v2 store to count."""
+        """
+        Return and clear the v2 store writes that etcd would have made for this data.
+        """
         writes, self._writes = self._writes, []
         return writes
 
     def internal_writes(self, writes: Sequence[InternalWrite]) -> None:
-        """Do nothing. Only the v2 store accounts for internal writes."""
+        """
+        Do nothing. Only the v2 store emulates etcd's writes of member and auth data.
+        """
 
     def publish(self) -> bool:
         """Do nothing, because this state machine has no watchers."""
@@ -235,15 +249,21 @@ class FeatureLevelAware(Protocol):
 
     def set_feature_level(self, feature_level: int) -> None:
         """
-        Record the cluster's feature level. Snapshots must be readable at that level.
+        Record the cluster's feature level.
+
+        Later snapshots must be readable by any release that supports that level.
         """
 
 
 class Checksummable(Protocol):
-    """A state machine with its own checksum, since its snapshots are not canonical."""
+    """
+    A state machine that computes its own checksum for the corruption check.
+
+    Hashing its snapshot would not work, because equal states can encode differently.
+    """
 
     def compute_checksum(self) -> ChecksumSteps:
-        """Capture the state in constant time, and return steps that checksum it."""
+        """Capture the state in constant time; return a generator that checksums it."""
 
 
 class RevisionedMachine(Protocol):
@@ -255,13 +275,14 @@ class RevisionedMachine(Protocol):
 
     def bump_revision(self, revision: int) -> Generator[None, None, None]:
         """
-        Continue at a higher revision with the same keys, and discard all history.
+        Jump to a higher revision, keeping the current keys and discarding all history.
 
         Watchers that wait for an earlier revision are canceled.
         """
 
 
-# These replace isinstance, because mypyc cannot compile runtime-checkable protocols.
+# The following functions replace isinstance checks against the protocols above, because
+# mypyc cannot compile runtime-checkable protocols.
 
 
 def is_internal_writer(machine: object) -> TypeGuard[InternalWriter]:

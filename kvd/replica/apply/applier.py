@@ -1,4 +1,4 @@
-"""Applies committed Raft entries, in order, to the state machines they address."""
+"""Applies committed Raft entries in order, each to the state machine that it names."""
 
 from __future__ import annotations
 

@@ -63,7 +63,9 @@ class ChecksumReports:
         self.reset()
 
     def reset(self) -> None:
-        """Discard the current check, because a snapshot has replaced the state."""
+        """
+        Discard the corruption check in progress, since a snapshot replaced the state.
+        """
         self.request_index = 0
         self.checking: ChecksumSteps | None = None
         self.by_member: dict[int, bytes] = {}
@@ -78,7 +80,9 @@ class ChecksumReports:
         machines: Iterable[StateMachine],
     ) -> None:
         """
-        Record a check request or a checksum report, ignoring unknown versions.
+        Apply an entry that requests a corruption check or reports a member's checksum.
+
+        Entries of an unknown version are ignored.
 
         :param member_id: the member that proposed the entry.
         """

@@ -16,7 +16,11 @@ from kvd.errors import ErrorCode, RequestError
 from kvd.store.state_machine import StateMachine, is_revisioned
 
 NAME: Final = "revision-bump"
-"""The name in the request envelope. No state machine has this name."""
+"""
+The state machine name that marks a request as a revision bump.
+
+No real state machine has this name, and the applier handles such requests itself.
+"""
 
 _BODY: Final = struct.Struct(">QQ")
 
@@ -34,7 +38,7 @@ def encode_bump(*, minimum: int, increment: int) -> bytes:
 def apply_bump(
     body: bytes, machines: Sequence[StateMachine]
 ) -> Generator[None, None, object]:
-    """Bump every state machine that has revisions, in steps of about 1 ms."""
+    """Raise the v3 revision and the v2 index, yielding after about 1 ms of work."""
     if len(body) != _BODY.size:
         return RequestError(ErrorCode.RAFT_INTERNAL_ERROR, "undecodable revision bump")
     minimum, increment = _BODY.unpack(body)

@@ -14,13 +14,14 @@ from kvd.store.bbolt import bolt_format as bolt
 
 PAGE_BYTES: Final = 4096
 _FREE_LIST_PAGE, _ROOT_BUCKET_PAGE, _FIRST_PAGE = 2, 3, 4
-_STEP_ITEMS: Final = 256  # About 1 ms of work.
+_STEP_ITEMS: Final = 256  # Items encoded between two yields, about 1 ms of work.
 
 ItemBatches: TypeAlias = Callable[[], Iterator[list[tuple[bytes, bytes]]]]
 """
-Returns a new iterator over a bucket's (key, value) pairs, sorted and in batches.
+A function that returns a new iterator over a bucket's sorted (key, value) pairs.
 
-Each batch takes one short step to produce. Every call must yield the same items.
+The pairs come in batches, each of which must be quick to produce. Every call must yield
+the same items.
 """
 
 
@@ -40,7 +41,9 @@ class BoltFile:
         self.size = 0
 
     def measure(self) -> Generator[None, None, None]:
-        """Compute the file size and each bucket's root page, in short steps."""
+        """
+        Compute the file size and each bucket's root page, yielding between batches.
+        """
         end = _FIRST_PAGE
         for name, items in self._buckets:
             bucket = _Bucket(end)
@@ -77,7 +80,8 @@ class _Bucket:
     def __init__(self, first: int) -> None:
         self.end = first
         self.top = first
-        self._child_pages: list[tuple[bytes, int]] = []  # (first key, page ID)
+        # (first key, page ID) of each page that still needs a parent branch page.
+        self._child_pages: list[tuple[bytes, int]] = []
 
     def pages(self, items: ItemBatches) -> Iterator[bytes]:
         elements: list[tuple[bytes, bytes, int]] = []
@@ -153,7 +157,7 @@ def _encode_branch(number: int, elements: list[tuple[bytes, int]]) -> bytes:
 
 
 def _encode_meta_page(number: int, pages: int) -> bytes:
-    """Encode one of the two meta pages. Readers use the one with the higher ID."""
+    """Encode one of the two meta pages. Readers use the higher transaction ID."""
     meta = bolt.META_PAGE.pack(
         bolt.MAGIC,
         bolt.VERSION,

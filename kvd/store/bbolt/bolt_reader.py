@@ -39,7 +39,8 @@ class BoltReader:
 
     def _read_meta_page(self, at: int) -> tuple[int, int, int] | None:
         """
-        Return (transaction ID, page size, root page), or None if the page is invalid.
+        Parse a meta page into (transaction ID, page size, root page), or None if
+        invalid.
         """
         begin = at + bolt.PAGE_HEADER.size
         end = begin + bolt.META_PAGE.size
@@ -60,7 +61,8 @@ class BoltReader:
         if len(value) < bolt.BUCKET.size:
             raise _corrupt("a bucket header is truncated")
         page, _ = bolt.BUCKET.unpack_from(value)
-        # A small bucket has page number 0, and its only page follows inside the value.
+        # A small bucket is stored inline: its root page number is 0, and its only page
+        # follows the bucket header.
         found = self._walk_pages(page) if page else _leaf_items(value, bolt.BUCKET.size)
         before = b""
         for name, item, is_bucket in self._check_no_overlap(found):
@@ -72,7 +74,10 @@ class BoltReader:
 
     def _check_no_overlap(self, items: Iterator[_Item]) -> Iterator[_Item]:
         """
-        Yield the items, raising StorageError if their total size exceeds the file's.
+        Yield a bucket's items, raising StorageError if they add up to more than the
+        file.
+
+        That can happen only if a corrupt file has overlapping items.
         """
         left = len(self._data)
         for name, value, is_bucket in items:

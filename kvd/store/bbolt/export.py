@@ -51,8 +51,11 @@ def export_database(
         for item in cluster.members()
     }
     removed = [b"%x" % item for item in cluster.removed]
-    leases = machine.leases.copy()  # A shallow copy is fast even for many leases.
-    # Sorting in one step is fine, because the total size of users and roles is limited.
+    # Copy the dict, since leases may change during the export. A shallow copy is fast
+    # even for many leases.
+    leases = machine.leases.copy()
+    # Sorting all users and roles at once is fast enough, because their total size is
+    # limited.
     users, roles = sorted(accounts.users.items()), sorted(accounts.roles.items())
     return BoltFile(
         {
@@ -82,7 +85,11 @@ def _encode_in_batches(
 
 
 def _encode_leases(leases: Mapping[int, Lease]) -> Iterator[list[tuple[bytes, bytes]]]:
-    """Yield the leases in sorted batches, omitting their changing remaining TTLs."""
+    """
+    Yield the items of etcd's lease bucket in batches, sorted by lease ID.
+
+    The remaining TTLs are omitted, because they can change during the export.
+    """
     runs = []
     left = iter(leases.items())
     while batch := list(islice(left, _STEP_ITEMS)):

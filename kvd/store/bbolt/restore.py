@@ -20,7 +20,7 @@ from kvd.store.mvcc.snapshot import encode_history
 
 _DELETED: Final = b"t"
 REVISION_MAX: Final = 1 << 62
-"""The highest restorable revision, which leaves half of the range for new writes."""
+"""The highest revision of a restorable database: half of int64, to allow new writes."""
 
 
 def database_to_snapshot(database: BoltReader, *, bump: int = 0) -> Iterator[bytes]:
@@ -86,7 +86,8 @@ def _scan_revisions(
     keys: set[bytes] = set()  # Keys changed in the current revision.
     for name, record in database.items(b"key"):
         changed = REVISION_KEY.unpack_from(name)[0]
-        if not record:  # etcdutl's marker for a revision bump.
+        # An item without a value is the marker that etcdutl writes for --bump-revision.
+        if not record:
             revision = changed
             compacted = max(compacted, changed)
             continue
@@ -102,7 +103,7 @@ def _scan_revisions(
         if key in keys:
             # etcd lets some transactions change a key twice, but kvd stores one change
             # per key and revision. Keep the last change, and compact the history up to
-            # here.
+            # this revision.
             compacted = max(compacted, changed)
         keys.add(key)
         lease = 0 if _is_deletion(name) else lease_of(record)
@@ -110,7 +111,8 @@ def _scan_revisions(
             detached[key] = changed
         else:
             detached.pop(key, None)
-    # Compaction removes tombstones, so the last revisions may have left no items.
+    # Compaction removes tombstones, so the database may have no items for its newest
+    # revisions. The current revision is therefore at least the compacted one.
     return compacted, max(revision, compacted), detached
 
 

@@ -45,7 +45,9 @@ def record_as_json(record: MemberRecord) -> dict[str, object]:
 
 
 def record_as_etcd_json(record: MemberRecord) -> dict[str, object]:
-    """Convert a member record to the form in etcd's database and on its peer port."""
+    """
+    Convert a member record to the JSON of etcd's database and peer ``/members`` API.
+    """
     document: dict[str, object] = {
         "id": record.member_id,
         "peerURLs": list(record.peer_urls),
@@ -94,7 +96,7 @@ def record_from_json(document: object) -> MemberRecord:
 
 
 def level_as_json(feature_level: int) -> dict[str, object]:
-    """Return the JSON field ``level``, or nothing for the default feature level."""
+    """Return ``{"level": feature_level}``, or an empty dict for feature level 1."""
     return {"level": feature_level} if feature_level > FIRST else {}
 
 
@@ -143,7 +145,9 @@ def encode_record(record: MemberRecord, learners_max: int = 1) -> bytes:
 
 
 def decode_learners_max(data: bytes) -> int:
-    """Return the limit on learners in a valid result of :func:`encode_record`."""
+    """
+    Return the ``max-learners`` limit that :func:`encode_record` stored with a record.
+    """
     match load(data):
         case {"maxLearners": int(limit)}:
             return limit

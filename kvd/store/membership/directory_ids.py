@@ -79,12 +79,14 @@ class DirectoryIds:
         """
         Return the data directory ID that a member published through the Raft log.
 
-        The result is ``UNKNOWN`` until the local member has applied its own addition.
-        Older entries may be misleading: the survivor of ``force-new-cluster`` has a new
-        directory ID, but still replicates the log that contains its old one.
+        The result is ``UNKNOWN`` until the local member has applied the entry that
+        added it to the cluster. Entries before that may be misleading: a member
+        restarted with ``force-new-cluster`` has a new directory ID, but still
+        replicates the log that contains its old one.
         """
         cluster = self._cluster
-        # A removed leader also has no record, but still counts responses for a while.
+        # A leader that has been removed also has no member record. It still needs its
+        # peers' IDs, because it processes their responses until it steps down.
         if cluster.member(self._own_id) is None and self._own_id not in cluster.removed:
             return UNKNOWN
         record = cluster.member(member_id)
@@ -92,10 +94,11 @@ class DirectoryIds:
 
     def may_bootstrap(self, member_id: int, folder_id: int) -> bool:
         """
-        True if an initial member with no data may bootstrap, as far as we know.
+        True if the local member sees no reason to stop a peer with no data from
+        bootstrapping.
 
-        Once the local member has started, the other member must still have its original
-        data directory and must never have run in the cluster.
+        Once the local member has started, the peer must still have its original data
+        directory and must never have run in the cluster.
         """
         if not self.has_started:
             return True

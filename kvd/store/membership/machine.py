@@ -74,7 +74,7 @@ class ClusterMachine(InternalWriterMachine):
     @property
     def supported_feature_level(self) -> int:
         """
-        The highest feature level that all members support, or the current if higher.
+        The highest feature level that all members support, but at least the cluster's.
         """
         levels = [record.feature_level for record in self._members.values()]
         return max(self.feature_level, min(levels, default=FIRST))
@@ -102,7 +102,9 @@ class ClusterMachine(InternalWriterMachine):
         :returns: the updated record, the last record of a removed member, or the reason
             for rejecting the change.
         """
-        # etcd reads both lists from its v2 store, which shows in the store statistics.
+        # For each membership change, etcd reads the current and the removed members
+        # from its v2 store. Emulate those reads, since they show in the v2 store
+        # statistics.
         gone = InternalWrite("get", "/0/removed_members", "", ok=bool(self.removed))
         self._writes += [InternalWrite("get", "/0/members", ""), gone]
         id_ = change.member_id
@@ -112,8 +114,8 @@ class ClusterMachine(InternalWriterMachine):
             return self._remove(id_)
         old = self._members.get(id_)
         if old is not None and old.learner and change.kind is ChangeKind.ADD_VOTER:
-            # A promotion causes no v2 write, because v2 clients already see learners as
-            # members.
+            # Promoting a learner emulates no write to etcd's v2 store, because v2
+            # clients already see learners as members.
             promoted = attrs.evolve(old, learner=False, stays_learner=False)
             self._members[id_] = promoted
             return promoted
@@ -244,10 +246,10 @@ class ClusterMachine(InternalWriterMachine):
 
     def _raise_feature_level(self, level: int) -> int:
         """
-        Raise the feature level if all members support it at this point in the log.
+        Raise the cluster's feature level, if all current members support the new one.
 
-        etcd has no feature level, so this causes no v2 write and consumes no etcd
-        index.
+        etcd has no feature levels, so this request emulates no write to the v2 store
+        and does not advance the v2 etcd index.
         """
         if self.feature_level < level <= self.supported_feature_level:
             self._check_feature_level(level)

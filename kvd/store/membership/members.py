@@ -55,7 +55,8 @@ class RejectionReason(Enum):
     # HTTP 500 in the v2 API
     LAST_VOTER = "the cluster would have no voting members left"
     UNDECODABLE = "the request cannot be decoded"  # HTTP 500 in the v2 API
-    TOO_MANY_LEARNERS = "the cluster already has max-learners learners"  # v3 only
+    # Only the v3 API can cause this rejection, so it has no v2 HTTP status.
+    TOO_MANY_LEARNERS = "the cluster already has max-learners learners"
 
 
 @attrs.frozen

@@ -28,7 +28,11 @@ from kvd.store.mvcc.rpc_errors import Rejection
 
 ROOT: Final = "root"
 BYTES_MAX: Final = 1 << 20
-"""Limit on the total size of users and roles. Changing it needs a new feature level."""
+"""
+Limit in bytes on the total size of all v3 users and roles.
+
+All members must enforce the same limit, so changing it needs a new feature level.
+"""
 
 _ITEM_BYTES: Final = 64  # Overhead counted per user, role and permission.
 _CACHED_PERMISSIONS_MAX: Final = 1000  # Number of users whose permissions are cached.
@@ -36,7 +40,11 @@ _STEP_ITEMS: Final = 256
 _READ, _WRITE, _READWRITE = 0, 1, 2
 
 Grants: TypeAlias = dict[tuple[bytes, bytes], int]
-"""Maps (key, range end) to a permission type. It is copied on write."""
+"""
+A role's permissions: maps (key, range end) to read, write or read-write.
+
+The dict is copied before each change, so readers can keep a reference.
+"""
 
 
 class Principal(ValueClass):
@@ -62,7 +70,7 @@ _MEMBER_REQUESTER: Final = pb.Request(
 
 
 def member_request(request: pb.Request) -> bytes:
-    """Encode a request from a member itself, which bypasses permission checks."""
+    """Encode a request that the server itself makes, which skips permission checks."""
     return request.SerializeToString() + _MEMBER_REQUESTER
 
 
@@ -198,10 +206,12 @@ class Accounts:
         self, permissions: UserPermissions, lease: Lease | None
     ) -> bool:
         """
-        True unless revoking a lease would take it from an owner with other permissions.
+        True if a user may revoke a lease, considering who owns the lease.
 
-        The keys of a lease do not protect it before its owner has attached one. Leases
-        of administrators are exempt, because they may be granted on behalf of others.
+        Another user's lease may be revoked only by someone who can write every key that
+        its owner can. Checking the attached keys alone would leave a lease unprotected
+        until its first key is attached. Leases owned by root users are exempt, because
+        they may be granted on behalf of others.
         """
         owner = None if lease is None else lease.owner
         if owner is None or permissions.is_root:
@@ -364,7 +374,9 @@ class Accounts:
     def delete_role(
         self, request: pb.AuthRoleDeleteRequest
     ) -> Generator[None, None, Rejection | None]:
-        """Delete a role in steps. Its users keep the role until the last step."""
+        """
+        Delete a role incrementally. Its users keep it until the generator finishes.
+        """
         name = request.role
         if self.enabled and name == ROOT:
             return rpc_errors.INVALID_AUTH_MGMT
@@ -497,8 +509,8 @@ class Accounts:
             self.put_role(role.name)
             return
         permission = role.permission
-        # Update in place. No reader has this dict yet, and a copy per permission would
-        # be slow.
+        # Update the role's permissions in place. Nothing else refers to the dict during
+        # a restore, and copying it for each permission would be slow.
         key_range, kind = (permission.key, permission.range_end), permission.permType
         self.roles[role.name][key_range] = kind
         self._track_item(_encode_permission(role.name, key_range, kind), 1)

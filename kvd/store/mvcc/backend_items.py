@@ -17,7 +17,11 @@ from kvd.store.mvcc.revision_pins import RevisionPin
 from kvd.store.mvcc.store import Store
 
 REVISION_KEY: Final = struct.Struct(">QcQ")
-"""etcd's bucket key: revision, ``_``, sub-revision. A tombstone appends ``t``."""
+"""
+The key format of etcd's key bucket: revision, ``_``, sub-revision.
+
+etcd appends ``t`` to the key of a tombstone.
+"""
 
 Item: TypeAlias = tuple[bytes, bytes]
 """An item of etcd's key bucket: (revision key, encoded record)."""
@@ -45,7 +49,8 @@ def stored_items(
     """
     first = store.log.first
     older: list[list[tuple[int, int, bytes]]] = []
-    # Logged changes up to the compacted revision that were live at ``live_at``.
+    # (revision, key) of the compacted changes that are still in the change log and were
+    # their key's current version at revision ``live_at``.
     current: set[tuple[int, bytes]] = set()
     for batch in record_batches(store, live_at, EVERYTHING):
         run = []
@@ -80,7 +85,11 @@ def stored_items(
 def _assign_sub_revisions(
     runs: list[list[tuple[int, int, bytes]]],
 ) -> Iterator[tuple[int, int, bytes]]:
-    """Merge sorted runs, assigning sub-revisions to imported records that lack them."""
+    """
+    Merge sorted lists of records, giving each a unique sub-revision.
+
+    Keys imported from another cluster can share a revision and have no sub-revisions.
+    """
     last_modified = last_sub_revision = 0
     for modified, sub_revision, record in merge(*runs):
         last_sub_revision = (

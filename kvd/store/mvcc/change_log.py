@@ -9,11 +9,12 @@ from kvd.base.value_class import ValueClass
 from kvd.errors import invariant
 from kvd.store.mvcc.records import key_of
 
-# Maximum entries per dict. Resizing a dict of a million keys would block the reactor.
+# Maximum number of keys in each dict of a ChangeMap. Resizing a dict of a million keys
+# would block the reactor.
 _PART_MAX: Final = 1 << 15
 
-# Discarded revisions leave empty slots in the list. The slots are removed once they
-# exceed both this number and half of the list.
+# Discarding a compacted revision leaves an empty slot at the start of ChangeLog's list.
+# The slots are removed once they exceed both this number and half of the list.
 _EMPTY_SLOTS_MAX: Final = 10_000
 _FREED_MAX: Final = 1024
 
@@ -59,7 +60,7 @@ class ChangeMap:
         return change
 
     def __setitem__(self, key: bytes, change: bytes) -> None:
-        """Add the change to a key that is not in the map yet."""
+        """Record a key's change. The key must not be in the map yet."""
         part = self._parts[-1]
         if len(part) == _PART_MAX:
             part = {}
@@ -100,7 +101,10 @@ class ChangeMap:
         return sum([sum(map(len, part)) for part in self._parts])
 
     def compact_form(self) -> Changes:
-        """Return the form stored in the change log: the sole change, or this map."""
+        """
+        Return what the change log stores: the bare change if there is one, else this
+        map.
+        """
         return next(iter(self._parts[0].values())) if self._size == 1 else self
 
     def free(self, limit: int) -> None:
@@ -168,14 +172,14 @@ class ChangeLog:
     def __init__(self, first: int) -> None:
         self.first = first
         self._changes: list[Changes] = []
-        # 1 for each revision that created or deleted keys. Counting keys skips the
-        # other revisions.
+        # One flag per revision, set if it created or deleted keys. Counting the keys at
+        # a past revision needs to look only at those revisions.
         self._key_set_changed = bytearray()
         self._discarded = 0
 
     @property
     def end(self) -> int:
-        """The revision after the last one in the log."""
+        """The revision that the next append to the change log will have."""
         return self.first + len(self._changes) - self._discarded
 
     def append(self, changes: Changes, *, key_set_changed: bool) -> None:
@@ -222,7 +226,7 @@ class ChangeLog:
             self._discarded = 0
 
     def free_some(self) -> bool:
-        """Free part of a change log that is no longer used; return False when done."""
+        """Free one batch of an obsolete change log; return False once it is empty."""
         if not self._changes:
             return False
         last = self._changes[-1]

@@ -1,4 +1,4 @@
-"""Checksums of the v3 store: etcd's HashKV, and the one that members compare."""
+"""Checksums of the v3 store, for etcd's HashKV RPC and for kvd's corruption check."""
 
 from __future__ import annotations
 
@@ -19,13 +19,14 @@ def hash_kv(
     store: Store, revision: int, pin: RevisionPin
 ) -> Generator[None, None, tuple[int, int]]:
     """
-    Compute etcd's HashKV of a pinned revision, in steps.
+    Compute etcd's HashKV checksum at a revision, yielding between batches of keys.
 
     :returns: the checksum and the compacted revision.
     """
     compacted = store.compacted_revision
     crc = extend(0, b"key")
-    # If no key is live at the revision, etcd hashes all that the compaction has left.
+    # Emulate an etcd quirk: if no key exists at the requested revision, etcd hashes
+    # every record that survived the last compaction.
     live_at = compacted
     for records in record_batches(store, revision, EVERYTHING):
         if records:
@@ -42,7 +43,7 @@ def hash_kv(
 
 def compute_checksum(store: Store, header: bytes, pin: RevisionPin) -> ChecksumSteps:
     """
-    Compute a checksum of the store's current state, in steps.
+    Compute a checksum of the v3 store's current state, yielding between batches.
 
     The result does not depend on how much compacted history this member has freed.
 
@@ -70,8 +71,9 @@ def _checksum_steps(
             if budget < 0:
                 budget = STEP_BYTES
                 yield
-        # Reading an older revision is slower even if it finds no records, so end the
-        # step.
+        # If the store has changed since the checksum began, each batch needs slow
+        # history lookups even if it finds no records. Yield after every batch in that
+        # case.
         if revision != store.revision:
             yield
     for _, _, change in iter_logged_changes(

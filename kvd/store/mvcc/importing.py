@@ -29,7 +29,7 @@ BAD_REVISIONS: Final = Rejection(
 
 
 def check_import(kvs: list[KeyValue]) -> Rejection | None:
-    """Return the reason to reject an import, or None if it is well-formed."""
+    """Return the error for an invalid key import request, or None if it is valid."""
     if not 0 < len(kvs) <= KEYS_MAX:
         return BAD_KEY_COUNT
     for kv in kvs:
@@ -52,17 +52,20 @@ def import_keys(
     has_readers: bool,
 ) -> Generator[None, None, Store]:
     """
-    Build the store that replaces ``old``: its live keys and ``kvs``, without history.
+    Build a new store from the live keys of ``old`` and the imported ``kvs``.
 
-    Nothing changes before the last step, in which the caller must switch stores.
+    The new store has no history. Nothing is modified until after the generator's last
+    yield, and the caller must then switch to the new store at once.
 
-    :param revision: the revision of the new store, which is compacted there.
-    :param has_readers: True if ``old`` must stay readable. Otherwise it loses its keys.
+    :param revision: both the current and the compacted revision of the new store.
+    :param has_readers: True if ``old`` must stay readable. Otherwise its keys are moved
+        instead of copied.
     """
     if kvs:
         store = Store(revision, revision)
     else:
-        # No key changes at this revision, so watchers may start there.
+        # With no keys to import, this is a revision bump. Log it as an empty revision,
+        # so that a watch can start there.
         store = Store(revision - 1, revision)
         store.finish_revision(ChangeMap(), key_set_changed=False)
     if has_readers:

@@ -30,7 +30,7 @@ class _Node:
         self.end = key_range[1]
 
     def update(self) -> None:
-        """Recompute ``end`` after a child has changed."""
+        """Recompute the highest interval end in this subtree after a child changed."""
         end = self.key_range[1]
         for side in (self.left, self.right):
             if side is not None and end is not None:
@@ -92,7 +92,7 @@ def _add(node: _Node | None, new: _Node) -> _Node:
 def _split(
     node: _Node | None, order: tuple[bytes, bool, bytes]
 ) -> tuple[_Node | None, _Node | None]:
-    """Split a tree into the nodes below ``order`` and the remaining nodes."""
+    """Split a tree into the nodes that sort before ``order``, and all other nodes."""
     if node is None:
         return None, None
     if node.order < order:

@@ -90,10 +90,10 @@ All members must agree on this limit, so changing it needs a new feature level.
 
 _UNREADABLE: Final = Rejection(Status.INTERNAL, "cannot decode the request")
 
-# A transaction's compares and deletions may examine _WEIGHT_FREE keys plus _WALKS_MAX
-# times the number of keys in the store. The limit exists because no other entry is
-# applied in the meantime. All members must agree on it, so changing it needs a new
-# feature level.
+# A transaction's compares and deletions may examine at most _WEIGHT_FREE keys plus
+# _WALKS_MAX times the number of keys in the store. The limit exists because a
+# transaction blocks all later Raft entries while it is applied. All members must agree
+# on the limit, so changing it needs a new feature level.
 _WALKS_MAX: Final = 8
 _WEIGHT_FREE: Final = 100_000
 
@@ -105,16 +105,21 @@ etcd buffers about as much for a single watcher.
 """
 
 NEAR_REVISIONS: Final = 1000
-"""Watchers that lag by more revisions than this catch up in a separate group."""
+"""
+Watchers more than this many revisions behind catch up separately from the others.
+
+This keeps them from delaying watchers that are only slightly behind.
+"""
 
 _COMPARED_BYTES_PER_STEP: Final = 8 << 20
 
 _LEASE_OWNERS_LEVEL: Final = 5
 _USERS_LEVEL: Final = 4  # The feature level that added users and roles.
-# The tag of an alarm request (field 8). Auth requests have higher field numbers.
+# The protobuf tag of an alarm request (field 8), the last request type that predates v3
+# auth. Auth requests have higher field numbers.
 _LAST_BEFORE_USERS: Final = b"\x42"
 _IMPORT_LEVEL: Final = 5
-_IMPORT: Final = b"\xaa\x01"  # The protobuf tag of an import (field 21).
+_IMPORT: Final = b"\xaa\x01"  # The protobuf tag of a key import request (field 21).
 _TXN: Final = 0x1A  # The protobuf tag of a transaction (field 3).
 
 # Requests that are rejected while a CORRUPT alarm is active.
@@ -186,21 +191,27 @@ class V3:
         # Unsynced watchers, split into those slightly behind and those far behind.
         self._near = Backlog(matches_max=matches_max)
         self._far = Backlog(matches_max=matches_max)
-        self._backlogs = [self._near, self._far]  # Served round-robin.
-        # The oldest revision that a slow watcher still needs, for the current and the
-        # previous period between calls to release_undelivered.
+        # The two sets of lagging watchers take turns at catching up.
+        self._backlogs = [self._near, self._far]
+        # The oldest revision that a slow watcher still needs. One value covers the time
+        # since the last call to release_undelivered, and the other the interval before
+        # that call.
         self._undelivered = self._undelivered_before = NEVER
-        self._replaced: list[Store] = []  # Old stores that are freed incrementally.
-        # Stores on which transactions ran since the last publish, oldest first. Their
-        # ranges are evaluated after the batch, when an import may have replaced the
-        # store.
+        # Stores that a snapshot or key import replaced, which are freed incrementally.
+        self._replaced: list[Store] = []
+        # The stores on which transactions ran since watchers were last notified, oldest
+        # first. A transaction's range reads are evaluated only after the whole batch of
+        # Raft entries, and by then a key import may have replaced the store that they
+        # must read.
         self._stores_with_pending_ranges: list[Store] = []
 
     # -- Applying log entries ----------------------------------------------------------
 
     def needs_feature_level(self, body: bytes) -> int:
         """
-        Return the feature level that a request needs. Auth and imports came later.
+        Return the feature level that an encoded v3 request needs.
+
+        Auth requests and key imports need higher levels than the other requests.
         """
         if body.startswith(_IMPORT):
             return _IMPORT_LEVEL
@@ -215,7 +226,9 @@ class V3:
 
     def apply(self, *, index: int, time_ns: int, body: bytes) -> object:
         self._store.time_ns = (
-            time_ns  # Only for the change observer; leases use a separate clock.
+            # Used only to timestamp changes for observers. Lease expiry uses a separate
+            # clock.
+            time_ns
         )
         if not (self.accounts.enabled or self._alarms):
             plain = parse_put_entry(body)
@@ -278,7 +291,10 @@ class V3:
     def _run_or_defer(
         steps: Generator[None, None, object], keys: int, size: int = 0
     ) -> object:
-        """Run a short request now, or return a long one as an IncrementalApply."""
+        """
+        Apply a cheap request at once, or return an expensive one as an
+        IncrementalApply.
+        """
         if _is_short(keys, size):
             return run_to_completion(steps)
         return IncrementalApply(steps)
@@ -374,7 +390,11 @@ class V3:
     def _discard_history(
         self, revision: int, kvs: list[KeyValue]
     ) -> Generator[None, None, None]:
-        """Continue at ``revision`` with only the live keys and ``kvs``."""
+        """
+        Replace the store with one at ``revision`` that has no history.
+
+        The new store holds the current keys and the imported ``kvs``.
+        """
         old = self._store
         has_readers = old.is_pinned or old in self._stores_with_pending_ranges
         store = yield from import_keys(
@@ -391,7 +411,9 @@ class V3:
     ) -> ApplyResult | Rejection:
         if request.ID in self.leases:
             return rpc_errors.LEASE_EXIST
-        # Release 1.0 has no lease owners, and all members must make the same decisions.
+        # kvd 1.0 does not know lease owners. All members must apply a grant
+        # identically, so record an owner only once the cluster's feature level supports
+        # it.
         owner: Owner | None = None
         if self._feature_level >= _LEASE_OWNERS_LEVEL:
             owner = self.accounts.lease_owner(user)
@@ -449,9 +471,10 @@ class V3:
         self, request: Request, operation: Message
     ) -> Rejection | None:
         """
-        Return the error that denies a logged request, or None if it is allowed.
+        Return the permission error for a request in the Raft log, or None if allowed.
 
-        Requests from members themselves are always allowed.
+        Requests that a member makes itself, such as lease expirations, are always
+        allowed.
         """
         by = request.requester
         if by.is_member:
@@ -471,7 +494,7 @@ class V3:
 
     def check_leases(self, principal: Principal) -> Generator[None, None, None]:
         """
-        Check, in steps, that a user may read the keys of all leases.
+        Check that a user may read the keys of all leases, yielding between batches.
 
         :raises RequestRejected: if permission is denied.
         """
@@ -518,10 +541,12 @@ class V3:
     # -- Unused parts of the StateMachine interface ------------------------------------
 
     def internal_writes(self, writes: Sequence[InternalWrite]) -> None:
-        """Do nothing. Only the v2 store accounts for internal writes."""
+        """
+        Do nothing. Only the v2 store emulates etcd's writes of member and auth data.
+        """
 
     def due(self, *, time_ns: int) -> Sequence[bytes]:
-        """Return no requests. The leader expires leases with a separate timer."""
+        """Return no timed requests to propose. A separate timer expires v3 leases."""
         del time_ns
         return ()
 
@@ -586,9 +611,12 @@ class V3:
         return self._store.history(key, limit)
 
     def changes_at(self, revision: int) -> ChangeMap:
-        """Return a copy of a revision's changes; empty if it is 0 or was compacted."""
+        """
+        Return a copy of a revision's changes, or an empty map if it is 0 or compacted.
+        """
         found = ChangeMap()
-        # An import later in the same batch of entries may have replaced the store.
+        # Search the replaced stores too, since a key import later in the same batch of
+        # Raft entries may have replaced the one that has this revision.
         for store in [self._store, *reversed(self._replaced)]:
             if store.log.first <= revision < store.log.end:
                 changes = store.log.at(revision)
@@ -602,8 +630,9 @@ class V3:
         self, note: Callable[[RevisionSummary | MissedChanges], object]
     ) -> None:
         """
-        Register a callback for each new revision, and for a snapshot's last revisions.
+        Register a callback that receives a summary of each new revision.
 
+        After a snapshot is restored, it also receives the snapshot's newest revisions.
         The callback runs during apply, so it must be as cheap as ``list.append``.
         """
         self._store.observer = note
@@ -612,7 +641,9 @@ class V3:
         self, note: Callable[[RevisionSummary | MissedChanges], object], seen: int
     ) -> None:
         """
-        Report a restored snapshot's last revisions after ``seen`` to the observer.
+        Pass a restored snapshot's newest revisions to the ``observe_changes`` callback.
+
+        :param seen: the last revision that the callback received before the restore.
         """
         store = self._store
         revision, budget = store.revision, OBSERVED_CHANGES_MAX
@@ -626,7 +657,9 @@ class V3:
                     for key, change in islice(iter_keyed_changes(changes), budget)
                 ]
             )
-            if not noted:  # A revision bump, which has no earlier history.
+            # A revision without changes is a revision bump, which discarded all earlier
+            # history.
+            if not noted:
                 break
             count = 1 if isinstance(changes, bytes) else len(changes)
             found.append(RevisionSummary(revision, 0, count, noted))
@@ -658,7 +691,8 @@ class V3:
         without that revision's changes.
         """
         compacted = self._store.compacted_revision
-        if compacted <= FIRST_REVISION:  # The first revision has no changes to lose.
+        # Revision 1 is the empty store, so compacting to it discards no events.
+        if compacted <= FIRST_REVISION:
             return 0
         return max(compacted, self._store.log.first)
 
@@ -716,9 +750,9 @@ class V3:
 
     def evaluate_short_range(self, request: RangeRequest) -> RangeResult | None:
         """
-        Evaluate a short range at the current revision in one step.
+        Evaluate a small, unsorted range request at the current revision immediately.
 
-        :returns: None if the request needs :meth:`find` instead.
+        :returns: None if the request needs the incremental :meth:`find` instead.
         """
         self.ranges += 1  # Every Range call starts here.
         return evaluate_short_range(self._store, request)
@@ -740,7 +774,9 @@ class V3:
         return evaluate_range(store, request, view, store.pin(view.revision))
 
     def _store_at(self, revision: int) -> Store:
-        """Return the store that has a revision, even if an import just replaced it."""
+        """
+        Return the store that holds a revision, even if a key import just replaced it.
+        """
         if revision >= self._store.log.first - 1:
             return self._store
         stores = [
@@ -756,7 +792,11 @@ class V3:
 
     def read_txn(self, txn: TxnRequest) -> Generator[None, None, ApplyResult]:
         """
-        Choose the ranges of a read-only transaction, in steps, at the current revision.
+        Evaluate a read-only transaction's compares at the current revision,
+        incrementally.
+
+        The result lists the range requests of the selected branch, which the caller
+        must still evaluate.
 
         :raises RequestRejected: the transaction examines too many keys, or reads a
             revision that is not available.
@@ -770,7 +810,8 @@ class V3:
             branch = yield from transaction.choose_branch(txn)
             result = yield from transaction.run(branch)
             del pin
-            if store is self._store:  # Otherwise, a snapshot or an import replaced it.
+            # Start over if a snapshot or key import replaced the store in the meantime.
+            if store is self._store:
                 break
         rejection = transaction.check(branch)
         if rejection is not None:
@@ -780,7 +821,7 @@ class V3:
 
     def hash_kv(self, revision: int) -> Generator[None, None, tuple[int, int]]:
         """
-        Compute etcd's HashKV at a revision (0 for the current one), in steps.
+        Compute etcd's HashKV incrementally, at a revision (0 for the current one).
 
         :returns: the checksum and the compacted revision.
         :raises RequestRejected: see :meth:`check_revision`.
@@ -834,7 +875,7 @@ class V3:
         :param position: the start revision, at least :attr:`first_watched_revision`.
         :param callback: see :data:`kvd.store.mvcc.watchers.Callback`.
         """
-        # The first revision has no changes.
+        # Revision 1 is the empty store, so the first event is at revision 2.
         position = max(position, FIRST_REVISION + 1)
         watcher = Watcher(key_range, position=position, callback=callback)
         self.resume(watcher)
@@ -877,7 +918,8 @@ class V3:
         :returns: True if any watchers are still behind, not counting paused ones.
         :raises WatchersFailed: see :meth:`_step_group`.
         """
-        self._backlogs.reverse()  # Alternate between the two backlogs.
+        # Alternate between the watchers that are slightly behind and those far behind.
+        self._backlogs.reverse()
         for backlog in self._backlogs:
             if not backlog.is_empty:
                 self._advance_backlog(backlog)
@@ -899,7 +941,7 @@ class V3:
 
     def _step_group(self, group: WatcherGroup) -> bool:
         """
-        Advance a watcher group by one step.
+        Deliver one batch of changes to a group of watchers; return True if more remain.
 
         :raises WatchersFailed: if a bug raised an exception. The group's watchers are
             then canceled, and the store and all other watchers are unaffected.
@@ -926,12 +968,15 @@ class V3:
         if revision < self._store.log.first:
             return None
         found = self._store.record_at(key_of(change), revision - 1)
-        # The records before the log's first revision may already have been freed.
+        # The key's previous record may already have been freed by a compaction, in
+        # which case the lookup finds nothing older than the change.
         return None if found is None or mod_revision_of(found) >= revision else found
 
     def pin_before(self, change: bytes) -> RevisionPin:
         """
-        Pin the history that :meth:`record_before` needs for this and later changes.
+        Keep the previous records of this and later changes readable (for ``prev_kv``).
+
+        They stay available to :meth:`record_before` while the returned pin is alive.
         """
         return self._store.pin(mod_revision_of(change) - 1)
 
@@ -966,7 +1011,8 @@ class V3:
     def collect_garbage(self, limit: int) -> None:
         """Free the memory of about ``limit`` compacted changes."""
         for store in self._replaced:
-            if not store.is_pinned:  # An earlier reader may still use it.
+            # A read that began before the store was replaced may still be using it.
+            if not store.is_pinned:
                 if not store.free_some():
                     self._replaced.remove(store)
                 return
@@ -975,7 +1021,8 @@ class V3:
 
 def operations_of(txn: TxnRequest) -> list[RequestOp]:
     """Return the operations in both branches of a transaction, without recursing."""
-    # Slice first: iterating over a protobuf list ends with a slow IndexError.
+    # Slice instead of iterating: iteration over a protobuf list ends by raising
+    # IndexError, which is slow.
     return txn.success[:] + txn.failure[:]
 
 
@@ -991,7 +1038,7 @@ def puts_in(txn: TxnRequest) -> Iterator[PutRequest]:
 
 def _is_short(keys: int, size: int) -> bool:
     """
-    True if a request is cheap enough to execute in one step.
+    True if a request is cheap enough to apply without yielding to the reactor.
 
     :param size: the number of bytes that it may compare for each examined key.
     """
@@ -999,7 +1046,9 @@ def _is_short(keys: int, size: int) -> bool:
 
 
 def _cost_limit(store: Store) -> int:
-    """Return the most operations and examined keys that a transaction may have."""
+    """
+    Return the limit on a transaction's operations plus the keys that they examine.
+    """
     return _WEIGHT_FREE + _WALKS_MAX * len(store.live)
 
 

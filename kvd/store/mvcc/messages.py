@@ -53,8 +53,8 @@ def _load() -> tuple[dict[str, Any], dict[str, Method]]:
         for file in files
         for message in file.message_type
     }
-    # Only the private pool knows the custom option, so its class must parse the
-    # options.
+    # Parse method options with the private descriptor pool's class, because only that
+    # pool knows the custom kvdpb.traits option.
     options_class = message_class("google.protobuf.MethodOptions")
     traits_option = pool.FindExtensionByName("kvdpb.traits")
     methods = {}

@@ -37,7 +37,9 @@ class KeyRanges:
 
     def contain(self, key_range: Interval) -> bool:
         """
-        True if the union covers an interval, or the start key of an empty interval.
+        True if these key ranges cover all of ``key_range``.
+
+        If ``key_range`` is empty, they must cover its start key.
         """
         start, end = key_range
         at = bisect_right(self._starts, start) - 1
@@ -47,11 +49,13 @@ class KeyRanges:
         return last is None or (end is not None and start < last and end <= last)
 
     def cover(self, other: KeyRanges) -> bool:
-        """True if this union contains every key of ``other``."""
+        """True if these key ranges contain every key of ``other``."""
         return all(self.contain(key_range) for key_range in other.parts_of(EVERYTHING))
 
     def parts_of(self, key_range: Interval) -> Iterator[Interval]:
-        """Yield the intersections of an interval with the union, in ascending order."""
+        """
+        Yield the parts of ``key_range`` that these ranges cover, in ascending order.
+        """
         start, end = key_range
         for at in range(max(0, bisect_right(self._starts, start) - 1), self.size):
             first, last = max(self._starts[at], start), self._ends[at]
@@ -63,7 +67,9 @@ class KeyRanges:
                 yield first, last
 
     def contain_all(self, keys: SortedMap[bytes, None]) -> bool:
-        """True if the union contains all the keys. The cost is one lookup per range."""
+        """
+        True if these ranges contain all ``keys``. The cost is one lookup per range.
+        """
         key = keys.first()
         while key is not None:
             at = bisect_right(self._starts, key) - 1
@@ -111,7 +117,7 @@ class UserPermissions:
 
 WALKS_MAX: Final = 10_000
 """
-Maximum number of key ranges examined to check the leases of one request.
+Maximum number of key ranges that one request's lease permission checks may examine.
 
 A transaction can name thousands of leases, each with keys all over the store. All
 members must agree on this limit, so changing it needs a new feature level.
@@ -166,7 +172,8 @@ class LeaseKeyChecker:
         return ranges.contain_all(lease.keys)
 
 
-# A rule's second argument is a request of the type for which the rule is registered.
+# A function that checks the permissions for one type of request. Its second argument is
+# typed as Any because each function takes a different request class.
 _Rule: TypeAlias = Callable[[UserPermissions, Any, LeaseKeyChecker], bool]
 
 
@@ -221,7 +228,9 @@ def _allows_txn(
     permissions: UserPermissions, request: pb.TxnRequest, leases: LeaseKeyChecker
 ) -> bool:
     """
-    Check the compares and both branches, since the outcome could leak key contents.
+    True if a user may run a transaction's compares and both of its branches.
+
+    Compares need read permission, since their outcome could leak key contents.
     """
     for compare in request.compare:
         if not permissions.read.contain(interval(compare.key, compare.range_end)):
@@ -277,7 +286,8 @@ _RULES: Final[dict[type, _Rule]] = {
     pb.LeaseRevokeRequest: _allows_lease_use,
     pb.LeaseKeepAliveRequest: _allows_lease_use,
     pb.LeaseTimeToLiveRequest: _allows_time_to_live,
-    # The lease service checks the keys of all leases itself, in steps.
+    # Listing leases is allowed here, because the lease service checks access to the
+    # keys of all leases itself, incrementally.
     pb.LeaseLeasesRequest: lambda _permissions, _request, _leases: True,
     pb.IssueTokenRequest: lambda caller, request, _: request.user == caller.user,
     pb.AuthUserGetRequest: lambda caller, request, _: request.name == caller.user,

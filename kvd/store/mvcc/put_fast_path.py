@@ -19,7 +19,7 @@ PlainPut: TypeAlias = tuple[bytes, bytes, int]
 _NO_PUT: Final[PlainPut] = (b"", b"", 0)
 
 PUTS_MAX: Final = 256
-"""Maximum puts on the fast path. Longer transactions are applied in steps."""
+"""Maximum puts in a fast-path transaction. Longer ones are applied incrementally."""
 
 _PUT_ENTRY: Final = 0x0A  # The protobuf tag of Request.put
 _TXN_ENTRY: Final = 0x1A  # The protobuf tag of Request.txn
@@ -34,9 +34,12 @@ _LEASE: Final = 0x18
 _RESULT: Final = 0x08  # Protobuf tags of Compare fields
 _TARGET: Final = 0x10
 _COMPARED_KEY: Final = 0x1A
-_VERSION: Final = 0x20  # The tags of create_revision and mod_revision come next.
-_RESULTS: Final = 4  # compare results: EQUAL, GREATER, LESS, NOT_EQUAL
-_TARGETS: Final = 3  # supported compare targets: VERSION, CREATE, MOD
+# The tag of Compare.version; create_revision and mod_revision are the next two fields.
+_VERSION: Final = 0x20
+# The number of compare operators: EQUAL, GREATER, LESS and NOT_EQUAL.
+_RESULTS: Final = 4
+# The number of compare targets that the fast path supports: VERSION, CREATE and MOD.
+_TARGETS: Final = 3
 
 
 class Comparison(ValueClass):
@@ -58,10 +61,11 @@ class Comparison(ValueClass):
 
 class PlainPuts(ValueClass):
     """
-    A parsed request that consists only of puts, provided its comparison holds.
+    A parsed put, or a transaction whose success branch contains only puts.
 
     :ivar puts: between 1 and :data:`PUTS_MAX` puts.
-    :ivar comparison: the condition, if any. If it fails, at most one key is read.
+    :ivar comparison: the transaction's compare, if any. Its failure branch reads at
+        most one key.
     """
 
     __slots__ = ("puts", "comparison")
@@ -150,7 +154,8 @@ def _reads_one_key(txn: bytes, at: int) -> bool:
 
     :raises IndexError: if the data is truncated.
     """
-    for tag in (_FAILURE, _RANGE, _KEY):  # Each field must contain only the next one.
+    # The failure branch must contain only a range request, and that only a key.
+    for tag in (_FAILURE, _RANGE, _KEY):
         if txn[at] != tag:
             return False
         size, at = _read_canonical_varint(txn, at + 1)

@@ -31,22 +31,25 @@ from kvd.store.mvcc.revision_pins import RevisionPin
 from kvd.store.mvcc.store import Store
 
 STEP_KEYS: Final = 512
-"""Maximum number of keys that one step examines."""
+"""Maximum number of keys that a range request examines between two yields."""
 
 SHORT_KEYS: Final = 1024
-"""Maximum number of keys in a range that is evaluated in one step."""
+"""Maximum number of keys in a range request that is served without yielding."""
 
 STEP_BYTES: Final = 1 << 20
 """
-Bytes of records processed per step. Each record adds ``RECORD_BYTES`` of overhead.
+Bytes of key-value records that a long read processes between two yields.
+
+Each record counts as its length plus ``RECORD_BYTES``.
 """
 
 RECORD_BYTES: Final = 512
 
 ITEM_BYTES: Final = 16
-"""Memory per record for its slots in the result list and the response list."""
+"""Bytes of memory per returned key: one pointer each in the result and the response."""
 
-# Maximum number of changes that a historical range query copies per step.
+# Maximum number of its transaction's changes that a range request copies between two
+# yields.
 _STEP_CHANGES: Final = 8192
 _UNCHANGED: Final = ChangeMap()
 # Roughly the largest value that max-request-bytes allows.
@@ -84,7 +87,8 @@ def estimate_range_size(store: Store, request: RangeRequest) -> int:
     if request.revision > 0:
         size += store.histories.count(start, end)
     if request.sort_target == _VALUE and size > 1:
-        # Sorting by value copies the values, so count that memory as extra records.
+        # Sorting by value copies the values. Add that memory to the estimate, converted
+        # to a number of records.
         return size + min(store.size, size * _VALUE_BYTES_MAX) // ITEM_BYTES
     limit = request.limit
     if 0 < limit < size and (limit <= STEP_KEYS or not is_sorted(request)):
@@ -94,9 +98,9 @@ def estimate_range_size(store: Store, request: RangeRequest) -> int:
 
 def evaluate_short_range(store: Store, request: RangeRequest) -> RangeResult | None:
     """
-    Evaluate a short range at the current revision in one step.
+    Evaluate a small, unsorted range request at the current revision immediately.
 
-    :returns: None if the request needs :func:`evaluate_range` instead.
+    :returns: None if the request needs the incremental :func:`evaluate_range` instead.
     """
     if request.revision > 0 or is_filtered(request) or is_sorted(request):
         return None
@@ -124,10 +128,10 @@ def evaluate_range(
     pin: RevisionPin,  # noqa: ARG001 -- lives as long as the generator
 ) -> Generator[None, None, RangeResult]:
     """
-    Evaluate any range request, in steps.
+    Evaluate any range request, yielding between batches of keys.
 
     Except for a single-key lookup, this yields before doing any work. A transaction
-    with many ranges therefore never evaluates two of them in one step.
+    with many ranges therefore never evaluates two of them without a yield in between.
 
     :param pin: keeps the view's revision readable.
     """
@@ -176,7 +180,7 @@ def is_sorted(request: RangeRequest) -> bool:
 
 
 def _visible_txn_changes(view: ReadView) -> Generator[None, None, ChangeMap]:
-    """Return the earlier changes of its own transaction that a range must see."""
+    """Return the changes that a transaction made before one of its range requests."""
     changes = view.changes
     if changes is None:
         return _UNCHANGED
@@ -252,7 +256,9 @@ def record_batches(
             start = keys[-1] + b"\0"
             continue
         others, _ = store.histories.range_items(start, end, STEP_KEYS)
-        # The merged keys are complete only up to the end of the first truncated list.
+        # The live keys and the keys with a history were each read up to a limit. Their
+        # union is complete only up to the lowest last key of a list that reached the
+        # limit.
         last = min(
             [batch[-1] for batch in (keys, others) if len(batch) == STEP_KEYS],
             default=None,
@@ -311,7 +317,8 @@ def _sort_records(
         seen += len(batch)
         run = [(order(record), record) for record in batch]
         if 0 < limit <= STEP_KEYS and runs:
-            # Keep only the top records so far, so a small limit needs little memory.
+            # Keep only the first ``limit`` records in sort order, so that a request
+            # with a small limit needs little memory.
             run = runs.pop() + run
         run.sort(key=_FIRST, reverse=descending)
         runs.append(run[:limit] if limit else run)
@@ -325,7 +332,7 @@ def _sort_records(
 
 
 def _split_into_steps(records: Iterable[bytes]) -> Iterator[list[bytes]]:
-    """Split records into batches small enough to process in one step."""
+    """Split records into batches of about ``STEP_BYTES``, to yield between them."""
     batch: list[bytes] = []
     budget = STEP_BYTES
     for record in records:

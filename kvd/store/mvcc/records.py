@@ -20,7 +20,7 @@ from typing import Final
 _U64: Final = 1 << 64
 _DELETION: Final = 0x08
 _VALUE: Final = 0x2A
-# A lookup is faster than creating a one-byte object.
+# All one-byte strings, precomputed because a list lookup is faster than creating one.
 _BYTES: Final = [bytes((number,)) for number in range(256)]
 
 

@@ -60,7 +60,7 @@ class ReadView(ValueClass):
 
 
 class PendingRange(ValueClass):
-    """A transaction's range request that has yet to be evaluated on its view."""
+    """A range request inside a transaction, to be evaluated later on ``view``."""
 
     __slots__ = ("request", "view")
 

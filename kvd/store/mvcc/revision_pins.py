@@ -11,17 +11,19 @@ from weakref import WeakValueDictionary
 
 class RevisionPin:
     """
-    Keeps one revision readable for as long as this object is alive.
+    Keeps one revision readable, despite compaction, while this object is alive.
 
-    An incremental reader can therefore be abandoned at any step without cleanup.
+    A generator that holds a pin can therefore be abandoned at any point without
+    cleanup.
     """
 
 
 class RevisionPins:
-    """The set of live revision pins on one store."""
+    """Tracks which revisions of one store are pinned by reads in progress."""
 
     def __init__(self) -> None:
-        # Readers of a revision share one pin, which keeps oldest() cheap for writes.
+        # Readers of the same revision share one pin. This keeps oldest() cheap, which
+        # matters because it runs after writes.
         self._pins: WeakValueDictionary[int, RevisionPin] = WeakValueDictionary()
 
     def add(self, revision: int) -> RevisionPin:

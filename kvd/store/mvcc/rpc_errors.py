@@ -162,10 +162,12 @@ WATCH_COMPACTED: Final = "etcdserver: mvcc: required revision has been compacted
 
 def error_after_write(revision: int, reason: Rejection) -> Rejection:
     """
-    Make the error for a transaction that ran, but whose response cannot be sent.
+    Make the error for a transaction that was applied, but whose response cannot be
+    sent.
 
-    The reason's own status would tell the client that nothing was changed. Clients
-    treat ``UNKNOWN`` as an undetermined outcome, and do not retry it.
+    The gRPC status of ``reason`` would wrongly tell the client that nothing was
+    changed, so it is replaced with ``UNKNOWN``. Clients treat that as an undetermined
+    outcome, and do not retry.
 
     :param revision: the revision that the transaction created; 0 if it changed nothing.
     """

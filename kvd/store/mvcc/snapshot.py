@@ -70,10 +70,11 @@ _ROLE_KIND: Final = 10
 _OWNED_LEASE_KIND: Final = 11
 _EMPTY_REVISION_KIND: Final = 12
 _NO_OP_ITEM: Final = _ITEM.pack(_CHANGE_COUNT_KIND, _COUNT.size) + _COUNT.pack(0)
-# Precomputed item headers for short changes, indexed by length.
+# Precomputed snapshot item headers for changes under 1 KiB, indexed by their length.
 _CHANGE_HEADERS: Final = [_ITEM.pack(_CHANGE_KIND, size) for size in range(1024)]
 _STEP_ITEMS: Final = 256
-# Leaves space for a last change and one more item.
+# List slots for one batch of changes (a header and a body each), plus two for the items
+# that can follow the last change.
 _PARTS_MAX: Final = 2 * _STEP_ITEMS + 2
 _STEP_BYTES: Final = 1 << 20
 
@@ -95,9 +96,9 @@ class SnapshotState:
 
 def encode(state: SnapshotState, pin: RevisionPin) -> Iterator[bytes]:
     """
-    Encode the current state lazily, in chunks of at most 60 KiB.
+    Encode the v3 store's current state lazily, in chunks of at most 60 KiB.
 
-    :param pin: keeps the revision before the change log readable.
+    :param pin: keeps the records that predate the change log readable during encoding.
     """
     store = state.store
     header = [
@@ -106,7 +107,9 @@ def encode(state: SnapshotState, pin: RevisionPin) -> Iterator[bytes]:
             _HEADER.pack(store.revision, store.compacted_revision, store.log.first),
         )
     ]
-    leases = state.leases.copy()  # A shallow copy is fast even for many leases.
+    # Copy the dict, since leases may change while the snapshot is encoded. A shallow
+    # copy is fast even for many leases.
+    leases = state.leases.copy()
     header += [_encode_item(_ALARM_KIND, _ALARM.pack(*alarm)) for alarm in state.alarms]
     accounts: list[tuple[int, Iterator[bytes]]] = []
     if not state.accounts.is_unmodified:
@@ -181,7 +184,8 @@ def _encode_items(
     first = store.log.first
     if first > 2:
         for batch in record_batches(store, first - 1, EVERYTHING):
-            # Emit a chunk even if the batch has no old records, so that the step ends.
+            # Start with a no-op item, so that even a batch without matching records
+            # produces a chunk and lets the caller yield to the reactor.
             yield [_NO_OP_ITEM] + [
                 _encode_item(
                     _RECORD_KIND, _COUNT.pack(_sub_revision_of(store, record)) + record
@@ -189,8 +193,9 @@ def _encode_items(
                 for record in batch
                 if mod_revision_of(record) < first
             ]
-    # Preallocate the list, because growing it is slow in a large heap. Unused slots add
-    # nothing to a chunk. The size suffices because every revision has a change.
+    # Preallocate the list of a chunk's parts, because growing a list is slow in a large
+    # heap. Unused slots are empty and add nothing to the chunk. Checking for a full
+    # list at each change is enough, because revisions have at least one.
     parts = [b""] * _PARTS_MAX
     count = size = 0
     for logged in range(first, revision + 1):
@@ -241,14 +246,15 @@ class _ItemReader(ChunkReader):
 
     def item(self) -> tuple[int, bytes]:
         header = self.take(_ITEM_BYTES)
-        # Decoded by hand for speed, since there may be millions of items.
+        # Decode the big-endian length without struct, which is faster for millions of
+        # items.
         size = header[1] << 24 | header[2] << 16 | header[3] << 8 | header[4]
         return header[0], self.take(size)
 
 
 def decode_snapshot(chunks: Iterable[bytes]) -> Generator[None, None, SnapshotState]:
     """
-    Decode a v3 snapshot section, in steps.
+    Decode a v3 snapshot section, yielding between batches of items.
 
     :raises StorageError: if the section is corrupt.
     """
@@ -371,7 +377,8 @@ def _restore_change(store: Store, key: bytes, change: bytes) -> bool:
         store.record_deletion(key, before, change)
         store.live.pop(key)
     elif revision == store.log.first <= store.compacted_revision:
-        # The deleted record was compacted, and may have been freed before the snapshot.
+        # This tombstone is at the compacted revision, so the record that it deleted may
+        # have been freed before the snapshot was taken.
         store.size += len(change) + KEY_BYTES
     else:
         raise StorageError(

@@ -42,16 +42,18 @@ KEY_BYTES: Final = 200
 """Approximate memory overhead of a record, in addition to its own bytes."""
 
 GC_STEP_CHANGES: Final = 256
-"""Maximum number of compacted changes freed per step, which takes about 1 ms."""
+"""Maximum number of compacted changes that one garbage collection call frees (1 ms)."""
 
 UNDELIVERED_REVISIONS_MAX: Final = 100_000
 """
 Maximum number of compacted revisions that are retained for slow watchers.
 
-A byte limit is not enough, because revisions that create keys add almost no history.
+The limit on the history's size in bytes is not enough, because revisions that only
+create keys add almost nothing to that size.
 """
 
-# Deallocating this many changes costs as much as discarding one.
+# Garbage collection counts deallocating this many changes as one unit of work, the same
+# as removing one change from a key's history.
 _FREED_AT_ONCE: Final = 8
 _REVISION: Final = struct.Struct("=q")
 
@@ -117,14 +119,16 @@ class Store:
         self.time_ns = 0
         self.observer: Callable[[RevisionSummary | MissedChanges], object] | None = None
         self._pins = RevisionPins()
-        # The remaining changes of the oldest revision, while that is partly discarded.
+        # The changes of the oldest revision that garbage collection has yet to discard,
+        # or None if it is not in the middle of a revision.
         self._left: Iterator[tuple[int, tuple[bytes, bytes]]] | None = None
-        # The compacted revision whose superseded records have all been freed, and the
-        # changes whose superseded records have yet to be freed.
+        # Progress in freeing the old records that the compacted revision overwrote or
+        # deleted: the last revision for which that is complete, and the changes still
+        # to process.
         self._superseded_freed_at = 0
         self._superseded_to_free: Iterator[tuple[bytes, bytes]] | None = None
-        # The changes of a discarded revision. There may be a million, so they are freed
-        # in steps.
+        # The changes of a revision that has left the change log. There may be a
+        # million, so they are deallocated in batches.
         self._freed = ChangeMap()
 
     # -- Reading -----------------------------------------------------------------------
@@ -163,7 +167,8 @@ class Store:
         :returns: (revision, record) pairs. The record is None for a deletion.
         """
         base, revisions = self.histories.get(key) or (None, bytearray())
-        # Take one extra revision, because the last may belong to an unfinished write.
+        # Take one more revision than the limit, because the newest may belong to a
+        # deletion that is not committed yet.
         last = memoryview(revisions).cast("q")[-limit - 1 :]
         found = {
             rev: self.log.change_at(rev, key) for rev in last if rev <= self.revision
@@ -228,10 +233,11 @@ class Store:
 
     def record_deletion(self, key: bytes, record: bytes, change: bytes) -> None:
         """
-        Add a tombstone to the history of a key that is still live.
+        Add a tombstone to a key's history, as part of a write that is not committed
+        yet.
 
-        Readers do not see it until the revision is finished and the key leaves
-        ``live``.
+        Readers still see the key until the revision is finished and the key is removed
+        from ``live``.
         """
         history = self.supersede(key, record)
         history[1].extend(_REVISION.pack(self.revision + 1))
@@ -264,18 +270,19 @@ class Store:
         )
 
     def _first_retained_revision(self) -> int:
-        """Return the oldest revision that must stay in the log, considering pins."""
+        """
+        Return the oldest revision that is not compacted or that a reader still needs.
+        """
         compacted = self.compacted_revision
-        # The usual case, which needs no look at the pins.
+        # Usually no compacted revision is left in the change log, so the pinned
+        # revisions need not be checked.
         if compacted <= self.log.first:
             return compacted
         pinned = self._pins.oldest()
         return compacted if pinned is None else min(compacted, pinned + 1)
 
     def _is_oldest_delivered(self, backlog: WatcherBacklog) -> bool:
-        """
-        True if no watcher needs the oldest logged revision or the records before it.
-        """
+        """True if the change log's oldest revision need not be kept for any watcher."""
         first = self.log.first
         return first < backlog.first_unsent and (
             first < backlog.first_undelivered
@@ -287,7 +294,8 @@ class Store:
         """Free about ``limit`` compacted changes that no reader or watcher needs."""
         if self._superseded_to_free is not None:
             limit = self._free_superseded(self._superseded_to_free, limit)
-        # Computed once, since there may be thousands of pins.
+        # Compute this once, outside the loop, since it scans what may be thousands of
+        # pinned revisions.
         end = self._first_retained_revision()
         while limit > 0 and (
             self._freed or (self.log.first < end and self._is_oldest_delivered(backlog))
@@ -334,11 +342,11 @@ class Store:
         self, changes: Iterator[tuple[bytes, bytes]], limit: int
     ) -> int:
         """
-        Free the records that the compacted revision's own changes superseded.
+        Free the old records that were overwritten or deleted at the compacted revision.
 
-        The changes themselves stay, for watchers that start at that revision. Their
-        tombstones stop counting toward the quota, so that deleting all keys and
-        compacting frees all space.
+        The changes of that revision stay, for watchers that start there. Its tombstones
+        stop counting toward the storage quota, so that deleting all keys and compacting
+        frees all space.
 
         :returns: the unused part of ``limit``.
         """
@@ -368,7 +376,10 @@ class Store:
         self, revision: int, sub_revision: int, key: bytes, change: bytes
     ) -> None:
         """
-        Remove a change from its key's history, keeping it as the base record if needed.
+        Remove a compacted change from its key's history.
+
+        A put that is no longer the key's live record is kept as the key's last record
+        before the change log, because reads at later revisions may need it.
         """
         history = self.histories.get(key)
         base: bytes | None = None
@@ -383,8 +394,8 @@ class Store:
             kept = None
         else:
             live = self.live.get(key)
-            # An unfinished deletion is already in the history, and still needs this
-            # record.
+            # If a deletion of the key is staged but not committed, the record is about
+            # to leave ``live``. It must then be kept in the history.
             is_current = (
                 live is not None
                 and mod_revision_of(live) == revision
@@ -403,7 +414,9 @@ class Store:
             self.sub_revisions.pop(key)
 
     def free_some(self) -> bool:
-        """Free part of a store that is no longer used; return False when done."""
+        """
+        Free one batch of a replaced store's memory; return False once it is empty.
+        """
         return (
             self.log.free_some()
             or self.live.free_run()

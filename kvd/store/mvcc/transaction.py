@@ -54,7 +54,7 @@ from kvd.store.mvcc.rpc_errors import Rejection
 from kvd.store.mvcc.store import Store
 
 STEP_KEYS: Final = 256
-"""Maximum number of keys that one step examines. Larger requests take several steps."""
+"""Maximum number of keys that a write examines before it yields to other work."""
 
 # Wire values of Compare.CompareResult and Compare.CompareTarget.
 _EQUAL, _GREATER, _LESS, _NOT_EQUAL = 0, 1, 2, 3
@@ -94,18 +94,20 @@ class Transaction:
         self._leases = leases
         self._revision = store.revision + 1
         self._changes = ChangeMap()
-        # Maps each key to its previous record.
+        # Maps each key that is put to its previous record, or to None if the key is
+        # new.
         self._puts: dict[bytes, bytes | None] = {}
         self._deleted: list[Interval] = []
-        # The live keys after the commit, if precomputed.
+        # The store's live keys after the commit. Computed in advance only when a
+        # revoked lease has many keys, and None otherwise.
         self._left: SortedMap[bytes, bytes] | None = None
         self._detached: list[tuple[int, bytes]] = []
         self._key_set_changed = False
-        self._step_keys = 0  # Keys examined by all operations in the current step.
+        self._step_keys = 0  # The number of keys examined since the last yield.
         self.puts = self.deletes = self.ranges = 0  # The operations of :meth:`run`.
 
     def _fills_step(self, keys: int) -> bool:
-        """Count examined keys; if the result is true, the caller must yield."""
+        """Count ``keys`` more examined keys; return True if it is time to yield."""
         self._step_keys += keys
         if self._step_keys < STEP_KEYS:
             return False
@@ -136,11 +138,13 @@ class Transaction:
         return Branch(succeeded, operations, inner)
 
     def _evaluate_compare(self, compare: Compare) -> Generator[None, None, bool]:
-        # A read-only transaction runs outside the log, so the store may be ahead of it.
+        # Read at the transaction's own revision. A read-only transaction bypasses the
+        # Raft log, so writes may be applied while it runs.
         store, revision = self._store, self._revision - 1
         if not compare.range_end:
             return _compare_holds(compare, [store.record_at(compare.key, revision)])
-        # A step has fewer keys if the value is long, because each is compared with it.
+        # Examine fewer keys between yields if the compare's value is long, because each
+        # key's value is compared with it.
         count = max(min(STEP_KEYS, STEP_BYTES // (len(compare.value) + 1)), 1)
         key_range = interval(compare.key, compare.range_end)
         is_empty = True
@@ -159,8 +163,9 @@ class Transaction:
 
     def check(self, branch: Branch) -> Rejection | None:
         """
-        Return the error that rejects the whole request, or None. Later phases cannot
-        fail.
+        Return the error that rejects a transaction's selected branch, or None.
+
+        Once this check has passed, staging and committing the changes cannot fail.
         """
         inner = iter(branch.inner)
         for operation in branch.operations:
@@ -224,7 +229,9 @@ class Transaction:
     def put(self, request: PutRequest) -> bytes | None:
         """Stage a put, and return the key's previous record."""
         key = request.key
-        before = self._store.live.get(key)  # A transaction never changes a key twice.
+        # The live record is the previous one, since a transaction never changes a key
+        # twice.
+        before = self._store.live.get(key)
         value, lease = request.value, request.lease
         if before is not None and request.ignore_value:
             value = value_of(before)
@@ -279,7 +286,9 @@ class Transaction:
         return DeleteResult(count, removed)
 
     def delete_key(self, key: bytes, record: bytes) -> bool:
-        """Stage the deletion of a live key; return False if it is already changed."""
+        """
+        Stage a key's deletion; return False if this transaction already changed it.
+        """
         if key in self._changes:
             return False
         change = encode_deletion(key, self._revision)
@@ -301,7 +310,8 @@ class Transaction:
                 yield
         keys = [key for key, _ in self._changes.items()]
         if len(keys) > STEP_KEYS:
-            # Removing this many keys one by one would make the commit too slow.
+            # Build the map of remaining keys incrementally now. Removing this many keys
+            # during the commit would block the reactor.
             self._left = yield from live.without(keys)
         else:
             self._deleted = [(key, key + b"\0") for key in keys]
@@ -317,9 +327,7 @@ class Transaction:
     # -- Committing --------------------------------------------------------------------
 
     def commit(self) -> Generator[None, None, None]:
-        """
-        Commit all changes in one step, then detach deleted keys from their leases.
-        """
+        """Commit all changes atomically, then detach deleted keys from their leases."""
         self.make_changes()
         for at, (lease, key) in enumerate(self._detached, start=1):
             holder = self._leases.get(lease)
@@ -330,7 +338,9 @@ class Transaction:
 
     def make_changes(self) -> None:
         """
-        Write the staged changes to the store. A put-only request needs nothing more.
+        Write the staged changes to the store as one revision.
+
+        A request that deletes no keys can call this instead of :meth:`commit`.
         """
         store, changes = self._store, self._changes
         if not changes:
@@ -352,7 +362,12 @@ class Transaction:
         )
 
     def _summarize_revision(self) -> RevisionSummary:
-        """Summarize the staged revision for the observer, before it is committed."""
+        """
+        Summarize the staged changes for the store's ``observer`` callback.
+
+        This must run before the commit, while the keys' previous records are still
+        live.
+        """
         changes, puts, live = self._changes, self._puts, self._store.live
         noted = tuple(
             [
@@ -375,7 +390,9 @@ class Transaction:
 
 
 def comparison_holds(comparison: Comparison | None, store: Store) -> bool:
-    """Evaluate a fast-path comparison, exactly as the general path would."""
+    """
+    Evaluate a compare from ``put_fast_path``, with the same result as ``Transaction``.
+    """
     if comparison is None:
         return True
     record = store.live.get(comparison.key)
@@ -392,7 +409,8 @@ def _compare_holds(compare: Compare, records: Sequence[bytes | None]) -> bool:
     target, wanted = compare.target, compare.result
     if target == _VALUE:
         return _values_hold(compare.value, wanted, records)
-    # Treat an unknown target as earlier releases do, because all members must agree.
+    # For an unknown compare target, compare the lease field with the mod revision.
+    # Earlier releases do so, and all members must reach the same result.
     field, read = _NUMBERS.get(target, ("lease", mod_revision_of))
     number: int = getattr(compare, field)
     for record in records:
@@ -406,8 +424,8 @@ def _values_hold(given: bytes, wanted: int, records: Sequence[bytes | None]) -> 
     for record in records:
         if record is None:
             return False
-        # Copy only the prefix that decides the order, since a request may compare a
-        # long value many times.
+        # Copy only as much of the stored value as decides the comparison, since one
+        # request may compare a long value many times.
         value = bytes(value_view(record)[: len(given) + 1])
         if not _matches_result(wanted, (value > given) - (value < given)):
             return False

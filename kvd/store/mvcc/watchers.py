@@ -41,20 +41,25 @@ NEVER: Final = 1 << 62
 """A sentinel that is higher than any real revision."""
 
 MATCHES_MAX: Final = 2_000
-"""Work limit per step, counting the changes examined and the watchers matched."""
+"""Work limit for one batch of watch events: changes examined plus watchers matched."""
 
 PREFIX_LENGTHS_MAX: Final = 64
-"""Maximum number of distinct prefix lengths. Each costs one lookup per change."""
+"""
+Maximum number of distinct lengths of watched prefixes that are indexed by dict.
+
+Each length costs one lookup per change. Further prefixes go in the interval tree.
+"""
 
 CALLBACKS_MAX: Final = 500
-"""Maximum number of callbacks per step, since each may write to a socket."""
+"""Maximum number of watchers notified per batch, since each may write to a socket."""
 
 DELIVERY_BUDGET: Final = 10_000
 """
-Approximate work limit for one step's callbacks: changes plus KiB delivered.
+Approximate work limit for notifying one batch of watchers.
 
-Lists longer than ``MATCHES_MAX`` do not count, because they are encoded in later
-reactor iterations.
+Each delivered change and each delivered KiB counts as one unit. A watcher's list of
+more than ``MATCHES_MAX`` changes does not count, because its response is encoded in
+later reactor iterations.
 """
 
 
@@ -179,15 +184,17 @@ class WatcherGroup:
         self.first_undelivered = NEVER
         self._index = _WatcherIndex()
         self._gathered: dict[Watcher, list[bytes]] = {}
-        # The unexamined changes of a revision that is partly processed.
+        # The changes still to be matched against the watchers, if the last batch ended
+        # in the middle of a revision.
         self._left: Iterator[bytes] | None = None
-        # For a very large revision, the changes matched so far by watched interval.
+        # For a revision with very many changes, maps each watched key interval to the
+        # changes matched so far. The interval's watchers share that list.
         self._shared: dict[Interval, list[bytes]] | None = None
         self._first_gathered = position
 
     @property
     def has_pending_changes(self) -> bool:
-        """True if changes before ``position`` have yet to be delivered."""
+        """True if the group has started on changes that it has not delivered yet."""
         return bool(self._gathered) or self._left is not None
 
     @property
@@ -211,7 +218,7 @@ class WatcherGroup:
         return watcher.position >= self.position + (self._left is not None)
 
     def add(self, watcher: Watcher) -> None:
-        """Add a watcher for which :meth:`may_join` is true."""
+        """Add a watcher to this group. :meth:`may_join` must be true for it."""
         self._index.add(watcher)
 
     def remove(self, watcher: Watcher) -> bool:
@@ -239,18 +246,23 @@ class WatcherGroup:
         watchers = self.all()
         self._index = _WatcherIndex()
         self._gathered.clear()
-        # No watcher can join in the middle of a revision, so skipping the rest is safe.
+        # Skip the rest of a partly processed revision. That is safe because the group
+        # is now empty, and no watcher can join in the middle of a revision.
         self.position += self._left is not None
         self._left = self._shared = None
         return watchers
 
     def detach_from_store(self) -> None:
-        """Copy the rest of a partly processed revision before its store is freed."""
+        """
+        Copy the group's unprocessed changes, so that a replaced store can be freed.
+        """
         if self._left is not None:
             self._left = iter(list(self._left))
 
     def step(self, store: Store) -> bool:
-        """Match and deliver one batch of changes; return True if more remain."""
+        """
+        Deliver one batch of changes to their watchers; return True if more remain.
+        """
         if not self._index.size:
             self._gathered.clear()
             self._left = self._shared = None
@@ -264,7 +276,9 @@ class WatcherGroup:
         return self.has_pending_changes or self.position <= store.revision
 
     def _collect_changes(self, store: Store) -> None:
-        """Match the next revisions against the watchers, within the work limit."""
+        """
+        Queue the next revisions' changes for their watchers, up to ``matches_max``.
+        """
         budget = self._matches_max
         while budget > 0:
             left = self._left
@@ -278,7 +292,9 @@ class WatcherGroup:
                     continue
                 if len(changes) > self._matches_max:
                     if self._gathered:
-                        return  # Deliver the earlier changes first.
+                        # Deliver the changes queued so far before starting on this very
+                        # large revision.
+                        return
                     self._shared = {}
                 left = self._left = iter(changes.values())
             change = next(left, None)
@@ -295,10 +311,10 @@ class WatcherGroup:
 
     def _match_shared(self, shared: dict[Interval, list[bytes]], change: bytes) -> int:
         """
-        Match one change of a very large revision, using one list per interval.
+        Queue one change of a very large revision, in one list per watched interval.
 
-        With a list per watcher, a thousand watchers of a million keys would delay all
-        other watchers for minutes.
+        Watchers of the same interval share the list. With a list per watcher, a
+        thousand watchers of a million keys would delay all other watchers for minutes.
         """
         groups = self._index.matching(key_of(change))
         for group in groups:
@@ -321,9 +337,10 @@ class WatcherGroup:
 
     def _match(self, change: bytes) -> int:
         """
-        Queue a change for the watchers of its key, and return the cost.
+        Queue a change for the watchers of its key, and return the units of work done.
 
-        Large changes cost more, which limits the bytes that a watcher gets at once.
+        Each KiB of the change counts as a unit, which limits the bytes that a watcher
+        gets at once.
         """
         cost = 1 + (len(change) >> 10)
         gathered = self._gathered
@@ -386,7 +403,9 @@ class Backlog:
 
     def current_group(self) -> WatcherGroup:
         """
-        Return the active group, first forming one from the waiting watchers if needed.
+        Return the group of watchers that is catching up.
+
+        If there is none, the waiting watchers form a new one.
         """
         if self.group is None:
             watchers, self.waiting = self.waiting, {}

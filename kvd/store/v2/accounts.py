@@ -77,7 +77,9 @@ GUEST_ROLE = Role(GUEST, EVERYTHING)
 @attrs.frozen
 class PutUser:
     """
-    A request to create or update a user. As in etcd, the given fields decide which.
+    A request to create or update a v2 user.
+
+    As in etcd, whether it creates or updates depends on which fields are given.
 
     :ivar password_hash: empty if no password was given. It is omitted from ``repr``.
     """
@@ -102,10 +104,10 @@ def apply_user_change(
     old: User, change: PutUser, *, index: int
 ) -> User | AuthRejection:
     """
-    Return the user that results from an update, or the error.
+    Return the user that results from an update request, or its rejection.
 
     :param old: the current user, as returned by :meth:`User.with_root`.
-    :param index: the auth index that the change would get.
+    :param index: the auth index (the count of v2 auth changes) after this change.
     """
     roles = set(old.roles or ())
     for role in change.grant:

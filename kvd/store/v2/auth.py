@@ -116,7 +116,9 @@ class Auth(InternalWriterMachine):
         return _visible_names(self._users)
 
     def role_names(self) -> list[str]:
-        """Return the visible role names in byte order, always including root."""
+        """
+        Return the role names in byte order, with root but without ``_`` prefixed ones.
+        """
         return _visible_names((*self._roles, ROOT))
 
     def check_access(
@@ -304,7 +306,9 @@ class Auth(InternalWriterMachine):
         self._writes.append(InternalWrite(action, _STORE + key, "", ok=False))
 
     def _ensure_auth_directories(self) -> None:
-        """Emulate etcd's creation of its auth directories before the first write."""
+        """
+        Emulate etcd's creation of its ``/2`` auth directories on the first auth change.
+        """
         if not self.written:
             self.written = True
             self._writes.extend(
@@ -324,7 +328,10 @@ class Auth(InternalWriterMachine):
 
     def prepare_restore(self, *, version: int, chunks: Iterable[bytes]) -> RestoreSteps:
         """
-        Decode a snapshot section. Version 0 means that it predates authentication.
+        Decode the v2 auth section of a snapshot.
+
+        Version 0 means that the snapshot predates authentication and has no such
+        section.
         """
         if version not in {0, _VERSION}:
             raise StorageError(

@@ -9,7 +9,8 @@ from zlib import crc32
 from kvd.store.state_machine import ChecksumSteps
 from kvd.store.v2.tree import Directory, Node, expand_node
 
-# Bytes processed per step. Each node counts as _NODE_BYTES plus its value.
+# Bytes that the checksum processes between two yields. Each node counts as _NODE_BYTES
+# plus the size of its value.
 STEP_BYTES = 1 << 20
 _NODE_BYTES = 512
 _DIRECTORY = struct.Struct(">QQqI")
@@ -17,11 +18,12 @@ _DIRECTORY = struct.Struct(">QQqI")
 
 def compute_checksum(index: int, root: Directory) -> ChecksumSteps:
     """
-    Compute the checksum of an etcd index and a frozen tree, in steps.
+    Compute the checksum of the v2 tree and its etcd index, yielding between batches.
 
-    Each node contributes the product of the CRCs of its path and its content. Summing
-    the products makes the result independent of the iteration order, which can differ
-    between members. The product detects two nodes with swapped contents.
+    The tree must not change in the meantime. Each node contributes the product of the
+    CRCs of its path and its content. Summing the products makes the result independent
+    of the iteration order, which can differ between members. The product detects two
+    nodes with swapped contents.
     """
     total = 0
     budget = STEP_BYTES

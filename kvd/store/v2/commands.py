@@ -34,13 +34,16 @@ class Op(IntEnum):
 
     SET = 1
     CREATE = 2
-    CREATE_IN_ORDER = 3  # A POST request. The path is the parent directory.
+    # Creates an in-order key (HTTP POST). The path is its parent directory.
+    CREATE_IN_ORDER = 3
     UPDATE = 4
     COMPARE_AND_SWAP = 5
     DELETE = 6
     COMPARE_AND_DELETE = 7
     SYNC = 8  # Expires the nodes due at ``expiration_ns``. The path is empty.
-    # ``prev_index`` is the modified index, ``prev_value`` the created index in 8 bytes.
+    # Stores a node copied from another cluster with its original indexes.
+    # ``prev_index`` holds its modified index, and ``prev_value`` its created index in 8
+    # bytes.
     IMPORT = 9
 
 
@@ -168,7 +171,7 @@ def encode_command(command: Command) -> bytes:
 
 
 def is_import(body: bytes) -> bool:
-    """Return True if an encoded command is an import, without decoding all of it."""
+    """Return True if an encoded command is ``Op.IMPORT``, without fully decoding it."""
     at = 1
     if body.startswith(b"\2"):
         end = _AUTH_HEADER.size

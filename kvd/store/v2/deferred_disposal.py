@@ -1,4 +1,4 @@
-"""Frees the memory of removed directories in small steps."""
+"""Frees the memory of removed v2 directories incrementally, to avoid long pauses."""
 
 from __future__ import annotations
 
@@ -8,7 +8,8 @@ from typing import Any, TypeAlias
 from kvd.base.sorted_map import SortedMap
 from kvd.store.v2.tree import Directory, DirectoryChain, StoredNode
 
-# The objects that can be queued, and the containers that they are split into.
+# What a DisposalQueue can hold: a removed directory, one dict of its children, or parts
+# of the TTL index.
 Disposable: TypeAlias = (
     Directory
     | dict[str, StoredNode]
@@ -16,7 +17,8 @@ Disposable: TypeAlias = (
     | Iterator[SortedMap[Any, None]]
 )
 
-# Items freed per command, slightly more than one command can add to the queue.
+# The number of items freed with each applied v2 command. It is slightly more than one
+# command can create, so freeing keeps up.
 FREED_PER_STEP = 64
 
 
@@ -41,7 +43,9 @@ class DisposalQueue:
         self._waiting.append(garbage)
 
     def free(self, count: int = FREED_PER_STEP) -> None:
-        """Free about ``count`` items, and at least one container."""
+        """
+        Free about ``count`` queued nodes, but always at least one queued container.
+        """
         waiting = self._waiting
         while waiting and count > 0:
             garbage = waiting.pop()

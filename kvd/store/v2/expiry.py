@@ -36,7 +36,7 @@ def expiration_from_ttl(now_ns: int, ttl_seconds: int) -> int | None:
 
 
 def created_expiration(expiration_ns: int | None) -> int | None:
-    """Return the expiration for a set or create, where before 2000 means permanent."""
+    """Return the expiration that a set or create stores: None if it is before 2000."""
     if expiration_ns is not None and expiration_ns < EARLIEST_NS:
         return None
     return expiration_ns
@@ -103,7 +103,9 @@ class ExpiryIndex:
 
     def first(self) -> tuple[int, str] | None:
         """
-        Return (expiration, path) of the next node to expire, or None. Ties go by path.
+        Return (expiration, path) of the next node to expire, or None if none has a TTL.
+
+        Nodes with the same expiration are ordered by path.
         """
         soonest = self._soonest.first()
         return soonest and (soonest[0], soonest[1])
@@ -122,7 +124,9 @@ class ExpiryIndex:
 
     def discard_subtree(self, path: str) -> list[SortedMap[tuple[int, str], None]]:
         """
-        Remove a directory's descendants from the index; return the groups to free.
+        Remove a directory's descendants from the expiry index.
+
+        :returns: the removed per-directory maps, for the caller to free incrementally.
         """
         below = path + "/"
         gone = [path] if path in self._groups else []
@@ -139,7 +143,9 @@ class ExpiryIndex:
         return discarded
 
     def drain(self) -> Iterator[SortedMap[Any, None]]:
-        """Yield all internal containers for disposal, leaving this index unusable."""
+        """
+        Yield the index's internal maps to be freed incrementally, leaving it unusable.
+        """
         while self._groups:
             yield self._groups.popitem()[1]
         yield self._paths
@@ -151,7 +157,10 @@ class ExpiryIndex:
         before: tuple[int, str] | None,
         after: tuple[int, str] | None,
     ) -> None:
-        """Reorder a directory after the earliest expiration in it has changed."""
+        """
+        Update a directory's entry in ``_soonest`` after its earliest expiration
+        changed.
+        """
         if before != after:
             if before is not None:
                 self._soonest.pop((*_expiration_and_path(directory, before), directory))
@@ -164,6 +173,6 @@ class ExpiryIndex:
 def _expiration_and_path(
     directory: str, member: tuple[int, str] | None
 ) -> tuple[int, str]:
-    """Convert a group's (expiration, name) entry to (expiration, path)."""
+    """Convert (expiration, name) of a directory's child to (expiration, full path)."""
     expiration, name = member or _LEAST
     return expiration, f"{directory}/{name}"

@@ -13,9 +13,11 @@ from kvd.store.v2.events import Event, NodeView
 from kvd.store.v2.tree import File, decode_file
 
 BYTES_MAX: Final = 32 << 20
-"""Size limit of the event history, unless ``events_max`` is very large."""
+"""
+Size limit of the event history, raised if needed to allow 1 KiB per retained event.
+"""
 
-# The history's size limit grows by this much per event if ``events_max`` is very large.
+# The history's size limit is at least this many bytes times ``events_max``.
 _EVENT_BYTES: Final = 1 << 10
 _REMOVALS = frozenset({"delete", "compareAndDelete", "expire"})
 
@@ -67,13 +69,18 @@ class HistoryEvent(ValueClass):
     @property
     def removes_directory(self) -> bool:
         """
-        True for a directory removal, which replays to watchers under its key prefix.
+        True if the event deleted or expired a directory.
+
+        When replayed from the history, it matches every watch whose path starts with
+        the directory's key.
         """
         return self.dir and self.action in _REMOVALS
 
     @property
     def has_value(self) -> bool:
-        """True if the event's node is shown with a value."""
+        """
+        True if the event's node has a value: it is neither a directory nor removed.
+        """
         return not self.dir and self.action not in _REMOVALS
 
     def event(self) -> Event:

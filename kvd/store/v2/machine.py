@@ -34,12 +34,14 @@ from kvd.store.v2.watchers import Callback, Watcher, WatchResult
 # time. A million keys that expire together must not block the reactor.
 EXPIRE_MAX = 500
 SYNCS_MAX = 8
-# Items of removed directories freed after each batch, which takes about 0.1 ms.
+# The number of nodes of removed directories that are freed after each batch of Raft
+# entries, which takes about 0.1 ms.
 FREED_AT_PUBLISH = 1000
 UNAUTHORIZED = 110
 _IMPORT_LEVEL = 5
 _UNCHECKED = Principal()
-# The statistics counter for each action of an internal write.
+# Maps the action of an emulated etcd write of member or auth data to its counter in the
+# v2 statistics.
 _COUNTERS = {"create": "creates", "update": "updates", "delete": "deletes"}
 
 _OPERATIONS: dict[Op, Callable[[Store, Command, int], object]] = {
@@ -75,7 +77,7 @@ class V2:
 
     @property
     def index(self) -> int:
-        """The etcd index."""
+        """The v2 store's current index, which clients see as ``X-Etcd-Index``."""
         return self._store.index
 
     @property
@@ -96,7 +98,7 @@ class V2:
 
     def needs_feature_level(self, body: bytes) -> int:
         """
-        Return the feature level that a command needs. Only imports need a later one.
+        Return the feature level that a v2 command needs: 5 for an import, otherwise 1.
         """
         return _IMPORT_LEVEL if is_import(body) else self.since_feature_level
 
@@ -104,7 +106,9 @@ class V2:
         """Do nothing, because the v2 snapshot format is the same at every level."""
 
     def apply(self, *, index: int, time_ns: int, body: bytes) -> object:
-        del index  # The etcd index counts store changes, not Raft entries.
+        # The Raft index is unused, because the v2 etcd index counts store changes, not
+        # Raft entries.
+        del index
         try:
             command = decode_command(body)
         except RequestError as error:
@@ -138,7 +142,12 @@ class V2:
         self._store.skip_to(revision)
 
     def internal_writes(self, writes: Sequence[InternalWrite]) -> None:
-        """Consume an etcd index and a hidden history slot for each internal write."""
+        """
+        Emulate the writes that etcd makes to its v2 store for member and auth data.
+
+        Each successful one advances the etcd index and takes a slot in the event
+        history, but clients never see it.
+        """
         store = self._store
         stats = store.stats
         for write in writes:
@@ -162,7 +171,11 @@ class V2:
         return self._store.hub.publish()
 
     def due(self, *, time_ns: int) -> Sequence[bytes]:
-        """Return a bounded number of SYNC commands that remove the expired nodes."""
+        """
+        Return the SYNC commands that the leader should propose to remove expired nodes.
+
+        At most ``SYNCS_MAX`` are returned at a time.
+        """
         due = self._store.expiries.due(time_ns, limit=EXPIRE_MAX * SYNCS_MAX)
         if not due:
             return ()
@@ -175,10 +188,11 @@ class V2:
 
     def compute_checksum(self) -> ChecksumSteps:
         """
-        Compute a checksum of the etcd index and the tree, in steps.
+        Compute a checksum of the etcd index and the v2 tree, incrementally.
 
-        The history is excluded because each member chooses its length. The statistics
-        are excluded because a difference in them must not stop a member.
+        The event history is excluded because each member configures its own history
+        length. The statistics are excluded because a difference in them must not make a
+        member stop as corrupt.
         """
         store = self._store
         store.epoch += 1
@@ -241,7 +255,7 @@ class V2:
 
     def find(self, path: str) -> Node:
         """
-        Return the raw tree node at a path, without counting it as a get.
+        Return the internal tree node at a path, without updating the get statistics.
 
         :raises RequestError: with code 100 (key not found) or 104 (not a directory).
         """

@@ -24,7 +24,11 @@ from kvd.store.v2.tree import (
 MutationResult: TypeAlias = Event | RequestError
 
 IMPORTED_INDEX_MAX: Final = 1 << 61
-"""Highest index that may be imported. Changing it needs a new feature level."""
+"""
+The highest modified index that a node imported from another cluster may have.
+
+All members must enforce the same limit, so changing it needs a new feature level.
+"""
 
 
 def set_(store: Store, command: Command, time_ns: int) -> MutationResult:
@@ -103,7 +107,9 @@ def _insert_node(
     old_expiration: int | None,
 ) -> tuple[NodeView, File | None]:
     """
-    Insert a new node, and return its view and encoded file (None for a directory).
+    Insert a new node into the tree.
+
+    :returns: the node as clients see it, and its encoded form (None for a directory).
     """
     path = command.path
     index = store.index + 1
@@ -246,7 +252,11 @@ def expire(store: Store, command: Command, time_ns: int) -> tuple[Event, ...]:
 
 
 def import_node(store: Store, command: Command, time_ns: int) -> MutationResult:
-    """Store a node with given indexes and discard the history. No watcher sees it."""
+    """
+    Store a node from another cluster, keeping its created and modified indexes.
+
+    The event history is discarded, and watchers receive no event for the node.
+    """
     path, modified = command.path, command.prev_index
     created = int.from_bytes(as_bytes(command.prev_value or b""), "big")
     if path == "/":
@@ -366,7 +376,9 @@ def _record_event(
 
 
 def _describe_mismatch(command: Command, old: File) -> Cause:
-    """Return etcd's cause text for a failed comparison, or empty if it succeeds."""
+    """
+    Return the ``cause`` of etcd's "Compare failed" error, or empty if the key matches.
+    """
     value, _, modified, _ = decode_file(old)
     given = as_bytes(command.prev_value or b"")
     differs: Cause = ()

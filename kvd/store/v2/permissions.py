@@ -67,7 +67,11 @@ def grant_permissions(have: Permissions, more: Permissions | None) -> Permission
 
 
 def revoke_permissions(have: Permissions, less: Permissions | None) -> Permissions:
-    """Return ``have`` without the patterns of ``less``, ignoring absent ones."""
+    """
+    Return the permissions ``have`` minus the key patterns in ``less``.
+
+    Patterns that ``have`` does not contain are ignored.
+    """
     if less is None:
         return have
     return Permissions(

@@ -57,15 +57,17 @@ _ACTIONS = (
     "compareAndDelete",
     "expire",
 )
-_REFRESH, _PREV = 1, 2  # Event flags
-_DIR, _EXPIRES, _VALUE = 1, 2, 4  # Node flags
+_REFRESH, _PREV = 1, 2  # Flag bits of an encoded history event.
+_DIR, _EXPIRES, _VALUE = 1, 2, 4  # Flag bits of an encoded node.
 _END = b"\xff"
-# Limits per step: nodes, and bytes when encoding. When decoding, a large node counts as
-# one node per _NODE_BYTES.
+# Limits on the work between two yields. Encoding stops at _NODES_MAX nodes or
+# _CHUNK_BYTES bytes. Decoding stops at _NODES_MAX nodes, counting one more node for
+# every _NODE_BYTES of a large one.
 _NODES_MAX = 256
 _NODE_BYTES = 4 << 10
 _CHUNK_BYTES = 32 << 10
-# Files of at least this size are deduplicated against the event history.
+# When decoding, a key of at least this size shares its bytes with the equal copy in the
+# event history.
 _SHARED_BYTES_MIN = 1 << 10
 
 
@@ -125,15 +127,16 @@ class _TreeWalker:
     """Encodes a tree depth first, releasing each directory once it is done."""
 
     def __init__(self, root: Directory) -> None:
-        # For each directory on the current path: its unread buckets and unread
-        # children.
+        # For each directory from the root to the current one: the dicts of children
+        # that have not been opened yet, and the children of the open dict that are
+        # still to be encoded.
         self._open: list[
             tuple[list[dict[str, StoredNode]], list[tuple[str, StoredNode]]]
         ] = [(list(root.parts()), [])]
 
     def encode_next(self, parts: list[bytes]) -> bool:
         """
-        Append a bounded number of encoded nodes; return False at the end of the tree.
+        Append the next batch of encoded nodes to ``parts``; return False when done.
         """
         budget = _NODES_MAX
         free_bytes = _CHUNK_BYTES
@@ -206,7 +209,9 @@ def _flush_chunks(parts: list[bytes]) -> Iterator[bytes]:
 
 def decode_snapshot(store: Store, chunks: Iterable[bytes]) -> RestoreSteps:
     """
-    Decode a snapshot that will replace a store, except its watchers and get counts.
+    Decode a v2 snapshot incrementally, and return a function that installs it.
+
+    Installing keeps the store's watchers and its statistics on gets.
 
     :raises StorageError: if the snapshot is corrupt.
     """
@@ -233,7 +238,9 @@ def decode_snapshot(store: Store, chunks: Iterable[bytes]) -> RestoreSteps:
         )
 
     def replace() -> None:
-        """Install the decoded state, and queue the old state to be freed in steps."""
+        """
+        Install the decoded state, and queue the old tree to be freed incrementally.
+        """
         store.disposal.add(store.root)
         store.disposal.add(store.expiries.drain())
         store.index = index
@@ -247,13 +254,15 @@ def decode_snapshot(store: Store, chunks: Iterable[bytes]) -> RestoreSteps:
 
 
 def _cost(size: int) -> int:
-    """Return how many nodes a node of ``size`` bytes counts as in a step's budget."""
+    """
+    Return the decoding work for a node of ``size`` bytes, in units of small nodes.
+    """
     return 1 + size // _NODE_BYTES
 
 
 class _SharedFiles:
     """
-    Deduplicates large files while a snapshot is decoded.
+    Deduplicates large values while a snapshot is decoded.
 
     A snapshot can contain a value three times: in the event that set it, in the event
     that replaced it, and in the tree. In memory, they share one object.
@@ -263,19 +272,25 @@ class _SharedFiles:
         self._known: OrderedDict[int, File] = OrderedDict()
 
     def add(self, file: File) -> None:
-        """Remember an event's file. Files must be added in order of modified index."""
+        """
+        Remember a history event's encoded node. Add nodes in order of modified index.
+        """
         if len(file) >= _SHARED_BYTES_MIN:
             self._known[file_index(file)] = file
 
     def deduplicate(self, file: File) -> File:
-        """Return an equal file from the history if there is one, otherwise ``file``."""
+        """
+        Return the event history's copy of an encoded node if it has one, else ``file``.
+        """
         if len(file) < _SHARED_BYTES_MIN:
             return file
         known = self._known.get(file_index(file), file)
         return known if known == file else file
 
     def forget_before(self, index: int) -> None:
-        """Drop the files of events before ``index``, which the history has evicted."""
+        """
+        Forget the nodes of events before ``index``, which the history has evicted.
+        """
         while self._known and next(iter(self._known)) < index:
             self._known.popitem(last=False)
 
@@ -323,8 +338,9 @@ def _read_tree(
             "corrupt v2 snapshot: the first node is not the root directory"
         )
     root = directory = _decode_directory(body, epoch)
-    # For each ancestor: the directory, its path length, its unread and total child
-    # counts, and the length of the potential directory chain that ends at it.
+    # For each ancestor of the current node: the directory, its path length, its unread
+    # and total child counts, and the number of nested single-child directories ending
+    # at it, which may be merged into a DirectoryChain.
     above: list[tuple[Directory, int, int, int, int]] = []
     path = ""
     links = 0

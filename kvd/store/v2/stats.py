@@ -1,4 +1,4 @@
-"""The v2 store's operation counters, which reproduce etcd's quirks."""
+"""The operation counters of ``/v2/stats/store``, counted exactly as etcd does."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ class StoreStats:
 
     def count_get(self, *, ok: bool) -> None:
         """
-        Count a get, including internal ones such as etcd's check of the auth flag.
+        Count a get, including the reads that etcd makes internally, such as for auth.
         """
         if ok:
             self.gets_success += 1
@@ -91,6 +91,10 @@ class StoreStats:
             setattr(self, name, count)
 
     def local_count(self, name: str) -> int:
-        """Return a replicated counter's value, excluding what came from snapshots."""
+        """
+        Return how often this process itself incremented the counter ``name``.
+
+        Counts that were restored from snapshots are excluded.
+        """
         count: int = getattr(self, name)
         return count - self.from_snapshots[name]

@@ -28,7 +28,8 @@ from kvd.store.v2.tree import (
 )
 from kvd.store.v2.watchers import WatcherHub
 
-# Names sorted, or hidden children skipped, per step.
+# The number of children that a directory listing sorts, or skips as hidden, before it
+# lets the caller yield to the reactor.
 STEP_NODES = 512
 
 
@@ -85,7 +86,11 @@ class Store:
         return Event("get", view, None, self.index, False)
 
     def skip_to(self, index: int) -> None:
-        """Continue at a higher index, clear the history, and drop older watchers."""
+        """
+        Jump to a higher etcd index, and clear the event history.
+
+        Watchers that would miss events because of the jump are canceled.
+        """
         first, self.index = self.index + 1, index
         self.history = EventHistory(self.history.events_max)
         self.hub.drop_before(index + 1)
@@ -94,10 +99,11 @@ class Store:
 
     def freeze(self) -> None:
         """
-        Start a new epoch, so that later writes leave the nodes already read unchanged.
+        Make later writes copy the nodes they change, so that readers keep a stable
+        tree.
 
-        This takes constant time, because nodes are copied on write
-        (:mod:`kvd.store.v2.tree`).
+        This only starts a new copy-on-write epoch (:mod:`kvd.store.v2.tree`), so it
+        takes constant time.
         """
         self.epoch += 1
 
@@ -123,8 +129,9 @@ class Store:
                 raise RequestError(
                     ErrorCode.KEY_NOT_FOUND, "/".join(names[: at + 1]), self.index
                 )
-            # Try to skip a directory chain only when entering it. If that fails, the
-            # path does not reach the chain's end.
+            # On entering a DirectoryChain (nested single-child directories), try to
+            # jump to its last directory. One attempt is enough: if it fails, the path
+            # does not reach that directory.
             if (
                 isinstance(child, Directory)
                 and child.epoch == TRANSIENT_EPOCH
@@ -271,8 +278,8 @@ def _visible_children(
             if not hidden % STEP_NODES:
                 yield None
         elif recursive and isinstance(node, Directory):
-            # Release the prefix, which would otherwise stay in memory while the subtree
-            # is listed.
+            # Drop the cached path prefix. Otherwise every level of a deep recursive
+            # listing would keep its full path in memory.
             prefix = ""
             below = PathNode(path, name)
             nodes = children(below, node, recursive=True, ordered=ordered)
@@ -293,7 +300,10 @@ def _unsorted_children(
 
 def _sorted_children(directory: Directory) -> Iterator[tuple[str, StoredNode]]:
     """
-    Yield children sorted by name bytes. An empty name marks the end of a sort step.
+    Yield a directory's (name, child) pairs, sorted by the bytes of the name.
+
+    A large directory is sorted in batches. An empty name is yielded between batches, so
+    that the caller can yield to the reactor.
     """
     if len(directory) <= STEP_NODES:
         few = [item for part in directory.parts() for item in part.items()]

@@ -31,16 +31,18 @@ from zlib import crc32
 from kvd.errors import InvariantViolated
 from kvd.store.v2.text import LONG_BYTES, Value, value_at
 
-# An encoded key: created:8 modified:8 expiration:8 value, big-endian. An expiration of
-# 0 means permanent.
+# A v2 key with its value, encoded as created:8 modified:8 expiration:8 value (sizes in
+# bytes, big-endian). An expiration of 0 means permanent.
 File: TypeAlias = bytes
 
 BUCKET_MAX: Final = 1024
-# An attacker can choose colliding names, so buckets stop splitting at this many bits.
+# The most CRC bits used to choose a hash bucket. Without a limit, an attacker could
+# grow a directory's hash table indefinitely with colliding names.
 DEPTH_MAX: Final = 15
-# Minimum number of directories that one write must create to store them as a chain.
+# A write that creates at least this many nested directories stores them as one compact
+# DirectoryChain.
 CHAIN_MIN: Final = 8
-# The epoch of a temporary directory that is expanded from a chain for a reader.
+# The epoch that marks a temporary Directory, built for a reader from a DirectoryChain.
 TRANSIENT_EPOCH: Final = -1
 _SPLIT_BITS: Final = 3
 _SHRINK_BELOW: Final = BUCKET_MAX // 4
@@ -56,7 +58,7 @@ def make_file(
 
 
 def decode_file(node: File) -> tuple[Value, int, int, int | None]:
-    """Decode a file into (value, created index, modified index, expiration)."""
+    """Decode a stored key into (value, created index, modified index, expiration)."""
     created, modified, expiration = _FILE.unpack_from(node)
     size = len(node)
     if size < LONG_BYTES:  # Fast path for the common short value.
@@ -65,17 +67,21 @@ def decode_file(node: File) -> tuple[Value, int, int, int | None]:
 
 
 def value_in(node: File, value: Value) -> Value:
-    """Return a new file's value. A long value is returned as a view of the file."""
+    """
+    Return ``value``, or if it is long, a memoryview of its copy in the stored ``node``.
+
+    The view avoids keeping a second copy of a long value in memory.
+    """
     return value if len(value) < LONG_BYTES else decode_file(node)[0]
 
 
 def has_value(node: File, value: Value) -> bool:
-    """True if a file has this value. This avoids the slow comparison of memoryviews."""
+    """True if a stored key has this value. Faster than comparing memoryviews."""
     return len(node) == FILE_BYTES_MIN + len(value) and node.endswith(value)
 
 
 def file_index(node: File) -> int:
-    """Return a file's modified index."""
+    """Return the modified index of a stored key."""
     modified: int = _FILE.unpack_from(node)[1]
     return modified
 
@@ -140,7 +146,7 @@ class Directory:
         return child.first() if isinstance(child, DirectoryChain) else child
 
     def get_stored(self, name: str) -> StoredNode | None:
-        """Return a child in its stored form, without expanding a directory chain."""
+        """Return a child as it is stored, which may be a :class:`DirectoryChain`."""
         items = self.items
         if items is not None:
             return items.get(name)
@@ -185,7 +191,9 @@ class Directory:
 
     def split_chain(self, names: list[str]) -> tuple[Directory, int]:
         """
-        Follow ``names`` into a directory chain, splitting it where they end or diverge.
+        Follow the path ``names`` into a :class:`DirectoryChain`, for a write.
+
+        The chain is split where the path ends or leaves it.
 
         :returns: the writable directory at that point, and the number of names
             consumed.
@@ -212,7 +220,7 @@ class Directory:
 
     def chain_end(self, names: list[str]) -> tuple[Directory, int] | None:
         """
-        Skip to the last directory of the chain that starts at ``names[0]``.
+        Skip to the last directory of the :class:`DirectoryChain` named ``names[0]``.
 
         :returns: that directory and the number of names consumed, or None if the names
             do not follow the whole chain.
@@ -235,7 +243,11 @@ class Directory:
         self, name: str, child: Directory, path: str, links: int
     ) -> None:
         """
-        Merge a restored directory and its only child into a chain, if they qualify.
+        Store a restored single-child directory as a :class:`DirectoryChain` if
+        possible.
+
+        It must extend an existing chain, or end a run of at least ``CHAIN_MIN`` such
+        directories.
 
         :param path: the path of ``child``.
         :param links: the number of directories up to ``child`` that one write may have
@@ -250,7 +262,9 @@ class Directory:
 
     def parts(self) -> Iterator[dict[str, StoredNode]]:
         """
-        Yield the stored children as dicts of bounded size. See :func:`expand_node`.
+        Yield the directory's children as dicts of bounded size, keyed by name.
+
+        A child may be a :class:`DirectoryChain`, which :func:`expand_node` converts.
         """
         if self.items is not None:
             yield self.items
@@ -357,12 +371,14 @@ class PathLookup:
 def _chain_child(
     path: str, end: int, made: int, last: Directory
 ) -> Directory | DirectoryChain:
-    """Return the rest of a chain after the directory whose name ends at ``end``."""
+    """Return the part of a :class:`DirectoryChain` after offset ``end`` of its path."""
     return last if end == len(path) else DirectoryChain(path, end + 1, made, last)
 
 
 def expand_node(child: StoredNode) -> Node:
-    """Convert a stored child to a node, expanding it if it is a directory chain."""
+    """
+    Return a stored child as a node: a ``DirectoryChain`` gives its first directory.
+    """
     return child.first() if isinstance(child, DirectoryChain) else child
 
 
@@ -414,11 +430,15 @@ class _BucketTable:
 
     def parts(self) -> Iterator[dict[str, StoredNode]]:
         for at, bucket in enumerate(self.slots):
-            if at < 1 << bucket.depth:  # Yield a shared bucket only for its first slot.
+            # Several slots can point to the same bucket. Yield it only for the first
+            # one.
+            if at < 1 << bucket.depth:
                 yield bucket.items
 
     def split(self, checksum: int) -> None:
-        """Split the bucket for a checksum into eight, using the next three bits."""
+        """
+        Split the bucket that holds a name CRC into eight, by the next three CRC bits.
+        """
         bucket = self.slots[checksum & self.mask]
         shift = bucket.depth
         if 1 << shift > self.mask:

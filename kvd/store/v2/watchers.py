@@ -130,7 +130,9 @@ class WatcherHub:
         self._queue(key, event)
 
     def catch_up(self, events: Iterable[HistoryEvent | None]) -> None:
-        """Queue the events of a restored history for the watchers that they match."""
+        """
+        After a snapshot restore, queue its history events for the matching watchers.
+        """
         for recorded in events:
             if recorded is None or recorded.refresh or not self._is_watched(recorded):
                 continue
@@ -141,7 +143,7 @@ class WatcherHub:
             if recorded.removes_directory:
                 for path in list(
                     self._watched_paths_under(key)
-                ):  # This includes the key itself, which sorts first.
+                ):  # The paths under the key include the key itself, which sorts first.
                     self._queue(path, event)
             else:
                 self._queue(key, event)
@@ -182,7 +184,9 @@ class WatcherHub:
 
     def _ancestor_lengths(self, key: str) -> Iterator[int]:
         """
-        Yield the path lengths of a key's possibly watched ancestors; 0 is the root.
+        Yield the path length of each ancestor of a key that may have a watcher.
+
+        The root is always included, as length 0.
         """
         yield 0
         at = key.find("/", 1)
