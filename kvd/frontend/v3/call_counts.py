@@ -63,6 +63,8 @@ class CallCounts:
         self.failed_durations.observe(seconds)
         if seconds >= self._slow_seconds:
             self._log_slow(timing, seconds)
+        # Raft may still refer to the timing, but the request is no longer charged.
+        timing.request = None
 
     def _log_slow(self, timing: RequestTiming, seconds: float) -> None:
         if not self.is_patient:

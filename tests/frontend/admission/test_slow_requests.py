@@ -172,3 +172,18 @@ def test_waiting_for_a_lock_is_not_a_slow_request(start_member, slow):
     finish_after(member, 0.4)
     assert b"200 OK" in client.output
     assert not slow
+
+
+@pytest.mark.parametrize("send", [send for send, _, _ in THROUGH_RAFT[:6]])
+def test_abandoned_request_is_not_retained_while_raft_holds_its_timing(
+    start_member, send
+):
+    member = start_member()
+    send(member)
+    node = member.components.node
+    (waiter,) = [*node.proposals._waiters.values(), *node.reads._queued]
+    assert waiter.timing.request is not None
+    for connection in list(member.site.connections):
+        connection.connectionLost()
+    member.clients.clear()
+    assert waiter.timing.request is None
