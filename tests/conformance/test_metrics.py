@@ -208,7 +208,7 @@ def test_counters_increase_as_in_etcd(pair, counted) -> None:
             )
             assert oracle == subject, name
             risen = risen or bool(oracle)
-        assert risen == ("refused while they are read" not in counted.name)
+        assert risen == ("requests that fail to parse" not in counted.name)
     finally:
         pair.close()
 
