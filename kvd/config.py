@@ -38,7 +38,8 @@ def _with_deprecated_fields(cls: type[_T]) -> type[_T]:
 
     @wraps(initialize)
     def initialize_with_aliases(self: _T, **fields: object) -> None:
-        # The deprecated name wins, because attrs.evolve() passes every current one.
+        # A deprecated keyword overrides the current one, because attrs.evolve() always
+        # passes every current field as well.
         for name in DEPRECATED_FIELDS.keys() & fields.keys():
             fields[_current_field(name)] = fields.pop(name)
         initialize(self, **fields)
@@ -83,13 +84,13 @@ class Config:
 
     name: str = "default"
     data_dir: str = "default.kvd"
-    wal_dir: str = ""  # empty: inside data_dir
+    wal_dir: str = ""  # If empty, the WAL is stored inside data_dir.
     snapshot_count: int = 100_000  # applied entries between snapshots
     snapshot_catchup_entries: int = 5_000  # entries kept for slow followers
     heartbeat_interval: int = 100  # milliseconds
     election_timeout: int = 1_000  # milliseconds
-    max_snapshots: int = 5  # files, 0: keep all
-    max_wals: int = 5  # files, 0: keep all
+    max_snapshots: int = 5  # the number of snapshot files to keep; 0 keeps all
+    max_wals: int = 5  # the number of WAL files to keep; 0 keeps all
     listen_client_urls: tuple[str, ...] = ("http://localhost:2379",)
     listen_client_http_urls: tuple[str, ...] = ()  # additional client URLs
     advertise_client_urls: tuple[str, ...] = ("http://localhost:2379",)
@@ -113,15 +114,17 @@ class Config:
     discovery_cert: str = ""
     discovery_key: str = ""
     discovery_cacert: str = ""
-    discovery_user: str = attrs.field(default="", repr=False)  # may have a password
+    # Hidden from repr(), because the value may have the form user:password.
+    discovery_user: str = attrs.field(default="", repr=False)
     discovery_password: str = attrs.field(default="", repr=False)
     cors: tuple[str, ...] = ()
     host_whitelist: tuple[str, ...] = ("*",)
     log_level: str = "info"
-    debug: bool = False  # overrides log_level
-    log_package_levels: tuple[tuple[str, str], ...] = ()  # package, level
+    debug: bool = False  # If True, this overrides log_level.
+    # Pairs of package name and log level.
+    log_package_levels: tuple[tuple[str, str], ...] = ()
     logger: str = "capnslog"
-    log_format: str = ""  # overrides logger
+    log_format: str = ""  # If set, this overrides the logger option.
     log_outputs: tuple[str, ...] = ("default",)
     force_new_cluster: bool = False
     listen_metrics_urls: tuple[str, ...] = ()
@@ -133,15 +136,19 @@ class Config:
     enable_v2: bool = True
     enable_grpc_gateway: bool = True
     max_txn_ops: int = 128
-    quota_backend_bytes: int = 0  # 0: 2 GiB, negative: no limit
+    quota_backend_bytes: int = 0  # 0 means 2 GiB, and a negative value no limit.
     auto_compaction_mode: str = "periodic"
-    auto_compaction_retention: str = "0"  # hours, a duration, or revisions
+    # Hours or a duration in periodic mode, or a number of revisions in revision mode.
+    auto_compaction_retention: str = "0"
     watch_progress_notify_interval: int = 600_000  # milliseconds, at least 100
     experimental_enable_lease_checkpoint: bool = False
-    feature_gates: tuple[tuple[str, bool], ...] = ()  # these take precedence
-    max_request_bytes: int = 1_572_864  # v3 only; see request_bytes_max for v2
-    max_concurrent_streams: int = 4_096  # per HTTP/2 connection
-    grpc_keepalive_interval: int = 7_200_000  # idle ms before a ping, 0: never
+    # Pairs of gate name and value. A gate overrides the equivalent experimental option.
+    feature_gates: tuple[tuple[str, bool], ...] = ()
+    # The size limit of a v3 request. request_bytes_max is the limit for v2.
+    max_request_bytes: int = 1_572_864
+    max_concurrent_streams: int = 4_096  # The limit applies to each HTTP/2 connection.
+    # The idle milliseconds before a keepalive ping, or 0 to send no pings.
+    grpc_keepalive_interval: int = 7_200_000
     grpc_keepalive_timeout: int = 20_000  # ms to wait for a ping response
     proxy: str = "off"
     proxy_failure_wait: int = 5_000  # milliseconds
@@ -150,13 +157,15 @@ class Config:
     proxy_write_timeout: int = 5_000  # milliseconds, 0: system default
     proxy_read_timeout: int = 0  # milliseconds, 0: no timeout
     bcrypt_cost: int = 10  # log2 of the number of hashing rounds
-    auth_token: TokenSigning | None = None  # None: use simple tokens
-    auth_token_ttl: int = 300  # seconds, for simple tokens
+    # The JWT settings, or None to use etcd's simple tokens.
+    auth_token: TokenSigning | None = None
+    auth_token_ttl: int = 300  # the lifetime of a simple auth token in seconds
     cert_file: str = ""
     key_file: str = ""
     client_cert_auth: bool = False
     trusted_ca_file: str = ""
-    ca_file: str = ""  # legacy: combines trusted_ca_file and client_cert_auth
+    # A legacy option that sets trusted_ca_file and enables client_cert_auth.
+    ca_file: str = ""
     auto_tls: bool = False
     client_crl_file: str = ""
     client_cert_allowed_cn: tuple[str, ...] = ()
@@ -170,60 +179,77 @@ class Config:
     peer_crl_file: str = ""
     peer_cert_allowed_cn: tuple[str, ...] = ()
     peer_cert_allowed_hostname: tuple[str, ...] = ()
-    peer_client_cert_file: str = ""  # empty: peer_cert_file
+    peer_client_cert_file: str = ""  # If empty, peer_cert_file is used.
     peer_client_key_file: str = ""
-    cipher_suites: tuple[str, ...] = ()  # using Go's names
+    cipher_suites: tuple[str, ...] = ()  # TLS cipher suites, named as in Go
     tls_min_version: str = ""
     tls_max_version: str = ""
     # The remaining options exist only in kvd, not in etcd.
     tls_handshake_timeout: int = 10_000  # milliseconds
-    tls_handshakes_max: int = 1_000  # per port
+    tls_handshakes_max: int = 1_000  # concurrent TLS handshakes per port
     tls_reload_interval: int = 10_000  # milliseconds
-    name_servers: tuple[tuple[str, int], ...] = ()  # IPv4 address and port
+    # The IPv4 address and port of each DNS server.
+    name_servers: tuple[tuple[str, int], ...] = ()
     segment_bytes: int = 64 << 20
     segment_preallocate_bytes: int = 4 << 20  # WAL space allocated in advance
-    disk_reserve_bytes: int = 64 << 20  # reject writes below this free space
+    # Writes are rejected while the disk has less free space than this.
+    disk_reserve_bytes: int = 64 << 20
     disk_check_interval: int = 1_000  # milliseconds
     state_check_interval: int = 3_600_000  # ms between corruption checks, 0: never
-    request_bytes_max: int = 10 << 20  # v2 only; see max_request_bytes for v3
+    # The size limit of a v2 request. max_request_bytes is the limit for v3.
+    request_bytes_max: int = 10 << 20
     header_bytes_max: int = 1 << 20
     header_count_max: int = 500
     request_line_bytes_max: int = 1 << 20
     path_depth_max: int = 4_096  # path components in a v2 key
     path_bytes_max: int = 64 << 10
-    header_timeout: int = 60_000  # ms from the first byte of a request
-    body_timeout: int = 300_000  # ms from the end of the headers
-    idle_timeout: int = 0  # ms between requests, 0: no timeout (as in etcd)
+    # Milliseconds allowed for a request's headers, from its first byte.
+    header_timeout: int = 60_000
+    # Milliseconds allowed for a request's body, from the end of its headers.
+    body_timeout: int = 300_000
+    # Milliseconds that a connection may be idle between requests. 0 means no timeout,
+    # as in etcd.
+    idle_timeout: int = 0
     connections_max: int = 10_000
     client_memory_bytes: int = 256 << 20
     watchers_max: int = 100_000
     event_history: int = 1_000  # v2 events kept for watches
     stream_backlog_max: int = 1000  # unsent events per streaming watch
     proposals_pending_max: int = 20_000
-    outbox_bytes_max: int = 256 << 20  # writes not yet accepted by a leader
-    peer_queue_bytes_max: int = 16 << 20  # per peer
+    # The total size of the writes that no leader has accepted yet.
+    outbox_bytes_max: int = 256 << 20
+    # The size of the unsent messages that may be queued for each peer.
+    peer_queue_bytes_max: int = 16 << 20
     json_depth_max: int = 64
     auth_cache_max: int = 10_000  # cached credentials, both valid and invalid
     auth_checks_running_max: int = 2  # concurrent password checks
     auth_checks_waiting_max: int = 256
-    ui: str = "view"  # off, view, edit
+    ui: str = "view"  # the web UI's mode: "off", "view" or "edit"
     ui_title: str = ""  # the cluster name shown in the web UI
-    ui_changes_bytes_max: int = 16 << 20  # recent changes kept for the web UI
-    ui_streams_max: int = 100  # browser pages that receive live updates
+    # The total size of the recent key changes that are kept for the web UI.
+    ui_changes_bytes_max: int = 16 << 20
+    # The number of web UI pages that can receive live updates at once.
+    ui_streams_max: int = 100
     audit_log: str = ""  # stdout, stderr or a file path; empty: disabled
-    backup_url: str = ""  # empty: no continuous backup
+    # The URL of the continuous backup's archive, or empty to disable it.
+    backup_url: str = ""
     backup_retention: int = 168 * 3_600_000  # milliseconds
-    bump_revision: int | None = None  # None: derive it from the wall clock
-    # The newest etcd release whose behavior kvd has. From 3.5.28 on, etcd requires
-    # authentication for the member list and the status.
+    # How force-new-cluster bumps the revision. None derives it from the wall clock.
+    bump_revision: int | None = None
+    # The version reported to clients: the newest etcd release whose behavior kvd
+    # matches. For example, like etcd from 3.5.28 on, kvd requires authentication for
+    # the member list and the status.
     reported_etcd_version: str = "3.5.33"
-    join_as_voter: bool = False  # False: new members start as learners
+    join_as_voter: bool = False  # If False, new members start as learners.
     autopilot: bool = False
-    cluster_size: int = 0  # voters, 0: the number of members in initial_cluster
+    # The number of voters that autopilot maintains. 0 means the number of members in
+    # initial_cluster.
+    cluster_size: int = 0
     autopilot_peers: tuple[str, ...] = ()
     autopilot_secret_file: str = ""
     dead_member_timeout: int = 3_600_000  # milliseconds, 0: never remove dead members
-    hang_timeout: int = 60_000  # ms the reactor may be blocked, 0: no limit
+    # Milliseconds for which the reactor may be blocked, or 0 for no limit.
+    hang_timeout: int = 60_000
 
     @property
     def discovery_service(self) -> str:

@@ -55,7 +55,7 @@ class RequestError(KvdError):
 
     @property
     def cause(self) -> str:
-        """The cause as text."""
+        """The error's ``cause`` field, decoded as text."""
         data = self.data
         if isinstance(data, tuple):
             return b"".join(data).decode("utf-8", "surrogateescape")
@@ -63,7 +63,7 @@ class RequestError(KvdError):
 
     @property
     def cause_size(self) -> int:
-        """Size of the cause in bytes, or in characters if it is text."""
+        """The size of the ``cause`` field in bytes, or in characters if it is text."""
         data = self.data
         return sum(map(len, data)) if isinstance(data, tuple) else len(data)
 
@@ -144,7 +144,7 @@ class CorruptionError(StorageError):
 
 
 class Quarantined(StorageError):
-    """The data directory is marked as unsafe to use."""
+    """The data directory was marked as unsafe, so no member may start from it."""
 
 
 class InsufficientDiskSpace(KvdError):
@@ -193,7 +193,9 @@ class EntriesLost(InvariantViolated):
 
 class WatchersFailed(KvdError):
     """
-    A bug prevented notifying some watchers, which were closed. The store is intact.
+    A bug kept some watchers from being notified, so they were closed.
+
+    The store's data is intact.
     """
 
 

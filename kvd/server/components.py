@@ -58,8 +58,10 @@ if TYPE_CHECKING:
 
     from kvd.frontend.metrics.exposition import MetricsPage
 
-_REQUEST_SECONDS = 5.0  # etcd's request timeout, plus two election timeouts
-_COMMAND_OVERHEAD_BYTES = 2 << 20  # maximum size of a command, excluding its value
+# The base request timeout. As in etcd, two election timeouts are added to it.
+_REQUEST_SECONDS = 5.0
+# The maximum size of a command in the Raft log, excluding the value that it writes.
+_COMMAND_OVERHEAD_BYTES = 2 << 20
 # Size limits of the in-memory Raft log: the entries since the last snapshot, and the
 # catch-up entries kept from before it. If more entries are configured, the limits grow
 # by _SMALL_ENTRY_BYTES per entry.
@@ -67,16 +69,18 @@ _LOG_BYTES = 32 << 20
 _CATCHUP_BYTES = 8 << 20
 _SMALL_ENTRY_BYTES = 256
 _LOG_BYTES_MAX = 256 << 20  # A huge snapshot-count must not let the WAL fill the disk.
-# Maximum size of the committed entries in one Ready. The node applies up to eight times
-# that per reactor iteration, which is about 4,000 small writes or 50 ms. After a
-# restart, 100,000 entries may be pending.
+# Maximum size of the committed entries in one Raft ``Ready`` batch. The node applies up
+# to eight batches per reactor iteration, which is about 4,000 small writes or 50 ms.
+# Without a limit, the 100,000 entries that may be pending after a restart would block
+# the reactor.
 _APPLY_BYTES_MAX = 64 << 10
-# Request IDs start at a random number. A clock could be set back across a restart and
-# repeat IDs. Old entries would then complete new requests, and the leader would drop
-# new requests as duplicates.
+# Request IDs start at a random number in this range, not at the clock time. A clock
+# could be set back across a restart and repeat IDs. Old entries would then complete new
+# requests, and the leader would drop new requests as duplicates.
 _SEQUENCE_RANGE = 1 << 63
 _PROCESS_ID_RANGE = (1 << 63) - 1
-# Probes must not wait for a quorum, or a supervisor would restart a healthy member.
+# Liveness and readiness probes must not wait for a quorum, or a supervisor would
+# restart a healthy member.
 _PROBE_PREFIXES = (b"GET /livez", b"HEAD /livez", b"GET /readyz", b"HEAD /readyz")
 
 
@@ -190,7 +194,9 @@ class Components:
 
     @cached_property
     def admission(self) -> AdmissionControl:
-        """The scheduler and memory ledger that all client requests go through."""
+        """
+        Admission control, which schedules client requests and limits their memory.
+        """
         environment = self.environment
         return AdmissionControl(
             environment.reactor, environment.after_reading, self.config
@@ -324,7 +330,7 @@ class Components:
 
     @cached_property
     def backup_source(self) -> BackupSource:
-        """The view of this member from which backups are taken."""
+        """The interface through which backups read this member's state."""
         return BackupSource(
             node=self.node,
             log=self.raft.log,
@@ -336,10 +342,11 @@ class Components:
 
     @cached_property
     def uploader(self) -> Uploader | None:
-        """The continuous backup, or None if it is disabled."""
+        """The uploader for continuous backups, or None if they are disabled."""
         if not self.config.backup_url:
             return None
-        # Daemon threads, so that a hung archive cannot keep the process from exiting.
+        # Use daemon threads, so that an upload to an unresponsive backup archive cannot
+        # keep the process from exiting.
         worker = partial(ThreadWorker, self.environment.reactor, daemon=True)
         return Uploader(
             source=self.backup_source,
@@ -371,10 +378,10 @@ class Components:
     @cached_property
     def _should_audit_expiry(self) -> Callable[[int], bool]:
         """
-        A predicate on an expiry's time, true if this member should audit the expiry.
+        A function that decides whether to write a key or lease expiry to the audit log.
 
-        Only the leader writes expiries to the audit log, and not while it replays
-        entries from before its start.
+        It is given the time of the expiry. Only the leader logs expiries, and not while
+        it replays entries from before its start.
         """
         started_ns = self.environment.wall_time_ns()
         return lambda time_ns: time_ns >= started_ns and self.node.is_leader
@@ -400,7 +407,8 @@ class Components:
             context=context,
             cluster=self.cluster,
             users=self.auth,
-            # The lambda is needed: the client port is created from these services.
+            # The lambda defers the access to ``self.site``, which is itself created
+            # from these services.
             authenticate_root=lambda value, client: self.site.roots.authenticate_root(  # noqa: PLW0108
                 value, client
             ),
@@ -411,7 +419,7 @@ class Components:
 
     @cached_property
     def served(self) -> ServedMember:
-        """The view of this member that the v2 API and the web UI use."""
+        """The interface through which the v2 API and the web UI access this member."""
         return ServedMember(
             config=self.config,
             node=self.node,

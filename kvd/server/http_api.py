@@ -83,7 +83,11 @@ class HttpApi:
     def keys(
         self, request: Request
     ) -> AnyResponse | Deferred[AnyResponse] | PendingResponse:
-        """Read, write or watch keys. kvd's listener calls the operation directly."""
+        """
+        Read, write or watch v2 keys.
+
+        On kvd's own client port, these requests bypass Klein and this route.
+        """
         return self._port.keys(parsed(request))
 
     @app.route("/v2/members", branch=True, strict_slashes=False)
@@ -95,7 +99,7 @@ class HttpApi:
     @app.route("/v2/machines")
     @endpoint
     def machines(self, request: Request) -> Response:
-        """List all client URLs, for old clients."""
+        """List the client URLs of all members, for old etcd clients."""
         return _reject_writes(request) or self._members.machines()
 
     @app.route("/v2/auth/", branch=True)
@@ -111,7 +115,9 @@ class HttpApi:
     @app.route("/v2/import/", branch=True, methods=["PUT"])
     @endpoint
     def import_key(self, request: Request) -> RouteResult:
-        """Store a key with given indexes."""
+        """
+        Import a v2 key with the created and modified indexes that the client gives.
+        """
         return self._imports.handle(parsed(request))
 
     @app.route("/new", methods=["GET", "PUT", "POST"])
@@ -127,7 +133,11 @@ class HttpApi:
     @app.route("/v3alpha/", branch=True)
     @endpoint
     def gateway(self, request: Request) -> RouteResult:
-        """Call a gRPC method with JSON. kvd's listener calls the gateway directly."""
+        """
+        Call a v3 gRPC method through the JSON gateway.
+
+        On kvd's own client port, these requests bypass Klein and this route.
+        """
         if self._port.gateway is None:
             raise NotFound
         return self._port.gateway.handle(parsed(request))
@@ -198,7 +208,9 @@ class HttpApi:
     @app.route("/backup/<any(snapshot, checksum):what>", methods=["GET"])
     @endpoint
     def backup(self, request: Request, what: str) -> RouteResult:
-        """Stream the complete state of the member, or its checksum."""
+        """
+        Stream a snapshot of the member's state for a backup, or only its checksum.
+        """
         return Deferred.fromCoroutine(
             self._backup.handle(parsed(request), is_checksum=what == "checksum")
         )

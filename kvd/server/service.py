@@ -113,8 +113,9 @@ class KvdService(PortService):
         self._components: Components | None = None
         self._autopilot: Autopilot | None = None
         tls = self._tls
-        # The client ports, the WAL and the peer ports share one scheduler, because
-        # every write passes through all three.
+        # The client ports, the WAL and the peer ports share one scheduler for the work
+        # that runs after the reactor has read its sockets, because every write passes
+        # through all three.
         self._after_reading = after_reading = AfterReading(reactor)
         self._client_ports = ListenerGroup(
             reactor,
@@ -134,7 +135,7 @@ class KvdService(PortService):
         self._metrics_ports = ListenerGroup(
             reactor, "listen-metrics-urls", config.listen_metrics_urls, tls.client
         )
-        # Serves the metrics ports until the components exist.
+        # Responds to health probes on the metrics ports while the member is starting.
         self._startup_probes = MetricsPort(
             config=metrics_settings(config),
             handler=handle_while_starting,
@@ -169,8 +170,9 @@ class KvdService(PortService):
         try:
             components = await self._create_components(*await self._recover_or_join())
         finally:
-            # Close keep-alive connections, so that their next request reaches the
-            # member. Nothing below yields before the ports are handed over.
+            # Close the probes' keep-alive connections, so that their next request
+            # reaches the started member. No new one can reach the startup handler,
+            # because the code below hands over the ports without yielding.
             self._startup_probes.drain(0)
         components.create_all()
         self._components = components
@@ -289,7 +291,9 @@ class KvdService(PortService):
         )
 
     def _environment(self) -> Environment:
-        """Return the production dependencies. In-memory members override this."""
+        """
+        Return the member's real dependencies, which in-memory test members replace.
+        """
         return Environment(
             reactor=self.reactor,
             after_reading=self._after_reading,
@@ -429,7 +433,8 @@ class KvdService(PortService):
         node_stopped = None
         if components is not None:
             if self._failed:
-                # The member has failed, so fail pending requests immediately.
+                # After a fatal error, stop the Raft node first, so that pending
+                # requests fail immediately.
                 node_stopped = components.node.stop()
             await components.site.drain(_DRAIN_SECONDS)
         await self._metrics_ports.close()

@@ -70,7 +70,9 @@ class V3Api:
 
     @cached_property
     def authorization(self) -> Authorization:
-        """Identifies the user of each call, and checks the user's permissions."""
+        """
+        The component that identifies each RPC's user and checks their permissions.
+        """
         return Authorization(self.context, self.tokens)
 
     @cached_property
@@ -158,8 +160,8 @@ class V3Api:
         if self.context.config.enable_v2:
             guard = V2AuthGuard(self.context, self.users, self.authenticate_root)
             services = guard.protect(services)
-        # The wrapping order decides which error a client sees. The outermost check,
-        # added last, runs first.
+        # The order of these wrappers decides which error a client sees if several
+        # checks fail. The outermost check, added last, runs first.
         services = self.authorization.protect(services)
         return self._with_audit(self._availability.protect(services))
 
@@ -174,7 +176,7 @@ class V3Api:
         self._garbage_collection.start()
 
     def stop(self) -> None:
-        """Stop all timers."""
+        """Stop the background tasks of the v3 API, such as lease expiry."""
         self._garbage_collection.stop()
         self._compaction.stop()
         self.watches.stop()

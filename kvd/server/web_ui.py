@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 EARLY_REQUEST_PREFIXES: Final = (b"GET /ui", b"GET / ")
 """
-Prefixes of the requests that are served before the member has a leader.
+Request-line prefixes of the web UI requests that are served without a leader.
 
 The web UI is most useful when a member cannot reach its peers.
 """

@@ -1,4 +1,4 @@
-"""Autopilot's entry points, from opening the storage to stopping the member."""
+"""The hooks through which a member's startup and shutdown run autopilot."""
 
 from __future__ import annotations
 
@@ -31,10 +31,10 @@ from kvd.store.membership.feature_level import NEWEST
 from kvd.store.membership.members import MemberRecord
 
 SURVEY_SECONDS: Final = 0.5
-"""The pause between two surveys."""
+"""The pause between two rounds of requests for the peers' status (surveys)."""
 
 LOG_INTERVAL_SECONDS: Final = 30.0
-"""The interval at which the same reason for waiting is logged again."""
+"""How often autopilot logs again why it is waiting, if the reason is unchanged."""
 
 _QUORUM_ELECTIONS: Final = 3
 _MEMBER_IDS: Final = (1 << 64) - 1
@@ -43,7 +43,7 @@ _T = TypeVar("_T")
 
 class Autopilot:
     """
-    The autopilot of one process.
+    Bootstraps or joins a cluster for this process, and then manages the membership.
 
     :param create_worker: returns a new storage worker.
     :param on_waiting: called with a description of what the process is waiting for.
@@ -69,7 +69,8 @@ class Autopilot:
         self._create_worker = create_worker
         self._peer_ports = peer_ports
         self._on_waiting = on_waiting
-        # A random ID is never one that has voted or acknowledged an entry (rule 3).
+        # Join under a random member ID, so that a process that has lost its data never
+        # reuses an ID that has voted or acknowledged entries (safety rule 3).
         self._record = MemberRecord(
             1 + environment.randbelow(_MEMBER_IDS),
             config.name,
@@ -88,7 +89,9 @@ class Autopilot:
         )
         self._port = SurveyPort(environment.reactor, self._surveyor.handle_request)
         self._pilot: Pilot | None = None
-        self._tasks: list[Deferred[Any]] = []  # Any: they are only canceled
+        # Typed as Any, because these tasks are only canceled and their results are not
+        # read.
+        self._tasks: list[Deferred[Any]] = []
         self._is_stopped = False
         self._logged_at: dict[str, float] = {}
 
@@ -97,7 +100,12 @@ class Autopilot:
     async def open_storage(
         self, open_storage: Callable[[], Deferred[OpenedStorage]]
     ) -> OpenedStorage:
-        """Open the storage, setting unusable data aside if that is safe (rule 6)."""
+        """
+        Open the storage, and start with an empty one if the data is unusable.
+
+        The unusable data is moved aside only once the cluster has shown that it has a
+        quorum without this member (safety rule 6).
+        """
         try:
             return await _with_directory_id(await open_storage())
         except (CorruptionError, Quarantined) as error:
@@ -120,14 +128,20 @@ class Autopilot:
         return await open_storage()
 
     async def _wait_for_quorum(self, why: str) -> None:
-        """Wait until a leader has lasted longer than it could without a quorum."""
+        """
+        Wait until the cluster has shown that it has a quorum without this member.
+
+        A leader without a quorum steps down, so the proof is that the peers report a
+        leader for several election timeouts.
+        """
         seconds = _QUORUM_ELECTIONS * self._config.election_timeout / 1000
         leaderless_at = checked_at = self._clock.seconds()
         cluster_id = stored_cluster_id(self._disk, self._settings)
 
         async def check(survey: Survey) -> Survey | str:
             nonlocal leaderless_at, checked_at
-            # A survey can take seconds, so its reports may be as old as the last check.
+            # Querying the peers can take seconds, so assume that their responses are as
+            # old as the previous call of this function.
             reported_at, checked_at = checked_at, self._clock.seconds()
             leaders = [report for report in survey.reports if report.is_leader]
             if not any(cluster_id in {None, it.cluster_id} for it in leaders):
@@ -153,11 +167,12 @@ class Autopilot:
     async def bootstrap_or_join(
         self, opened: OpenedStorage
     ) -> tuple[Identity, InitialLog]:
-        """Wait until this process is a member, and return its identity and log."""
+        """Wait until this process is a member, and return its identity and Raft log."""
         storage, identity = opened.persistence, opened.recovered.identity
         directory = await storage.directory_identity()
         if identity is None and not directory.initial_members.directory_ids:
-            # No peer relies on the ID yet, and it may be part of a machine image.
+            # Generate a new random ID for the data directory. No peer relies on the old
+            # one yet, and it may have been cloned with a machine image.
             directory = await storage.reset_directory_identity()
         copies = await storage.run(
             set_aside_copies, self._disk, self._settings.data_dir
@@ -178,7 +193,12 @@ class Autopilot:
         return await self._survey_until(newcomer.step)
 
     async def _survey_until(self, step: Callable[[Survey], Awaitable[_T | str]]) -> _T:
-        """Survey the peers until ``step`` returns a result, not a reason to wait."""
+        """
+        Query the peers' status repeatedly, and pass each round's responses to ``step``.
+
+        ``step`` returns either a string, which says why to keep waiting, or the result
+        that this method returns.
+        """
 
         async def repeat() -> _T:
             while isinstance(
@@ -200,7 +220,7 @@ class Autopilot:
         return task
 
     def _log_waiting(self, why: str) -> None:
-        """Log a reason for waiting, and repeat it as a warning while it applies."""
+        """Log why autopilot is waiting, and repeat it periodically as a warning."""
         now = self._clock.seconds()
         self._logged_at = {
             reason: time
@@ -216,7 +236,7 @@ class Autopilot:
     # -- Running -----------------------------------------------------------------------
 
     def start(self, parts: Components) -> None:
-        """Start the periodic work of a member, before it accepts peer connections."""
+        """Start autopilot's periodic tasks. Call this before accepting peers."""
         self._pilot = pilot = Pilot(
             parts=parts,
             record=attrs.evolve(
@@ -247,13 +267,20 @@ class Autopilot:
             self._start_task(repeat(work, seconds)).addErrback(on_failure)
 
     def on_removed(self) -> None:
-        """Handle the node's conclusion that it was removed from the cluster."""
+        """
+        Record that the Raft node believes this member was removed from the cluster.
+        """
         if self._pilot is not None:
             self._pilot.is_removed = True
             self._log_waiting("a leader must confirm that this member was removed")
 
     async def stop(self, *, is_graceful: bool) -> None:
-        """Stop all work. A graceful stop first offers this member's vote to others."""
+        """
+        Stop autopilot's tasks.
+
+        In a graceful stop, first give the leader time to demote this member to a
+        learner.
+        """
         if is_graceful and self._pilot is not None and not self._pilot.is_removed:
             await self._pilot.hand_over_vote()
         self._is_stopped = True
@@ -263,7 +290,9 @@ class Autopilot:
 
 
 async def _with_directory_id(opened: OpenedStorage) -> OpenedStorage:
-    """Check that the directory's ID is intact, and close the storage if it is not."""
+    """
+    Check that the data directory's random ID is readable, or else close the storage.
+    """
     try:
         await opened.persistence.directory_identity()
     except Exception:

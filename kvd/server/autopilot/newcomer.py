@@ -18,7 +18,7 @@ from kvd.store.membership.members import MemberRecord, cluster_id_of, member_id_
 
 
 def describe_missing_leader(survey: Survey) -> str:
-    """Explain why a process cannot join, and what the operator can do about it."""
+    """Explain that a process cannot join for lack of a leader, and suggest a fix."""
     return (
         f"no leader has responded ({'; '.join(survey.problems) or 'all peers have'}). "
         "If the cluster has lost its quorum, start the missing members or follow "
@@ -62,8 +62,10 @@ class Newcomer:
 
     async def step(self, survey: Survey) -> tuple[Identity, InitialLog] | str:
         """
-        Act on a survey that was started after the previous step.
+        Advance toward bootstrapping or joining, based on the peers' status reports.
 
+        :param survey: the reports, which must have been requested after the previous
+            call.
         :returns: this member's identity and Raft log, or why it must keep waiting.
         """
         if self._identity is None and (agreed := self._agreed_list(survey)):
@@ -71,7 +73,8 @@ class Newcomer:
             await self._initialize(Identity(self._initial_id, _cluster_id(agreed)))
         if self._identity is not None:
             return await self._start(self._identity, survey)
-        if any(report.has_data for report in survey.reports):  # rule 1
+        # Never bootstrap after seeing a process that has data (safety rule 1).
+        if any(report.has_data for report in survey.reports):
             self.report = attrs.evolve(self.report, has_data=True)
         if self.report.has_data or self._config.initial_cluster_state == "existing":
             return await self._apply(survey)
@@ -124,17 +127,20 @@ class Newcomer:
         return self._id_of(self.report.record)
 
     async def _propose_list(self, survey: Survey) -> str:
-        """Store the list of initial members, if all are present and have no data."""
+        """Store the list of initial members, if all have responded and have no data."""
         config = self._config
-        if survey.problems:  # rule 1
+        # Every configured peer must respond before a bootstrap (safety rule 1).
+        if survey.problems:
             return (
                 f"a new cluster needs all initial members: {'; '.join(survey.problems)}"
             )
-        # Without a fixed list, each process that is found may be an initial member.
+        # Without ``initial-cluster``, every process that responded counts as an initial
+        # member.
         found = survey.configured if config.initial_cluster else survey.reports
         records = [item.record for item in found if not item.record.stays_learner]
         for record in records:
-            if not self._is_listed(record):  # rule 1
+            # Bootstrap only with exactly the expected members (safety rule 1).
+            if not self._is_listed(record):
                 return (
                     f"initial-cluster does not list {record.name}, which responds at "
                     "the URL of an initial member"
@@ -167,12 +173,21 @@ class Newcomer:
         )
 
     def _may_store(self, member_ids: Iterable[int]) -> bool:
-        """Return False if a list with other members is stored (rule 2)."""
+        """
+        Return False if a different set of initial members is already on disk.
+
+        A data directory may bootstrap at most one cluster (safety rule 2).
+        """
         stored = self.report.initial_members.directory_ids
         return not stored or stored.keys() == set(member_ids)
 
     def _agreed_list(self, survey: Survey) -> InitialMembers | None:
-        """Return the list with which this process may bootstrap, if any (rule 2)."""
+        """
+        Return the agreed list of initial members, or None if there is none yet.
+
+        A list is agreed once all of its members report it, or once a member that has
+        bootstrapped lists this data directory's ID (safety rule 2).
+        """
         own_id, stored = self._initial_id, self.report.initial_members
         if own_id not in stored.directory_ids or self._has_run(survey.reports):
             return None
@@ -188,7 +203,9 @@ class Newcomer:
         return stored if agreeing == stored.directory_ids.keys() else None
 
     def _has_run(self, reports: Sequence[Report]) -> bool:
-        """Return whether this initial member has run or has been removed."""
+        """
+        Return whether peers say that this initial member ran before or was removed.
+        """
         for report in reports:
             own = [
                 item for item in report.members if item.member_id == self._initial_id
@@ -211,7 +228,8 @@ class Newcomer:
             for record in (report.record, *report.members)
         }
         knows_all = agreed.directory_ids.keys() <= urls.keys()
-        # A member with a term has started without a log before, and may have voted.
+        # A stored term means that this member has already run with an empty Raft log
+        # and may have voted, so it must not write the bootstrap entries.
         if agreed.directory_ids and knows_all and not self._hard_state.term:
             hard_state, entries = bootstrap_log(
                 [

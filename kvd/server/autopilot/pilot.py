@@ -19,17 +19,17 @@ from kvd.store.membership.feature_level import AUTOPILOT
 from kvd.store.membership.members import MemberRecord
 
 HANDOVER_ELECTIONS: Final = 4
-"""The most election timeouts for which a stopping member waits to lose its vote."""
+"""How many election timeouts a stopping voter waits to be demoted to a learner."""
 
 
 @attrs.define(kw_only=True, eq=False)
 class Pilot:
     """
-    Manages the membership as the leader, and notices this member's own removal.
+    Changes the membership while this member leads, and detects its own removal.
 
     :param record: this member's attributes, as configured.
     :param wait: logs why autopilot cannot act.
-    :ivar is_removed: True once the node has concluded that it was removed.
+    :ivar is_removed: True once the Raft node believes that this member was removed.
     """
 
     _log = Logger()
@@ -41,13 +41,14 @@ class Pilot:
     is_removed: bool = attrs.field(default=False, init=False)
     _is_stopping: bool = attrs.field(default=False, init=False)
     _applicants: Sequence[MemberRecord] = attrs.field(default=(), init=False)
-    # When each unresponsive member was first seen as such in _term, by ID.
+    # Maps each unresponsive member's ID to the time at which this leader first found it
+    # unresponsive in the current term.
     _silent_since: dict[int, float] = attrs.field(factory=dict, init=False)
     _term: int = attrs.field(default=0, init=False)
     _leaderless_since: float | None = attrs.field(default=None, init=False)
 
     def report(self, caller_id: int) -> Report:
-        """Return this member's report for the process with the given member ID."""
+        """Return this member's status report for the requesting peer ``caller_id``."""
         parts = self._parts
         return Report(
             record=self._record,
@@ -72,7 +73,10 @@ class Pilot:
 
     async def survey(self) -> None:
         """
-        Look for applicants as the leader, or for a leader if there is none.
+        Query the status of other processes, as far as this member's role requires.
+
+        A leader looks for processes that want to join. A member without a leader looks
+        for one, to find out whether it has been removed.
 
         :raises Quarantined: this member was removed, and must restart to join again.
         """
@@ -95,8 +99,9 @@ class Pilot:
 
     async def _look_for_leader(self, leaderless_seconds: float) -> None:
         parts = self._parts
-        # After force-new-cluster, a leader may have removed members that still have a
-        # quorum of their own, so allow them time for an election.
+        # After force-new-cluster, a leader may claim to have removed members that still
+        # have a quorum among themselves. Give them time to elect their own leader
+        # before believing that claim.
         patience = ABSENT_ELECTIONS * parts.settings.election_seconds
         for report in (await self._surveyor.survey_all()).reports:
             is_leaderless = leaderless_seconds > patience and not parts.node.leader_id
@@ -109,20 +114,25 @@ class Pilot:
                     f"cluster {report.cluster_id:x} (docs/recovery.rst, Split brain)"
                 )
             elif report.has_removed_caller and (self.is_removed or is_leaderless):
-                why = "this member was removed from the cluster"  # rule 6
+                # Give up intact data only if a leader confirms the removal (safety rule
+                # 6).
+                why = "this member was removed from the cluster"
                 await parts.storage.quarantine(why)
                 raise Quarantined(why)
 
     # -- Membership changes ------------------------------------------------------------
 
     def _policy(self) -> Policy | None:
-        """Return the policy for the current state, or None unless this member leads."""
+        """
+        Return the membership policy for the current state, or None if not leading.
+        """
         parts = self._parts
         own = parts.cluster.member(self._record.member_id)
         if not self._is_leader or own is None or own.learner or not own.cluster_size:
             return None
         now = parts.environment.reactor.seconds()
-        # Silence counts only while this member leads, and so expects responses.
+        # Forget unresponsive members from earlier terms, because this member expects
+        # responses only while it is the leader.
         before = self._silent_since if self._term == parts.node.term else {}
         self._term = parts.node.term
         self._silent_since = {
@@ -146,7 +156,8 @@ class Pilot:
 
     async def steer(self) -> None:
         """Publish this member's attributes, and make at most one membership change."""
-        # A change that fails is decided again from the state at that time.
+        # Ignore a failed membership change. The next call decides again, from the
+        # cluster's state at that time.
         with suppress(Unavailable, ReconfigurationRejected):
             await self._publish()
             await self._change_membership()
@@ -198,7 +209,8 @@ class Pilot:
         parts = self._parts
         clock, settings = parts.environment.reactor, parts.settings
         deadline = clock.seconds() + HANDOVER_ELECTIONS * settings.election_seconds
-        # The old vote is needed until a majority has stored the demotion's commit.
+        # Even after its demotion, this member's vote may be needed until a majority has
+        # stored the fact that the demotion is committed.
         while clock.seconds() < deadline and (
             self._can_be_spared()
             or (self._is_stopping and not parts.raft.is_established)

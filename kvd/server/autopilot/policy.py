@@ -13,30 +13,34 @@ from kvd.store.membership.codec import encode_record
 from kvd.store.membership.members import MemberRecord
 
 REPLACE_ELECTIONS: Final = 2
-"""Election timeouts of silence after which a new process may replace a member."""
+"""
+A new process may replace a member that is unresponsive for this many election timeouts.
+"""
 
 ABSENT_ELECTIONS: Final = 10
-"""Election timeouts of silence after which a voter may lose its vote."""
+"""A voter that is unresponsive for this many election timeouts may be demoted."""
 
 VOTERS_MIN: Final = 3
-"""Absent voters keep their votes if fewer voters than this would remain."""
+"""Unreachable or stopping voters are not demoted if fewer voters would remain."""
 
 
 @attrs.frozen
 class Decision:
-    """A membership change and the reason for it, or only a reason for waiting."""
+    """
+    A membership change and its reason, or only the reason why none is possible yet.
+    """
 
     reason: str
     change: ConfigChange | None = None
 
 
 def describe(record: MemberRecord) -> str:
-    """Name a member for the server log."""
+    """Format a member's name and ID for the server log."""
     return f"{record.name or record.peer_urls[0]} ({record.member_id:x})"
 
 
 def voters_min(cluster_size: int) -> int:
-    """Return the number of voters down to which absent ones are demoted."""
+    """Return how many voters must remain when unreachable voters are demoted."""
     return min(cluster_size, VOTERS_MIN)
 
 
@@ -60,7 +64,9 @@ class Policy:
 
     @property
     def cluster_size(self) -> int:
-        """The intended number of voters: the most that any running member wants."""
+        """
+        The intended number of voters: the largest ``cluster-size`` of a live member.
+        """
         return max(
             record.cluster_size
             for record in self.members
@@ -75,12 +81,15 @@ class Policy:
 
     def decisions(self, applicants: Sequence[MemberRecord]) -> Iterator[Decision]:
         """
-        Yield what should happen, most urgent first. Only one change may be carried out.
+        Yield the desirable membership changes, most urgent first.
+
+        The caller may carry out only one of them, and must then decide again.
 
         :param applicants: the processes that want to join, and are not members.
         """
         size, voters = self.cluster_size, self._voters
-        # A StatefulSet removes the pods with the highest numbers first.
+        # Demote the voters with the highest-numbered names first, because a Kubernetes
+        # StatefulSet removes those pods first when it scales down.
         managed = sorted(
             (voter for voter in voters if voter.cluster_size),
             key=lambda voter: (len(voter.name), voter.name),
@@ -106,7 +115,12 @@ class Policy:
                 yield self._take_vote(ChangeKind.REMOVE, record, why)
 
     def _admit(self, applicant: MemberRecord) -> Decision:
-        """Add an applicant as a learner, after removing the member that it replaces."""
+        """
+        Decide how to admit a process that is asking to join the cluster.
+
+        It is added as a learner, but a member with the same name or peer URL must be
+        removed first.
+        """
         for record in self.members:
             if record.name == applicant.name or {*record.peer_urls} & {
                 *applicant.peer_urls
@@ -126,11 +140,19 @@ class Policy:
         )
 
     def _may_replace(self, record: MemberRecord) -> bool:
-        """Return False if a member has responded recently (rule 4)."""
+        """
+        Return whether a member has been unresponsive long enough to be replaced.
+
+        This is safety rule 4.
+        """
         return self._is_silent(record, REPLACE_ELECTIONS)
 
     def _take_vote(self, kind: ChangeKind, record: MemberRecord, why: str) -> Decision:
-        """Remove or demote a member, unless a quorum needs it (rule 5)."""
+        """
+        Decide to remove or demote a member, unless the other voters lack a quorum.
+
+        This is safety rule 5.
+        """
         action = "removing" if kind is ChangeKind.REMOVE else "demoting"
         reason = f"{action} {describe(record)} because {why}"
         rest = [voter for voter in self._voters if voter is not record]

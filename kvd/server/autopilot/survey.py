@@ -1,4 +1,8 @@
-"""Finds the other processes of a cluster, and exchanges authenticated reports."""
+"""
+Finds the other processes of a cluster, and exchanges status reports with them.
+
+One round of these authenticated requests is called a *survey*.
+"""
 
 # Relax mypy, because Twisted has no type annotations for Failure.
 # mypy: allow-untyped-calls
@@ -36,7 +40,7 @@ from kvd.store.membership.members import MemberRecord
 
 SECRET_BYTES_MIN: Final = 16
 CALLER_SECONDS: Final = 10.0
-"""How long a process that has sent a request is included in this member's surveys."""
+"""How long this process keeps querying a peer after that peer has queried it."""
 
 _SECRET_BYTES_MAX: Final = 4096
 _NONCE_BYTES: Final = 12
@@ -47,14 +51,15 @@ _MALFORMED: Final = (RequestError, LookupError, TypeError, ValueError)
 @attrs.frozen(kw_only=True)
 class Report:
     """
-    What a process says about itself and its cluster.
+    The status report in which a process describes itself and its cluster to peers.
 
     :ivar record: its own attributes. Until it is a member, the member ID is random and
         changes at each start.
     :ivar cluster_id: the cluster that it is a member of, or 0.
-    :ivar has_data: False only if it holds no data, usable or not, and has seen none.
+    :ivar has_data: False only if it holds no data, usable or not, and has seen no peer
+        with data.
     :ivar applies_to: the ID of the cluster that it wants to join, or 0.
-    :ivar initial_members: the bootstrap list on its disk, which may be empty.
+    :ivar initial_members: the list of initial members on its disk, which may be empty.
     :ivar members: its cluster's members, as far as it knows them.
     :ivar is_leader: True if it leads, and no removed member's vote is still needed.
     :ivar has_removed_caller: True if its cluster has removed the requesting member.
@@ -73,10 +78,10 @@ class Report:
 @attrs.frozen
 class Survey:
     """
-    The result of one round of requests.
+    The result of asking the other processes once for their status reports.
 
     :ivar reports: one report for each process that responded, possibly this one too.
-    :ivar configured: those of the reports that came from the configured peers.
+    :ivar configured: the reports that came from the configured peers.
     :ivar problems: why configured peers could not be found or did not respond.
     """
 
@@ -101,7 +106,8 @@ def _encode_report(report: Report) -> bytes:
 
 
 def _decode_report(data: bytes) -> Report:
-    # Any: only a process that has the key can have produced this JSON.
+    # The JSON is typed as Any and not validated, because only a process with the shared
+    # key can have produced it.
     document: dict[str, Any] = codec.load(data)
     directory_ids, feature_level = document["initial_members"]
     document |= {
@@ -114,10 +120,12 @@ def _decode_report(data: bytes) -> Report:
 
 def read_key(config: Config, disk: Disk) -> bytes:
     """
-    Derive the 32-byte key for surveys from the shared secret and the cluster token.
+    Derive the 32-byte key that encrypts and authenticates status requests.
+
+    The key depends on the shared secret and the cluster token.
 
     :raises ConfigError: the secret is unreadable or too short, or there is none and
-        peers do not authenticate each other with certificates (rule 7).
+        peers do not authenticate each other with certificates (safety rule 7).
     """
     secret, path = b"", config.autopilot_secret_file
     _, tls = tls_settings(config)
@@ -164,7 +172,8 @@ async def find_peers(config: Config, reactor: Reactor) -> list[str]:
     for url in config.autopilot_peers:
         parts = urlsplit(url)
         host = parts.hostname or ""
-        # A certificate names a host rather than its addresses.
+        # Do not resolve an https URL, because the peer's certificate names the host
+        # rather than its IP addresses.
         if parts.scheme == "https" or normalize_ip(host):
             found.append(url)
             continue
@@ -179,13 +188,14 @@ async def find_peers(config: Config, reactor: Reactor) -> list[str]:
 @attrs.define(kw_only=True, eq=False)
 class Surveyor:
     """
-    Requests the reports of other processes, and serves this one's.
+    Requests the status reports of other processes, and serves this process's report.
 
-    A request changes nothing, except that the receiver surveys the sender in turn. A
-    response is bound to its request, so replaying either one has no effect (rule 7).
+    A request changes nothing, except that the receiver queries the sender in turn. A
+    response is bound to its request, so replaying either one has no effect (safety rule
+    7).
 
     :param key: encrypts and authenticates requests and responses.
-    :param requires_tls: True if the key is no secret, so only TLS authenticates peers.
+    :param requires_tls: True if the key is not secret, so only TLS authenticates peers.
     :param find_peers: returns the configured peers' URLs, or raises ``PeerError``.
     :ivar report: returns this process's report, given the member ID of the caller.
     """
@@ -196,16 +206,18 @@ class Surveyor:
     _requires_tls: bool
     _find_peers: Callable[[], Awaitable[Sequence[str]]]
     report: Callable[[int], Report]
-    # The URLs of recent callers, and when each one expires.
+    # Maps the URL of each peer that recently queried this process to the time at which
+    # that peer is forgotten.
     _callers: dict[str, float] = attrs.field(factory=dict, init=False)
-    # The URLs of the voters in the last survey's reports, which include the leader's.
+    # The peer URLs of the voters that the last round of responses listed. The leader is
+    # one of them.
     _voter_urls: Sequence[str] = attrs.field(default=(), init=False)
 
     def handle_request(self, request: bytes) -> bytes:
         """
-        Return this process's report in response to a request.
+        Return this process's encrypted status report in response to a peer's request.
 
-        :raises Declined: the sender does not have the key.
+        :raises Declined: the sender does not have the shared key.
         """
         try:
             member_id, url = codec.load(self._decrypt(request, _REQUEST))
@@ -220,11 +232,11 @@ class Surveyor:
         return self._encrypt(_encode_report(report), request[:_NONCE_BYTES])
 
     async def survey_callers(self) -> Survey:
-        """Request the reports of the processes that have recently requested ours."""
+        """Request the status of the processes that have recently requested ours."""
         return Survey(_distinct((await self._query_all(self._caller_urls())).values()))
 
     async def survey_all(self) -> Survey:
-        """Request the reports of the configured peers and of all other known ones."""
+        """Request the status of the configured peers and all other known processes."""
         urls: Sequence[str] = ()
         problems = []
         try:
@@ -252,13 +264,15 @@ class Surveyor:
         return list(self._callers)
 
     async def _query_all(self, urls: Iterable[str]) -> Mapping[str, Report | str]:
-        """Query URLs in parallel. Return each one's report, or why there is none."""
+        """
+        Query URLs in parallel, and map each to its status report or an error text.
+        """
         queries = {
             url: Deferred.fromCoroutine(self._query(url)) for url in dict.fromkeys(urls)
         }
         try:
             results = await gatherResults(queries.values(), consumeErrors=True)
-        except FirstError as first:  # cancellation, or a bug
+        except FirstError as first:  # Only cancellation or a bug makes a query raise.
             first.subFailure.raiseException()
         return dict(zip(queries, results, strict=True))
 
@@ -285,6 +299,6 @@ class Surveyor:
 
 
 def _distinct(results: Iterable[Report | str]) -> list[Report]:
-    """Return one report for each process, which may have several URLs."""
+    """Return one status report per process, even if it responded at several URLs."""
     reports = (result for result in results if isinstance(result, Report))
     return list({report.record.member_id: report for report in reports}.values())

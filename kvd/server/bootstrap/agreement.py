@@ -31,7 +31,11 @@ RETRY_SECONDS: Final = 0.25
 """Delay between rounds of queries while an initial member is unreachable."""
 
 INITIAL_BACKOFF_SECONDS: Final = 0.02
-"""Base delay after a round of queries with no new information. It doubles each time."""
+"""
+Base delay after a round of queries to the initial members yields nothing new.
+
+The delay doubles with each such round.
+"""
 
 LOG_INTERVAL_SECONDS: Final = 10.0
 """Interval between log messages that list the unreachable initial members."""
@@ -114,10 +118,12 @@ class BootstrapAgreement:
         self, states: Mapping[int, BootstrapState]
     ) -> InitialMembers | None:
         """
-        Merge the peers' bootstrap lists, or return None if a member is in none.
+        Merge the peers' lists of data directory IDs into one list of all initial
+        members.
 
-        Second-hand information about an unreachable member is enough here, because the
-        first member to bootstrap must reach all the others directly.
+        Return None if some member appears in no list. Second-hand information about an
+        unreachable member is enough here, because the first member to bootstrap must
+        reach all the others directly.
         """
         directory_ids: dict[int, int] = {}
         feature_level = self._bootstrap_list.feature_level

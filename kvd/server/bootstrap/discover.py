@@ -113,7 +113,8 @@ class InitialMemberDiscovery:
         )
 
     def _make_registry(self) -> MemberRegistry:
-        # Imported lazily, because few members need Twisted's HTTP client.
+        # Import lazily, because only members that use a discovery service need
+        # Twisted's HTTP client.
         from kvd.server.discovery import fetch, registry_v3  # noqa: PLC0415
 
         config, proxy = self._config, self._config.discovery_proxy

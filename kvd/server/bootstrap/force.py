@@ -30,13 +30,17 @@ from kvd.store.v2.expiry import EARLIEST_NS
 
 FORCED_MARKER: Final = "force-new-cluster"
 """
-Marker that a forced start stores in the data directory.
+The marker that a start with ``force-new-cluster`` stores in the data directory.
 
-The next start without ``force-new-cluster`` removes it.
+The next start without that option removes it.
 """
 
-_FALLBACK_INCREMENT: Final = 1_000_000_000  # used if the revision is ahead of the clock
-_CLOCK_MICROSECONDS_MAX: Final = 1 << 52  # year 2112; JSON numbers are exact to 2**53
+# The amount by which to bump a revision that is already higher than the wall clock in
+# microseconds.
+_FALLBACK_INCREMENT: Final = 1_000_000_000
+# The latest plausible clock time (the year 2112). Revisions are derived from the clock,
+# and JSON numbers are exact only up to 2**53.
+_CLOCK_MICROSECONDS_MAX: Final = 1 << 52
 _READ_BYTES: Final = 1 << 20
 _BACKUP_ADVICE: Final = (
     "; back up its data directory with kvd backup and start from the backup instead "
@@ -146,9 +150,10 @@ def _revision_bump_requests(
     cluster: ClusterMachine, increment: int | None, time_ns: int
 ) -> list[Request]:
     """
-    Return the requests for the ``bump-revision`` option.
+    Return the Raft requests that raise the revisions as ``bump-revision`` specifies.
 
-    :raises ConfigError: the option is ``auto`` and the clock is not plausible.
+    :raises ConfigError: the option is ``auto`` and the wall clock's time is not
+        plausible.
     """
     if increment == 0 or cluster.feature_level_max < REVISION_BUMP:
         return []

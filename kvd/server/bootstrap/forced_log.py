@@ -65,7 +65,7 @@ def replay_membership(cluster: ClusterMachine, entries: Iterable[Entry]) -> None
             try:
                 request = decode_request(data)
             except RequestError:
-                continue  # the applier also ignores malformed requests
+                continue  # Skip a malformed request, as a running member does.
             if request.machine == cluster.name:
                 cluster.apply(index=index, time_ns=request.time_ns, body=request.body)
 
@@ -118,10 +118,11 @@ def _voter_to_remove_last(
     cluster: ClusterMachine, own: MemberRecord
 ) -> MemberRecord | None:
     """
-    Choose the voter to remove only after this member has been added.
+    Choose the old voter that stays until this member has been added to the cluster.
 
-    A cluster must always have a voter. Prefer one that shares no peer URL with this
-    member. Return None if this member is already in the cluster.
+    A cluster must always have a voter, so one must be removed last. Prefer one that
+    shares no peer URL with this member. Return None if this member is already in the
+    cluster.
     """
     if cluster.member(own.member_id) is not None:
         return None
@@ -134,10 +135,11 @@ def _voter_to_remove_last(
 
 def bump_requests(cluster: ClusterMachine, body: bytes, time_ns: int) -> list[Request]:
     """
-    Return the requests that bump the revisions of a single-member cluster.
+    Return the Raft requests that bump the revisions of a single-member cluster.
 
-    Data of an older release first needs a higher feature level. The only member
-    publishes that level and raises the cluster to it, as it would after starting.
+    Data written by an older kvd release first needs a higher feature level. The
+    requests therefore also publish that level for the only member and raise the cluster
+    to it, as the member would do after starting.
     """
     requests = []
     if cluster.feature_level < REVISION_BUMP:

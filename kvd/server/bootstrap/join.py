@@ -103,7 +103,7 @@ class JoinRequest:
         try:
             queries = [Deferred.fromCoroutine(self._query_peer(url)) for url in urls]
             return await gatherResults(queries, consumeErrors=True)
-        except FirstError as first:  # cancellation, or a bug
+        except FirstError as first:  # Only cancellation or a bug makes a query raise.
             first.subFailure.raiseException()
 
     async def _query_peer(self, url: str) -> ClusterInfo | PeerError:
@@ -154,10 +154,10 @@ class JoinRequest:
 
     def _resume_join(self, stored: Identity, facts: ClusterInfo) -> JoinResult:
         """
-        Resume an earlier join, using the list only to find the other members.
+        Resume an interrupted join, using the fetched member list only to find peers.
 
-        The list may predate this member's first start, so the leader decides whether it
-        is still a member.
+        The list may predate this member's first start, so the leader decides whether
+        this member still belongs to the cluster.
         """
         if facts.cluster_id != stored.cluster_id:
             raise ConfigError(
@@ -216,7 +216,9 @@ class JoinRequest:
         )
 
     async def _resolve(self, url: str) -> frozenset[UrlAddress]:
-        """Resolve a URL. A host name that cannot be resolved stands for itself."""
+        """
+        Resolve a URL to its addresses, keeping the host name if it does not resolve.
+        """
         if url not in self._resolved_urls:
             found = await resolve_url(url, self._lookup)
             self._resolved_urls[url] = found or frozenset({parse_address(url)})

@@ -90,7 +90,7 @@ class PeerUrlCheck:
 
     async def check(self) -> None:
         """
-        Compare the two sets of URLs.
+        Compare the advertised peer URLs with this member's ``initial-cluster`` URLs.
 
         :raises ConfigError: they differ. The message matches etcd's.
         """

@@ -122,7 +122,7 @@ class Bootstrap:
             directory = await opened.persistence.directory_identity()
             if (
                 not directory.initial_members.directory_ids
-            ):  # it joined, but has received nothing from the leader yet
+            ):  # This member joined earlier, but has received no entries yet.
                 return await self._join(opened)
         if not self._config.initial_cluster:
             self._config = await self._discover(opened)
@@ -192,8 +192,8 @@ class Bootstrap:
         if was_forced and has_option:
             cluster = await read_membership(opened, self._feature_level_max)
             if len(cluster.members()) == 1:
-                # There is no other member to remove, and an older copy of the data
-                # needs the revision bump.
+                # Apply force-new-cluster again. That removes no member here, and the
+                # data may be a restored copy whose revisions must be bumped.
                 return True
             self._log.warn(
                 "force-new-cluster is ignored because it was already applied at the "
@@ -222,8 +222,8 @@ class Bootstrap:
         )
         joined = await self._run_cancellable(request.run())
         if existing is None:
-            # Generate a new directory ID, because this directory may be a copy of
-            # another member's.
+            # Generate a new random ID for the data directory, because it may be a copy
+            # of another member's directory.
             await opened.persistence.reset_directory_identity()
             await opened.persistence.initialize(joined.identity)
         self._log.info(
@@ -326,21 +326,24 @@ class Bootstrap:
         persistence: Storage,
     ) -> InitialMembers:
         """
-        Agree with all initial members on the directory IDs and the feature level.
+        Agree with all initial members on their data directories' IDs and a feature
+        level.
 
         This prevents a member that has lost its data from bootstrapping again.
         """
         own = identity.member_id
         directory = await persistence.directory_identity()
-        # Keep the stored directory ID only if peers may already rely on it. Any other
-        # ID may have been cloned with a machine image.
+        # Keep the data directory's stored random ID only if peers may already rely on
+        # it. Otherwise replace it, because it may have been cloned with a machine
+        # image.
         is_known = (
             directory.initial_members.directory_ids.get(own) == directory.directory_id
         )
         if not is_known:
             directory = await persistence.reset_directory_identity()
         if len(members) == 1:
-            if is_known:  # stopped earlier, before writing its first entries
+            # An earlier start stopped before writing the first Raft entries.
+            if is_known:
                 return directory.initial_members
             own_list = InitialMembers(
                 {own: directory.directory_id}, self._feature_level_max

@@ -1,6 +1,6 @@
 """DNS client: looks up SRV and address records through ``twisted.names``."""
 
-# twisted.names has no annotations to speak of:
+# Relax mypy, because twisted.names has almost no type annotations.
 # mypy: allow-untyped-calls
 
 from __future__ import annotations

@@ -38,7 +38,7 @@ from kvd.server.discovery.failures import DiscoveryFailed, TimedOut, Unreachable
 from kvd.server.discovery.registry import FetchResponse
 
 BYTES_MAX: Final = 1 << 20
-"""Maximum size of a response body. A hundred members need about a tenth of it."""
+"""Maximum size of a response body: about ten times the size for 100 members."""
 
 REDIRECTS_MAX: Final = 10
 """Maximum number of redirects that one request follows, as in etcd."""
@@ -104,7 +104,7 @@ class HttpFetch:
         token: str = "",
     ) -> Deferred[FetchResponse]:
         """
-        See :class:`Fetch`.
+        Send a request to the discovery service, as specified by :class:`Fetch`.
 
         :param json: a JSON body to send instead of a form. It may contain credentials,
             so redirects are not followed.

@@ -33,7 +33,7 @@ REQUEST_SECONDS: Final = 5.0
 """Timeout for a request to the discovery service, as in etcd."""
 
 WATCH_SECONDS: Final = 60.0
-"""Timeout for a watch, after which the keys are read again."""
+"""Timeout for a watch on the registrations, after which they are read again."""
 
 SIZE_MAX: Final = 100
 """Maximum cluster size for a discovery token."""
@@ -175,7 +175,11 @@ class Registry:
 
 
 def parse_size(text: str) -> int:
-    """:raises DiscoveryFailed: the value of the size key is not a valid size."""
+    """
+    Parse the expected number of initial members from the token's size key.
+
+    :raises DiscoveryFailed: the value is not a valid size.
+    """
     size = int(text) if _DIGITS.fullmatch(text) else 0
     if not 1 <= size <= SIZE_MAX:
         raise DiscoveryFailed(
@@ -186,7 +190,7 @@ def parse_size(text: str) -> int:
 
 
 def check_available(response: FetchResponse) -> None:
-    """:raises Unreachable: the response reports a temporary failure."""
+    """Raise ``Unreachable`` if the service's response reports a temporary failure."""
     if response.status >= 500:
         words = _sanitize_for_log(_error_text(response))
         raise Unreachable(f"the server returned HTTP status {response.status}: {words}")

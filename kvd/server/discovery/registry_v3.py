@@ -50,7 +50,7 @@ from kvd.server.discovery.registry import (
 from kvd.store.mvcc import messages as pb
 
 POLL_SECONDS: Final = 1.0
-"""Interval between reads while members are missing."""
+"""Interval between polls of the registrations until all members have registered."""
 
 
 class RegistryV3:
@@ -123,7 +123,7 @@ class RegistryV3:
                 return
             await deferLater(self._clock, POLL_SECONDS)
 
-    # The response type depends on the method.
+    # The result is typed as Any, because its type depends on the gRPC method.
     async def _call(self, path: str, request: pb.Message, kind: type) -> Any:  # noqa: ANN401
         try:
             if self._user and not self._auth_token:
@@ -152,7 +152,9 @@ class RegistryV3:
             raise Unreachable("the authentication token has expired")
         if response.status != 200:
             if b"authentication is not enabled" in response.body:
-                return kind()  # As with etcd's client, the user is then not needed.
+                # As in etcd's client, ignore the credentials if the service has
+                # authentication disabled.
+                return kind()
             raise bad_endpoint_error(response)
         try:
             return json_format.Parse(response.body, kind(), ignore_unknown_fields=True)

@@ -137,7 +137,9 @@ class SrvDiscovery:
         members = await self._look_up_members(await self._own_addresses())
         if self._name in dict(members):
             return members
-        if self._last_lookup_error is not None:  # the unresolved target may be ours
+        # The SRV target whose lookup failed may be this member, so let the caller
+        # retry.
+        if self._last_lookup_error is not None:
             raise self._last_lookup_error
         raise DiscoveryFailed(
             f'cannot find local etcd member "{self._name}" in SRV records'
@@ -159,7 +161,8 @@ class SrvDiscovery:
                 )
                 continue
             named = len(specs) + len(targets)
-            if named > TARGETS_MAX:  # resolving them all could take hours
+            # Reject too many SRV targets early: resolving them all could take hours.
+            if named > TARGETS_MAX:
                 raise DiscoveryFailed(
                     f"the SRV records of {self._domain} list {named} members, but at "
                     f"most {TARGETS_MAX} are allowed"

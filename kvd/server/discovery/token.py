@@ -25,11 +25,15 @@ from kvd.server.discovery.registry import Registration, RegistrySnapshot
 from kvd.server.discovery.retries import retry_until_reachable
 
 REREAD_DELAY_SECONDS: Final = 1.0
-"""Delay before reading the keys again after a watch returned without a change."""
+"""Delay before reading the registrations again after a watch saw no change."""
 
 
 class MemberRegistry(Protocol):
-    """The keys of a discovery token, in the v2 or the v3 API. See ``Registry``."""
+    """
+    The interface to a discovery token's registrations, in the v2 or the v3 API.
+
+    ``Registry`` documents the methods.
+    """
 
     async def size(self) -> int: ...
 
@@ -131,7 +135,8 @@ class TokenDiscovery:
     ) -> RegistrySnapshot:
         """Wait for a change or a timeout, and then read the registrations again."""
         self._log_progress(snapshot, size)
-        # A lagging member of the discovery service may not have our registration yet.
+        # Wait at least for the index of our own registration, because a lagging member
+        # of the discovery service may not have it yet.
         await self._registry.wait(max(snapshot.index + 1, self._created_index))
         now = await self._registry.entries()
         if now != snapshot:
@@ -145,8 +150,8 @@ class TokenDiscovery:
             if len(snapshot.entries) >= size:
                 raise self._cluster_full_error(snapshot, size)
             await self._before_register()
-            # The request may succeed although its response is lost. A retry must then
-            # accept the existing registration as ours.
+            # The registration request may succeed although its response is lost. A
+            # retry must then accept the existing registration as ours.
             is_retry, self._may_be_registered = self._may_be_registered, True
             try:
                 self._created_index = await self._registry.register(
@@ -185,9 +190,9 @@ class TokenDiscovery:
 
     def _includes_own_write(self, snapshot: RegistrySnapshot) -> bool:
         """
-        Return True if the snapshot is at least as recent as our own registration.
+        Return True if a list of registrations is recent enough to include our own.
 
-        A lagging member of the discovery service can return an older one.
+        A lagging member of the discovery service can return an older list.
         """
         return snapshot.index >= self._created_index
 

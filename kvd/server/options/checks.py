@@ -21,8 +21,9 @@ from kvd.server.options.schemes import scheme_problems
 
 ResolvedUrls: TypeAlias = Mapping[str, AbstractSet[UrlAddress]]
 """Maps each URL to the addresses that it resolves to."""
-_ELECTION_TIMEOUT_MAX_MS: Final = 50_000  # as in etcd
-_HANG_TIMEOUT_MIN_MS: Final = 1_000  # a shorter stall may be ordinary work
+_ELECTION_TIMEOUT_MAX_MS: Final = 50_000  # the same limit as in etcd
+# The minimum hang-timeout. Ordinary work can block the reactor for less than this.
+_HANG_TIMEOUT_MIN_MS: Final = 1_000
 _HEARTBEATS_MIN: Final = 5  # minimum heartbeats per election timeout, as in etcd
 _NONE: Final[frozenset[str]] = frozenset()
 DISCOVERY_OPTIONS: Final = ("discovery", "discovery-srv", "discovery-endpoints")
@@ -197,7 +198,7 @@ def bootstrap_problems(
         )
         return
     if config.autopilot or "autopilot" in unreliable:
-        return  # a member that initial-cluster does not list can still join
+        return  # With autopilot, a member can join even if initial-cluster omits it.
     if config.discovery_service and config.initial_cluster_state == "existing":
         yield format_problem(
             given,
@@ -208,7 +209,7 @@ def bootstrap_problems(
         return
     members = dict(config.initial_cluster)
     if "name" in unreliable:
-        pass  # we cannot tell which entry is this member
+        pass  # Without a valid name, this member's initial-cluster entry is unknown.
     elif config.name not in members:
         yield format_problem(
             given,
@@ -218,7 +219,8 @@ def bootstrap_problems(
         )
     elif (
         "initial-advertise-peer-urls" not in unreliable
-        and config.initial_cluster_state == "new"  # a joining member skips this check
+        # Only a member that bootstraps must match its initial-cluster URLs.
+        and config.initial_cluster_state == "new"
     ):
         yield from _advertised_url_problems(config, members[config.name], given)
     urls = [url for _, urls in config.initial_cluster for url in urls]

@@ -102,7 +102,8 @@ def parse_config_file(data: bytes, path: str) -> tuple[dict[str, Setting], list[
         location = _format_mark(error.problem_mark or error.context_mark)
         reason = quote_for_log(error.problem or error.context or "syntax error")[1:-1]
         raise ConfigError(f"{path}{location}: not valid YAML: {reason}") from None
-    except ValueError as error:  # from PyYAML, such as an invalid code point
+    # PyYAML raises this for an invalid code point, for example.
+    except ValueError as error:
         raise ConfigError(f"{path}: not valid YAML: {error}") from None
     if root is None or root.tag == _NULL:
         return {}, []
@@ -168,9 +169,7 @@ def _setting_from_node(node: yaml.Node, where: str) -> Setting:
 
 
 def _integer_digits(node: yaml.ScalarNode) -> str:
-    """
-    Return an unquoted integer in plain digits, or an empty string for other values.
-    """
+    """Return an unquoted YAML integer in plain digits, or "" for any other value."""
     try:
         number = Decimal(node.value if node.style is None else "")
     except InvalidOperation:

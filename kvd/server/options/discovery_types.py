@@ -139,8 +139,8 @@ def _check_url(url: str, expected: str) -> None:
     ):
         raise ValueError(f"expected a URL like {expected}")
     if "@" in parts.netloc:
-        # The password would appear in every member's server log, and would be hashed
-        # into the member IDs.
+        # Reject credentials in the URL. The password would appear in every member's
+        # server log, and would be hashed into the member IDs.
         raise ValueError(
             f"expected a URL like {expected}, without a user name or password"
         )

@@ -76,8 +76,8 @@ KVD_OPTIONS: Final = (
         "data, in milliseconds; a member that differs from the majority exits; 0 "
         "disables the check",
     ),
-    # A larger request would exceed the fixed size limit of a peer message, and its
-    # entry would block replication forever.
+    # The upper bound keeps a request within the fixed size limit of a peer message. The
+    # Raft entry of a larger request would block replication forever.
     kvd_option(
         "request-bytes-max",
         in_bytes(1024, 60 << 20),

@@ -46,7 +46,11 @@ _SERVICE_LINK: Final = re.compile(
     r"\w{1,70}_(SERVICE_(HOST|PORT(_\w{1,70})?)=.*|PORT=(tcp|udp|sctp)://.*"
     r"|PORT_\d{1,5}_(TCP|UDP|SCTP)(_PROTO|_PORT|_ADDR)?=.*)"
 )
-"""The variables that Kubernetes sets for each Service, such as one named ``kvd``."""
+"""
+Matches the environment variables that Kubernetes sets for each Service.
+
+For a Service named ``kvd``, they would be mistaken for kvd's options.
+"""
 _EXPERIMENTAL: Final = "experimental-"
 _DEFAULTS: Final = Config()
 
@@ -133,7 +137,8 @@ class _SettingsCollector:
         self.invalid: set[str] = set()  # options with an invalid value
         self.incomplete = False  # a configuration file could not be read
         self.unread = False  # the value of a flag could not be parsed
-        self.is_transient = False  # the cause may be a disk that is not mounted yet
+        # True if the error may be temporary, such as a disk that is not mounted yet.
+        self.is_transient = False
         self._ignored: dict[str, Setting] = {}
 
     def unreliable_options(self) -> frozenset[str]:
@@ -141,7 +146,7 @@ class _SettingsCollector:
         unreliable = set(self.invalid)
         if self.incomplete:
             unreliable |= BY_NAME.keys() - self.given.keys()
-        # The defaults of these two options are derived from the member name.
+        # The defaults of data-dir and initial-cluster are derived from the member name.
         if "name" in unreliable:
             unreliable |= {"data-dir", "initial-cluster"} - self.given.keys()
         if unreliable & {*DISCOVERY_OPTIONS}:
@@ -257,7 +262,11 @@ def read(kind: ValueType, given: Setting) -> object:
 
 
 def _flag_text(kind: ValueType, given: Setting) -> str:
-    """Return a setting in flag syntax. In etcd's files, durations are nanoseconds."""
+    """
+    Return an option's value as it would be written in a command-line flag.
+
+    This converts the durations in etcd's configuration files, which are nanoseconds.
+    """
     if given.number and isinstance(kind, Milliseconds):
         return f"{given.number}ns"
     return given.number if given.number and isinstance(kind, Integer) else given.text
@@ -285,7 +294,8 @@ def _build_config(collector: _SettingsCollector) -> Config:
     name = values.get("name", _DEFAULTS.name)
     values.setdefault("data_dir", f"{name}.kvd")
     urls: object = _DEFAULTS.initial_advertise_peer_urls
-    if name != _DEFAULTS.name:  # as in etcd, setting only the name is valid
+    # As in etcd, a custom name does not require setting initial-cluster too.
+    if name != _DEFAULTS.name:
         urls = values.get("initial_advertise_peer_urls", urls)
     sources = (*DISCOVERY_OPTIONS, "autopilot-peers")
     discovered = any(values.get(BY_NAME[option].field) for option in sources)
@@ -333,5 +343,6 @@ def current_option_name(name: str) -> str:
 
 def closest_option_name(name: str) -> str:
     """Return the option that a misspelled name most resembles, or an empty string."""
-    names = [*BY_NAME, *OLD_NAMES, *FILE_FLAGS]  # supported options only
+    # Suggest only options that kvd supports.
+    names = [*BY_NAME, *OLD_NAMES, *FILE_FLAGS]
     return next(iter(difflib.get_close_matches(name, names, n=1, cutoff=0.75)), "")

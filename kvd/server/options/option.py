@@ -101,7 +101,7 @@ def format_problem(
 def quote_for_log(text: str) -> str:
     """Quote and truncate text for a log message, and escape its control characters."""
     start, scheme, rest = text.partition("s3://")
-    if "@" in rest:  # Hide misplaced credentials.
+    if "@" in rest:  # Hide credentials that were put into an S3 URL by mistake.
         text = f"{start}{scheme}...@{rest.rpartition('@')[2]}"
     cut = text if len(text) <= _LOGGED_CHARS_MAX else text[:_LOGGED_CHARS_MAX] + "..."
     return f'"{printable(cut)}"'

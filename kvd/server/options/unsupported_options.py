@@ -86,10 +86,10 @@ def _missing_feature(name: str, kind: ValueType, *default: str) -> UnsupportedOp
     )
 
 
-# Most of these had the prefix ``experimental-`` before etcd 3.6. See
-# ``current_option_name``.
+# Most of these options had the prefix ``experimental-`` before etcd 3.6.
+# ``current_option_name`` maps the old names to the ones here.
 UNSUPPORTED: Final = (
-    # This was an option of kvd 1.0.
+    # pipelined-max is not an etcd option: kvd 1.0 had it.
     UnsupportedOption(
         "pipelined-max",
         "it is deprecated, because clients now share CPU time by measurement",
@@ -110,7 +110,8 @@ UNSUPPORTED: Final = (
             )
         ),
     ),
-    # The delay that this option shortens is over before a client can connect.
+    # Either value is accepted, because the first election, which this option speeds up
+    # in etcd, is over before a client can connect.
     _no_op_boolean(
         "initial-election-tick-advance",
         "the first election waits for the full election timeout, or starts "
@@ -120,7 +121,8 @@ UNSUPPORTED: Final = (
     _missing_feature("backend-batch-limit", _COUNT, "0"),
     _missing_feature("backend-bbolt-freelist-type", _ANY, "array"),
     _missing_feature("bootstrap-defrag-threshold-megabytes", _COUNT, "0"),
-    _missing_feature("client-cert-file", _ANY),  # used by etcd's own gRPC gateway
+    # etcd uses this certificate for its internal gRPC gateway connection.
+    _missing_feature("client-cert-file", _ANY),
     _missing_feature("client-key-file", _ANY),
     _missing_feature("compaction-batch-limit", _COUNT, "1000", "0"),
     _missing_feature("compaction-sleep-interval", _DURATION, "0"),

@@ -114,7 +114,9 @@ class Text(ValueType):
 
 
 class MemberName(ValueType):
-    """A member's name; ``=`` and ``,`` would make initial-cluster ambiguous."""
+    """
+    Parses a member name, rejecting the ``initial-cluster`` separators ``=`` and ``,``.
+    """
 
     metavar = "NAME"
 
@@ -174,7 +176,7 @@ class AutoOrInteger(ValueType):
 
 
 class Version(ValueType):
-    """An etcd release number. Patroni fails on anything but three integers."""
+    """Parses an etcd version, which must be three integers or Patroni would fail."""
 
     metavar = "VERSION"
 
@@ -251,7 +253,8 @@ class Milliseconds(ValueType):
             raise ValueError(f"expected at least {self.minimum_minutes}m")
         if seconds < 0:
             raise ValueError("expected a non-negative duration")
-        return max(round(seconds * 1000), int(seconds > 0))  # 0 can mean "never"
+        # Never round a positive duration down to 0, which some options take as "never".
+        return max(round(seconds * 1000), int(seconds > 0))
 
     def show(self, value: object) -> str:
         for unit, size in (("h", 3_600_000), ("m", 60_000), ("s", 1000)):
@@ -486,7 +489,8 @@ def check_peer_url(url: str, *, bind: bool) -> None:
     """Like :func:`check_url`, but also accept ``unix://host:port``."""
     if not url.startswith(PREFIX):
         check_url(url, bind=bind)
-    elif socket_path(url).startswith("/"):  # The members API accepts no paths.
+    # The members API rejects peer URLs that contain a path.
+    elif socket_path(url).startswith("/"):
         raise ValueError(f"a peer's Unix socket must be named unix://host:port: {url}")
     else:
         check_unix_url(url)

@@ -109,8 +109,9 @@ class MemberClient:
         headers = Headers()
         for name, value in upstream_request.fields:
             headers.addRawHeader(name, value)
-        # The pool reads this flag synchronously, in the call below. By default, Twisted
-        # would also retry a DELETE.
+        # Retry only safe methods: by default, Twisted would also retry a DELETE. The
+        # shared pool reads this flag synchronously in the call below, so it can be set
+        # per request.
         self._pool.retryAutomatically = upstream_request.method in SAFE_METHODS
         pending = self._agent.request(
             upstream_request.method,
@@ -160,8 +161,8 @@ class _MemberEndpoint:
             return protocol
 
         def on_failure(failure: Failure) -> Failure:
-            # Convert TLS handshake errors too. Otherwise they would fail the request,
-            # and the next member would not be tried.
+            # Report TLS handshake errors as "not sent" too. Otherwise they would fail
+            # the request, and the next member would not be tried.
             return Failure(RequestNotSentError(failure.getErrorMessage()))
 
         attempt: Deferred[IProtocol] = self._endpoint.connect(protocolFactory)

@@ -191,7 +191,8 @@ class EndpointRefresh:
         try:
             await self._save_peer_urls(peer_urls)
         except StorageError as problem:
-            # The file is needed only at the next start, so keep forwarding.
+            # The saved peer URLs are needed only at the next start, so keep forwarding
+            # requests.
             self._log.error(
                 "cannot save the peer URLs in the data directory: {why}", why=problem
             )

@@ -24,8 +24,11 @@ from kvd.server.proxy.header_fields import request_fields
 from kvd.server.proxy.relay import relay_response
 
 _METHODS: Final = frozenset({"GET", "HEAD", "PUT", "POST", "DELETE"})
-_OTHER: Final = "other"  # bounds the metric labels, as clients can send any method
-_LATENCY_BUCKETS: Final = exponential_bounds(0.0005, 13)  # in seconds, as in etcd
+# The metric label for all other HTTP methods, so that clients cannot create unlimited
+# labels.
+_OTHER: Final = "other"
+# The bounds of the latency histogram in seconds, the same as in etcd.
+_LATENCY_BUCKETS: Final = exponential_bounds(0.0005, 13)
 # Query parameters that make a GET a watch, whose response may never finish.
 _WATCH_PARAMETERS: Final = [
     f"&wait={true}&" for true in ("1", "t", "T", "true", "True", "TRUE")
@@ -121,7 +124,8 @@ class Forwarder:
         )
         endless = request.method == "GET" and _is_watch(request.query)
         reservation = request.client.address, len(request.body)
-        # A client that exceeds its share may still send requests without a body.
+        # A client that has used up its share of the memory for request bodies may still
+        # send requests without a body.
         if request.body and not self.bodies.acquire(*reservation):
             counts.dropped[label, DropReason.NO_BODY] += 1
             return _TOO_MANY_BODIES

@@ -72,7 +72,7 @@ class MemberQuery:
 
     async def _query_kvd(self, peer_urls: Sequence[str]) -> MemberUrls:
         facts = await query_members(self._connect, self._clock, peer_urls)
-        # Learners reject most v3 requests.
+        # Do not forward to permanent learners, which reject most v3 requests.
         serving = [member for member in facts.members if not member.stays_learner]
         return MemberUrls(
             tuple(url for member in facts.members for url in member.peer_urls),

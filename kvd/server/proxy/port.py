@@ -96,7 +96,9 @@ class ProxyPort(HttpPort):
             return empty
         is_write = line.method not in _READS
         if fields.origin and is_write and self.is_cross_origin(line, fields):
-            return reject_cross_origin_write  # the proxy cannot verify credentials
+            # Reject all cross-origin writes, because the proxy cannot verify their
+            # credentials.
+            return reject_cross_origin_write
         if line.path == _ENDPOINTS_PATH:
             return self._list_endpoints
         if self._ui_files is None or line.path.startswith(API):
@@ -117,7 +119,11 @@ class ProxyPort(HttpPort):
 
 
 def _without_cors(handler: Handler) -> Handler:
-    """Wrap a handler to omit CORS headers, as etcd's proxy does for early responses."""
+    """
+    Wrap a handler to omit CORS headers, as etcd's proxy does for some responses.
+
+    etcd sends those responses before its CORS handler runs.
+    """
 
     def handle(request: Request) -> Response:
         response = handler(request)

@@ -66,7 +66,8 @@ def relay_response(
         headers=b"".join(b"%b: %b\r\n" % field for field in fields),
         begin=begin,
         length=length,
-        # A load balancer may leave the reason phrase out.
+        # Supply a missing HTTP reason phrase, which a load balancer in front of the
+        # member may have dropped.
         phrase=response.phrase or REASONS.get(response.code, "Unknown").encode("ascii"),
         cors=_SAME_ORIGIN_ONLY not in fields,
     )
@@ -170,12 +171,14 @@ class Relay(Protocol, TimeoutMixin):
 
     @property
     def is_idle(self) -> bool:
-        """True if this response is a watch that is between two events."""
+        """True if this response is a watch stream and no event is partly sent."""
         return self._endless and self._between_events
 
     @property
     def held_bytes(self) -> int:
-        """Always 0, because the relay pauses the member instead of buffering."""
+        """
+        The number of buffered bytes: always 0, as the relay pauses reading instead.
+        """
         return 0
 
     def stop(self) -> None:
@@ -183,8 +186,8 @@ class Relay(Protocol, TimeoutMixin):
         self._close_upstream()
 
     def finish(self) -> None:
-        # Only a watch can be closed early, between events. Any other body runs to
-        # completion, or is aborted when the drain times out.
+        # At shutdown, only a watch can be closed early, between two events. Any other
+        # response runs to completion, or is aborted when the shutdown timeout expires.
         self._finishing = self._endless
         if self._finishing and not self._closed:
             self._finish_at_event_boundary()
