@@ -44,7 +44,7 @@ def run(
     context: Context, *, disk: Disk | None = None, now: Callable[[], float] = time.time
 ) -> None:
     """
-    Make a backup.
+    Back up the data directory that the command's flags name.
 
     :raises Failed: with a line for each problem.
     """

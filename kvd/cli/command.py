@@ -26,16 +26,18 @@ def main() -> None:
     """Run a member in the foreground, or run backup, restore or salvage."""
     command = sys.argv[1] if len(sys.argv) > 1 else ""
     is_subcommand = command in _SUBCOMMANDS
-    # Stopping a member is a success, but an interrupted backup is a failure.
+    # On a signal, a member exits with status 0, but an interrupted backup, restore or
+    # salvage exits with status 1.
     _exit_on_signals(status=int(is_subcommand))
     if is_subcommand:
         program = import_module(f".{command}", __package__)
         signal.signal(signal.SIGINT, signal.default_int_handler)
         raise SystemExit(program.main(sys.argv[2:]))
-    # the TLS files have not been loaded yet
+    # Ignore SIGHUP for now. It reloads the TLS files, which are not loaded yet.
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
-    # Imports create almost no garbage, and collection would add 10 % to their time. The
-    # process sets its own GC thresholds before it starts serving.
+    # Disable garbage collection during imports, which create almost no garbage and
+    # would take 10 % longer. The process sets its own GC thresholds before it starts
+    # serving.
     gc.set_threshold(0)
     from twisted.application.app import run  # noqa: PLC0415 -- see above
     from twisted.scripts import twistd  # noqa: PLC0415 -- see above

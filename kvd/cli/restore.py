@@ -40,7 +40,8 @@ from kvd.store.v2.auth import Auth
 from kvd.store.v2.machine import V2
 
 _CHUNK_BYTES: Final = 1 << 20
-_SECTOR_BYTES: Final = 512  # a database is whole sectors, plus an optional checksum
+# An etcd database's size is a multiple of this. A snapshot may append a checksum.
+_SECTOR_BYTES: Final = 512
 _COMMAND: Final = """
 restore [snapshot]            create a data directory from a backup or an etcd snapshot
     --from url                a backup-url, or a file or URL from kvctl backup save
@@ -99,7 +100,7 @@ def run(context: Context) -> None:
     wal_dir = context.text("wal-dir") and os.path.abspath(context.text("wal-dir"))
     try:
         if source:
-            # Replaying may take minutes, so find this mistake first.
+            # Check the directory first, because replaying the backup may take minutes.
             if os.path.exists(data_dir) and os.listdir(data_dir):
                 raise CommandError(f"kvd: {data_dir}: the directory is not empty")
             state = recover(context, source, target, context.text("timeline"))
@@ -133,7 +134,11 @@ def run(context: Context) -> None:
 
 
 def _recovery_target(context: Context) -> Target:
-    """:raises CommandError: the flags for point-in-time recovery are invalid."""
+    """
+    Return the point in the backup's history to which the flags ask to restore.
+
+    :raises CommandError: the flags for point-in-time recovery are invalid.
+    """
     text, revision = context.text("to-time"), context.text("to-revision")
     if not context.text("from"):
         if text or revision or context.text("timeline"):
@@ -149,7 +154,8 @@ def _recovery_target(context: Context) -> Target:
     if not text:
         return LATEST
     try:
-        # A time without a zone raises TypeError. Guessing one could be hours off.
+        # Reject a time without a time zone, for which this subtraction raises
+        # TypeError. A guessed zone could be hours off.
         elapsed = datetime.fromisoformat(text) - datetime.fromtimestamp(0, UTC)
     except (ValueError, TypeError):
         raise CommandError(
@@ -177,11 +183,12 @@ def _check_single_member(initial_cluster: str) -> None:
 
 
 def _etcd_state(v3: V3) -> State:
-    """Return a state that contains only the given v3 store."""
+    """Return a member's replicated state that contains only the given v3 store."""
     auth = Auth()
     applier = Applier([auth, V2(auth=auth), v3], _cluster_without_members())
     applier.applied_index = 1
-    # Copying it also makes sure that a member will be able to read the data.
+    # Copy the state through a snapshot, which also proves that a member will be able to
+    # read the data.
     state = State()
     state.load(applier.snapshot())
     return state
@@ -198,7 +205,8 @@ def _create_data_dir(settings: StorageSettings, state: State) -> None:
         voters=frozenset(it.member_id for it in members if not it.learner),
         learners=frozenset(it.member_id for it in members if it.learner),
     )
-    # Use new random IDs. --force-new-cluster later makes this the only member.
+    # Use new random member and cluster IDs. A start with --force-new-cluster later
+    # makes this the only member.
     identity = Identity(1 + secrets.randbelow(1 << 63), 1 + secrets.randbelow(1 << 63))
     create_data_dir_from_snapshot(
         RealDisk(),

@@ -38,7 +38,7 @@ def main(arguments: Sequence[str], streams: Streams | None = None) -> int:
 
 def run(context: Context) -> None:
     """
-    Build the backup and report what it lacks.
+    Build a backup from the intact data, and report which data could not be saved.
 
     :raises Failed: with a line for each problem.
     """

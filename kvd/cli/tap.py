@@ -43,7 +43,8 @@ from kvd.server.options.unsupported_options import UNSUPPORTED
 _PROBLEMS_SHOWN_MAX: Final = 100
 IDENTITY_FILE: Final = "member/identity"
 PROXY_DIRECTORY: Final = "proxy"
-_ROUTE_PROBE_ADDRESS: Final = ("203.0.113.1", 9)  # TEST-NET-3 (RFC 5737)
+# A documentation address (RFC 5737), used only to look up the default route.
+_ROUTE_PROBE_ADDRESS: Final = ("203.0.113.1", 9)
 _EXIT_BAD_CONFIGURATION: Final = 1
 _EXIT_BAD_USAGE: Final = 2
 _SHORT: Final = {"h": "help", "c": "config"}
@@ -54,7 +55,8 @@ _SWITCHES: Final = {
     **{option.name: option.boolean for option in UNSUPPORTED},
 }
 
-_LOGGERS = {"json": "zap", "console": "capnslog"}  # by log-format
+# Maps each value of log-format to the equivalent value of the logger option.
+_LOGGERS = {"json": "zap", "console": "capnslog"}
 
 
 class Options(usage.Options):
@@ -107,8 +109,8 @@ class Options(usage.Options):
                 is_proxy=_is_proxy,
                 default_host=_default_host,
             )
-            # With --uid, twistd switches to another user later, so skip the owner
-            # check.
+            # With --uid, twistd switches to another user later, so do not check who
+            # owns the data directory.
             if self.parent is None or not self.parent.get("uid"):
                 data_dir = self.loaded.config.data_dir
                 check_data_dir_owner(data_dir, given, user_id=os.geteuid())
@@ -280,7 +282,8 @@ def check_data_dir_owner(
         path = os.path.dirname(path)
     found = os.stat(path)
     owner = found.st_uid
-    # A directory's owner counts only if the directory is private, like /var/lib/kvd.
+    # Check a directory's owner only if other users cannot access it, as with
+    # /var/lib/kvd. A shared directory does not show who runs the member.
     is_shared = stat.S_ISDIR(found.st_mode) and found.st_mode & 0o077
     if not owner or is_shared:
         return

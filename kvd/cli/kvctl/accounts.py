@@ -18,7 +18,7 @@ from kvd.cli.kvctl.transport import JSON, EndpointResponse, Request
 _NEW_PASSWORD: Final = "New password: "  # noqa: S105 -- a prompt
 _AUTH_ENABLE_PATH: Final = "/v2/auth/enable"
 _Patterns: TypeAlias = Sequence[str] | None
-"""Keys, or key prefixes ending in an asterisk. None if none were ever granted."""
+"""A role's keys, or key prefixes ending in ``*``. None if none were ever granted."""
 
 
 class Account(NamedTuple):
@@ -35,7 +35,7 @@ class Account(NamedTuple):
     def send(
         self,
         method: str,
-        document: Mapping[str, Any] | None = None,  # JSON
+        document: Mapping[str, Any] | None = None,  # Any: arbitrary JSON values
         *,
         accepted: Sequence[int] = (200,),
         deadline: float | None = None,
@@ -150,7 +150,7 @@ def _change_roles(context: Context) -> None:
     context.print_lines(f"User {user.name} updated")
 
 
-def _user_document(name: str, password: str) -> dict[str, Any]:  # JSON
+def _user_document(name: str, password: str) -> dict[str, Any]:
     given = {"password": password} if password else {}
     return {"user": name, **given, "roles": None}
 
@@ -172,7 +172,7 @@ def _check_exists(user: Account) -> None:
             documents.check_status_with_message(response, (200,))
 
 
-def _parse_role_names(user: dict[str, Any]) -> list[str]:  # JSON
+def _parse_role_names(user: dict[str, Any]) -> list[str]:
     """
     Return a user's role names, from a response that lists names or full role objects.
 
@@ -207,7 +207,7 @@ def _add_role(context: Context) -> None:
     try:
         _parse_role(role.send("GET", deadline=deadline))
     except ClusterError:
-        pass  # if the PUT fails too, its error is reported
+        pass  # Assume that the role is new. A real error also fails the PUT below.
     else:
         raise CommandError(f"Role {role.name} already exists")
     document = {"role": role.name, "permissions": _permissions_document()}
@@ -216,7 +216,7 @@ def _add_role(context: Context) -> None:
 
 
 def _change_permissions(context: Context) -> None:
-    verb = context.path[-1].name  # also the JSON field name
+    verb = context.path[-1].name  # "grant" or "revoke", also the JSON field name
     path = checked_path(context.text("path"))
     kinds = [kind for kind in ("read", "write", "readwrite") if context.is_set(kind)]
     if len(kinds) != 1:
@@ -251,7 +251,7 @@ def checked_path(path: str) -> str:
     return path
 
 
-def _permissions_document(kind: str = "", path: str = "") -> dict[str, Any]:  # JSON
+def _permissions_document(kind: str = "", path: str = "") -> dict[str, Any]:
     """
     Build the ``permissions`` object of a role request.
 

@@ -1,4 +1,9 @@
-"""``kvctl backup save``, ``list`` and ``verify``, and recovery from their output."""
+"""
+``kvctl backup save``, ``list`` and ``verify``, and loading a backup for a restore.
+
+A backup archive consists of *timelines*. Each is a base snapshot and an unbroken
+sequence of the Raft log entries after it.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +40,7 @@ from kvd.replica.archive.timelines import (
 from kvd.store.state_machine import run_to_completion
 
 CATCH_UP_SECONDS: Final = 15
-"""How long ``verify`` waits for the archive to reach the cluster's state."""
+"""How long ``verify`` waits for the backup archive to catch up with the cluster."""
 
 
 class _Download(NamedTuple):
@@ -45,14 +50,19 @@ class _Download(NamedTuple):
 
 
 def _download(context: Context, what: str) -> _Download:
-    """Request ``/backup/WHAT``; see :mod:`kvd.frontend.backup`."""
+    """
+    Download a member's snapshot or checksum from ``/backup/<what>``.
+
+    :mod:`kvd.frontend.backup` serves these paths.
+    """
     request = Request("GET", f"/backup/{what}", long_poll=True, streamed=True)
     response = context.connect(sync=False).send(request)
     if response.status != 200:
         advice = {401: "; pass --user", 404: "; this needs kvd 1.1 or later"}
         reason = response.body.decode(errors="replace").strip()
         raise CommandError(f"Error: {reason}{advice.get(response.status, '')}")
-    # The transport raises an error if the stream ends before its last line.
+    # The stream's last line is "end". The transport raises an error if the connection
+    # closes before that line.
     lines = takewhile(b"end\n".__ne__, response.lines)
     header = json.loads(next(lines))
     return _Download(
@@ -101,7 +111,7 @@ def save(context: Context) -> None:
 
 
 def _verified(chunks: Iterator[bytes]) -> Iterator[bytes]:
-    """Pass a snapshot through, raising ``StorageError`` unless its CRCs match."""
+    """Yield a snapshot's chunks unchanged, and raise ``StorageError`` on a bad CRC."""
     read: list[bytes] = []
 
     def recorded() -> Iterator[bytes]:
@@ -117,7 +127,9 @@ def _verified(chunks: Iterator[bytes]) -> Iterator[bytes]:
 
 
 def list_timelines(context: Context) -> None:
-    """Show the range that each timeline of an archive can restore."""
+    """
+    List an archive's timelines (snapshot plus log) and the range each can restore.
+    """
     (url,) = context.arguments(1, "Error: expected the URL of one archive")
     with _reporting_errors():
         timelines = _read_timelines(open_store(url))
@@ -133,7 +145,11 @@ def list_timelines(context: Context) -> None:
 
 
 def _read_timelines(store: ObjectStore, name: str = "") -> list[Timeline]:
-    """Read all timelines, or only the named one. There is at least one."""
+    """
+    Read all timelines (snapshot plus log) of a backup archive, or only the named one.
+
+    :raises ArchiveError: there is no such timeline.
+    """
     found = [it for it in read_timelines(store) if name in {"", it.name}]
     if not found:
         raise ArchiveError(f"the archive has no timeline {name}".strip())
@@ -141,7 +157,11 @@ def _read_timelines(store: ObjectStore, name: str = "") -> list[Timeline]:
 
 
 def verify(context: Context) -> int:
-    """Replay every timeline of an archive, and compare it with the cluster."""
+    """
+    Check that each backup in an archive can be restored, and return the exit status.
+
+    Unless ``--offline`` is given, also compare the archive with the running cluster.
+    """
     (url,) = context.arguments(1, "Error: expected the URL of one archive")
     with _reporting_errors():
         store, status = open_store(url), 0
@@ -154,7 +174,8 @@ def verify(context: Context) -> int:
         timelines = _read_timelines(store)
         newest = max(timelines, key=lambda it: (it.end[:2], it.is_intact))
         for timeline in timelines:
-            # A failover leaves such a timeline behind if it interrupts an upload.
+            # An older timeline without a base snapshot is not an error. A leader change
+            # leaves one behind if it interrupts the snapshot's upload.
             if not timeline.chain and timeline is not newest:
                 context.print_lines(f"timeline {timeline.name} has no base snapshot")
                 continue

@@ -61,7 +61,7 @@ class Cluster:
         return tuple(item.url for item in self._endpoints)
 
     def restricted_to(self, url: str) -> Cluster:
-        """Return a cluster that uses only this one of the :attr:`endpoints`."""
+        """Return a copy of this cluster client that uses only the given endpoint."""
         return Cluster(
             [parse_endpoint(url)],
             self.transport,
@@ -165,7 +165,7 @@ def _check_server_error(
     endpoint: Endpoint, response: EndpointResponse
 ) -> EndpointResponse:
     """
-    Return the response, unless another endpoint might do better.
+    Return an endpoint's response, unless the request should fail over to the next.
 
     :raises EndpointFailed: if the member is a learner that does not serve the request,
         or if it, or a proxy in front of it, reports a server error.

@@ -107,7 +107,7 @@ def candidates(context: Context, words: Sequence[str]) -> Iterator[str]:
     top = command = root_command(api)
     # The global flags, which are reused to query the cluster for keys.
     global_flags: list[str] = []
-    placeholder = ""  # set if the next word is a flag's value
+    placeholder = ""  # the value's name in help, if the next word is a flag's value
     has_argument = False
     for word in before:
         if (below := command.find(word)) and not placeholder:

@@ -16,14 +16,14 @@ from kvd.cli.kvctl.errors import (
 )
 from kvd.cli.kvctl.transport import EndpointResponse
 
-ObjectPairsHook = Callable[[list[tuple[str, Any]]], dict[str, Any]]  # JSON
+ObjectPairsHook = Callable[[list[tuple[str, Any]]], dict[str, Any]]
 T = TypeVar("T", str, list[Any], dict[str, Any])
 _NAMES: Final[dict[type, str]] = {str: "string", list: "list", dict: "object"}
 
 
 def parse_object(
     body: bytes, pairs_hook: ObjectPairsHook | None = None
-) -> dict[str, Any]:  # JSON
+) -> dict[str, Any]:  # Any: arbitrary JSON values
     """
     Parse a response body as a JSON object. ``null`` becomes an empty object.
 
@@ -77,7 +77,7 @@ def list_field(document: Mapping[str, Any], name: str, kind: type[T]) -> list[T]
 
 
 def text_field(document: Mapping[str, Any], name: str) -> str:
-    """Return a string field. See :func:`field`."""
+    """Return a string field of a JSON object, or "" if it is missing."""
     return field(document, name, str)
 
 

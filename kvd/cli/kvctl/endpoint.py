@@ -84,7 +84,8 @@ def parse_endpoint(text: str) -> Endpoint:
     return Endpoint(
         text if parts["scheme"] else f"http:{text}",
         scheme,
-        parts["host"].strip("[]").rstrip(".").replace("%25", "%"),  # RFC 6874
+        # In a URL, the "%" before an IPv6 zone is written as "%25" (RFC 6874).
+        parts["host"].strip("[]").rstrip(".").replace("%25", "%"),
         int(parts["port"] or _PORTS.get(scheme, 0)),
         (parts["path"] or "").rstrip("/"),
     )

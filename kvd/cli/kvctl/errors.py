@@ -91,14 +91,14 @@ class EndpointFailed(ClusterError):
     @property
     def with_endpoint(self) -> str:
         """
-        The message prefixed with the endpoint's URL, unless it is an etcdctl message.
+        The error message, with the endpoint's URL in front unless it copies etcdctl's.
         """
         text = str(self)
         return text if text.startswith("client: ") else f"{self.endpoint}: {text}"
 
 
 class NoEndpoints(ClusterError):
-    """There are no endpoints."""
+    """The cluster has no endpoints to send a request to."""
 
     def __init__(self) -> None:
         super().__init__("client: no endpoints available")
@@ -172,7 +172,7 @@ def etcdctl_error(error: KvdError, status: int = SERVER_ERROR) -> CommandError:
 def format_failure_hints(failures: Sequence[EndpointFailed]) -> str:
     """Format the endpoints that were tried, their errors, and troubleshooting hints."""
     lines = ["kvctl tried these endpoints:"]
-    hints: dict[str, None] = {}  # an ordered set
+    hints: dict[str, None] = {}  # a dict used as an ordered set
     for failure in failures:
         words = str(failure).removeprefix("client: ")
         lines.append(f"  {failure.endpoint}: {words}")

@@ -59,12 +59,12 @@ class Flag(NamedTuple):
 
     @property
     def accepted_names(self) -> tuple[str, ...]:
-        """The names, including deprecated ones."""
+        """All names of the flag, including deprecated ones."""
         return (*self.names, *_OLD_NAMES.get(self.name, ()))
 
     @property
     def dashed_names(self) -> tuple[str, ...]:
-        """The names with their dashes."""
+        """The flag's names as they are typed, with leading dashes."""
         return tuple(f"-{n}" if len(n) == 1 else f"--{n}" for n in self.names)
 
     @property
@@ -80,7 +80,7 @@ class Flag(NamedTuple):
 
     @property
     def default_value(self) -> FlagValue:
-        """The value of a flag that is not given."""
+        """The flag's value if it does not appear on the command line."""
         return _PARSERS[self.kind](self.default) if self.default else self.kind()
 
 

@@ -33,7 +33,11 @@ Message: TypeAlias = dict[str, Any]
 """A v3 message as JSON, with the field names from etcd's ``rpc.proto``."""
 
 _STRING_FIELDS: Final = frozenset({"key", "name", "range_end", "token", "value"})
-"""Fields whose strings may consist of digits. Other such strings are integers."""
+"""
+JSON fields that stay strings even if their value consists of digits.
+
+In all other fields, such a string is the gateway's encoding of a 64-bit integer.
+"""
 _INTEGER_PATTERN: Final = re.compile("-?[0-9]{1,20}")
 _TOKEN_ERRORS: Final = (
     "invalid auth token",
@@ -41,7 +45,7 @@ _TOKEN_ERRORS: Final = (
     "revision of auth store is old",
 )
 _CERTIFICATE_REJECTED: Final = b"CommonName of client sending a request against gateway"
-# Fragments of the errors that deny a call, and the hint to show for each.
+# Maps a fragment of each authentication or permission error to the hint to show.
 _DENIAL_HINTS: Final = {
     "v2 authentication is enabled": "pass --user with a v2 user that has the root role",
     "user name is empty": (
@@ -133,7 +137,8 @@ class Gateway:
         try:
             return send()
         except ErrorResponse as rejection:
-            # The call was not executed. Members forget their tokens on restart.
+            # If the auth token was rejected, log in again and retry. Members forget
+            # their tokens on restart, and a rejected call was not executed.
             if not self.auth or not str(rejection).endswith(_TOKEN_ERRORS):
                 raise
         self.authenticate()
@@ -142,7 +147,11 @@ class Gateway:
     def encode(
         self, method: str, message: Mapping[str, object], **options: bool
     ) -> Request:
-        """Build a call's HTTP request, with the current token and these options."""
+        """
+        Build the HTTP request for a v3 method, with the current auth token.
+
+        :param options: further fields of :class:`Request`.
+        """
         body = json.dumps(message, default=lambda data: b64encode(data).decode())
         target = f"/v3/{method}"
         return Request("POST", target, body.encode(), JSON, token=self.token, **options)
@@ -186,7 +195,7 @@ class Gateway:
 
 
 def is_denial(error: ClusterError) -> bool:
-    """Return whether an error of either API is about the caller's credentials."""
+    """Return whether a v2 or v3 error is an authentication or permission failure."""
     return isinstance(error, ErrorResponse) and (
         error.status in {401, 403} or bool(_denial_hint(error))
     )

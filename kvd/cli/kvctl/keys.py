@@ -43,7 +43,7 @@ def value_argument(context: Context, missing: CommandError | None = None) -> str
     try:
         value = context.streams.stdin.read()
     except OSError:
-        value = b""  # for example, stdin is a directory
+        value = b""  # Treat unreadable input, such as a directory, as empty.
     if not value:
         raise missing or CommandError("Error:  value required")
     return value.decode("utf-8", "surrogateescape")
@@ -61,7 +61,8 @@ def send_key_request(
     body = encode_form(fields).encode("ascii") if method in {"PUT", "POST"} else None
     content_type = "" if method == "GET" else FORM
     request = Request(method, key_target(key, query), body, content_type)
-    # A delete or create that may have succeeded would fail if retried elsewhere.
+    # Send a delete or create only once. If the first attempt succeeded, a retry on
+    # another endpoint would report a false error.
     once = method == "DELETE" or query.get("prevExist") == "false"
     try:
         return parse_response(context.cluster.send(request, once=once))

@@ -13,7 +13,7 @@ MEMBERS_PATH: Final = "/v2/members"
 _ID_PATTERN: Final = re.compile("[0-9a-f]{0,16}")
 
 
-def parse_members(document: dict[str, Any]) -> list[Member]:  # JSON
+def parse_members(document: dict[str, Any]) -> list[Member]:
     """
     Parse a member list response. The server sorts members by ID.
 
@@ -22,7 +22,7 @@ def parse_members(document: dict[str, Any]) -> list[Member]:  # JSON
     return list(map(parse_member, documents.list_field(document, "members", dict)))
 
 
-def _parse_id(document: dict[str, Any]) -> str:  # JSON
+def _parse_id(document: dict[str, Any]) -> str:
     """Return the hexadecimal ``id`` of a v2 member or the ``ID`` of a v3 member."""
     found = document.get("ID", documents.text_field(document, "id"))
     text = f"{found:x}" if isinstance(found, int) else str(found)
@@ -31,7 +31,7 @@ def _parse_id(document: dict[str, Any]) -> str:  # JSON
     return text
 
 
-def parse_member(document: dict[str, Any]) -> Member:  # JSON
+def parse_member(document: dict[str, Any]) -> Member:
     """
     Parse one member of a v2 or v3 member list.
 

@@ -129,7 +129,8 @@ class MemberSurvey:
     # -- Queries to a single endpoint, which may raise ClusterError --------------------
 
     def _fetch_members(self, url: str) -> list[Member]:
-        if url not in self._memberships:  # reused, to log in only once
+        # Reuse one client per URL, so that it logs in only once.
+        if url not in self._memberships:
             self._memberships[url] = Membership(self._cluster.restricted_to(url))
         try:
             members = self._memberships[url].members()
@@ -164,7 +165,7 @@ class MemberSurvey:
                 seen.update(part(url))
             except ClusterError as error:
                 errors.append(str(error))
-        if len(errors) == 4:  # all four requests have failed
+        if len(errors) == 4:  # all four status queries to this member have failed
             seen = {}
         problem = errors[0] if errors else ""
         at = self._clock()
@@ -233,7 +234,7 @@ class MemberSurvey:
         headers = self._cluster.query_endpoint(url, MEMBERS_PATH).headers
         return headers.get("x-etcd-cluster-id", "")
 
-    def _get_json(self, url: str, target: str) -> dict[str, Any]:  # JSON
+    def _get_json(self, url: str, target: str) -> dict[str, Any]:
         return documents.parse_object(self._get(url, target).body)
 
     def _get(

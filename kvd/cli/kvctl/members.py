@@ -80,7 +80,9 @@ def _list_command(context: Context) -> None:
             leader_id = membership.leader_id()
             if not leader_id:
                 raise InvalidResponse("the member has no leader")
-    finally:  # the list is needed most when the cluster is in trouble
+    # Print the members even if finding the leader failed, because the list is needed
+    # most when the cluster is in trouble.
+    finally:
         for member in listed:
             is_leader = member.member_id == leader_id
             context.print_lines(_format_member(member, is_leader=is_leader))

@@ -99,9 +99,9 @@ class Membership:
         user: str = "user with the root role",
     ) -> T:
         """
-        Try both APIs, and raise the more informative error if both fail.
+        Try a request through v3 and then v2. If both fail, raise the more useful error.
 
-        :param user: describes the user that the call needs, in case it is denied.
+        :param user: describes the user that the request needs, in case it is denied.
         """
         try:
             return through_v3()
@@ -114,7 +114,8 @@ class Membership:
         except _V2Disabled:
             pass
         except ClusterError as error:
-            # A v3 server error says what is wrong, and a v2 server error does not.
+            # Prefer the v3 error if the v3 API responded properly, because it says what
+            # is wrong and a v2 server error does not.
             if isinstance(failure, InvalidResponse) and not (
                 is_denial(failure) and is_denial(error)
             ):
@@ -125,7 +126,12 @@ class Membership:
         raise failure
 
     def _describe_credentials(self, user: str) -> str:
-        """Say which credentials the cluster needs. v2 users take precedence."""
+        """
+        Return advice on which credentials the cluster needs.
+
+        If v2 authentication is enabled, the advice names a v2 user rather than a v3
+        user.
+        """
         api = "v3"
         with suppress(ClusterError):
             request = Request("GET", "/v2/auth/enable", anonymous=True)
@@ -138,7 +144,8 @@ class Membership:
         )
 
     def _read_v3(self, method: str) -> Message:
-        # Logging in needs a quorum, and older servers allow these reads to anyone.
+        # Log in only if the server requires it. Logging in needs a quorum, and older
+        # servers allow anyone to read the member list and status.
         return self._gateway.request(method, {}, reads=True, log_in_first=False)
 
     def _change_v3(self, verb: str, message: Mapping[str, object]) -> Message:
@@ -167,7 +174,11 @@ def _id_field(member: Member) -> dict[str, str]:
 
 
 def _may_work_through_v2(error: ClusterError) -> bool:
-    """Return False if no endpoint responded, or if the request itself is invalid."""
+    """
+    Return whether a failed v3 request is worth retrying through the v2 API.
+
+    It is not if no endpoint responded, or if the request itself is invalid.
+    """
     if isinstance(error, AllEndpointsFailed):
         return any(failure.responded for failure in error.failures)
     if isinstance(error, ErrorResponse):

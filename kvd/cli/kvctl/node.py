@@ -119,8 +119,8 @@ def walk(node: Node) -> Iterator[Node]:
         stack.extend(reversed(child.nodes or ()))
 
 
-# Characters that Go escapes and Python does not; they occur only within strings. A lone
-# surrogate becomes U+FFFD.
+# Characters that Go's JSON encoder escapes and Python's does not. They can occur only
+# within JSON strings. A lone surrogate becomes U+FFFD.
 _ESCAPES: Final = str.maketrans(
     {
         **{char: f"\\u{ord(char):04x}" for char in "<>&\u2028\u2029"},
@@ -135,7 +135,7 @@ def encode_json(document: object) -> str:
     return text.translate(_ESCAPES)
 
 
-def _parse_json_object(body: bytes) -> dict[str, Any]:  # JSON
+def _parse_json_object(body: bytes) -> dict[str, Any]:
     try:
         document = json.loads(body.decode("utf-8", "surrogateescape"))
     except RecursionError:
@@ -185,7 +185,7 @@ def _parse_node(document: dict[str, Any]) -> Node:
     )
 
 
-def _node_to_json(node: Node) -> dict[str, Any]:  # JSON
+def _node_to_json(node: Node) -> dict[str, Any]:
     return {
         "key": node.key,
         **({"dir": True} if node.is_dir else {}),

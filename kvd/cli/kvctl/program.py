@@ -74,7 +74,8 @@ def _handle_write_error(streams: Streams, error: OSError) -> int:
         return PIPE_CLOSED
     streams.err.write(f"Error:  {error.strerror}\n")
     nowhere = os.open(os.devnull, os.O_WRONLY)
-    os.dup2(nowhere, streams.out.fileno())  # or the flush at exit fails again
+    # Redirect stdout to /dev/null, or Python's flush at exit would fail again.
+    os.dup2(nowhere, streams.out.fileno())
     os.close(nowhere)
     return BAD_ARGUMENTS
 

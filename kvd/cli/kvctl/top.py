@@ -76,9 +76,10 @@ def build_rows(
     now: Sequence[Observation], before: Mapping[str, Observation] | None = None
 ) -> list[Row]:
     """
-    Build the table rows, sorted by member name, with control characters escaped.
+    Build one table row per member, sorted by name, with control characters escaped.
 
-    :param before: each member's previous observation by ID, used to compute rates.
+    :param before: each member's previous status and metrics by ID, used to compute
+        rates.
     """
     found = []
     for observation in sorted(
@@ -123,7 +124,9 @@ def _rate_cell(observed: Observation, before: Observation | None, kind: str) -> 
     newer, older = _count_requests(observed, kind), _count_requests(before, kind)
     seconds = observed.at_seconds - before.at_seconds
     if newer is None or older is None or seconds <= 0 or newer < older:
-        return NOTHING  # newer < older means that the member restarted
+        # No rate is available. A counter that decreased means that the member
+        # restarted.
+        return NOTHING
     return f"{(newer - older) / seconds:.1f}"
 
 
@@ -137,8 +140,8 @@ def _number_cell(value: int | None) -> str:
     return NOTHING if value is None else str(value)
 
 
-# Each function takes this member's observation, all members' observations, and this
-# member's previous observation.
+# Maps each column heading to a function that formats its cell. The function takes this
+# member's current status, the status of all members, and this member's previous status.
 _COLUMNS: Final[dict[str, Callable[..., str]]] = {
     "MEMBER": lambda observed, *_: observed.member.shown,
     "STATE": lambda observed, *_: _state_cell(observed),
@@ -185,7 +188,7 @@ def format_notes(found: Sequence[Row]) -> list[str]:
 
 
 def format_plain(found: Sequence[Row]) -> list[str]:
-    """Format the columns as plain text, without terminal sequences."""
+    """Format the table of members as plain text, without terminal escape sequences."""
     return align_columns([HEADINGS, *(row.cells for row in found)])
 
 
@@ -245,7 +248,7 @@ def _poll_tables(
 
 
 def _print_once(context: Context, tables: Iterator[Screen | str]) -> None:
-    """Observe the members twice, for the rates, and print the second table."""
+    """Query the members twice, to compute request rates, and print one table."""
     next(tables)
     found = next(tables)
     if isinstance(found, str):

@@ -27,7 +27,7 @@ from kvd.cli.kvctl.tls import TlsFiles
 FORM: Final = "application/x-www-form-urlencoded"
 JSON: Final = "application/json"
 CLIENT_CERTIFICATE_OPTION: Final = "kvd-client-certificate"
-"""See :mod:`kvd.net.http.headers`, which is too slow to import here."""
+"""A copy of a constant in :mod:`kvd.net.http.headers`, which is slow to import."""
 
 KEEPALIVE_SECONDS: Final = 30
 """
@@ -115,8 +115,8 @@ class Connection(HTTPConnection):
         self._endpoint = endpoint
         self._tls = tls
         self._server_name = server_name
-        # Keep a reference to the socket, because http.client drops its own when the
-        # connection's last response takes ownership.
+        # Keep a reference to the socket. http.client drops its own when it hands the
+        # socket to a response that will close the connection.
         self._connected: socket.socket | None = None
 
     def connect(self) -> None:
@@ -129,7 +129,8 @@ class Connection(HTTPConnection):
             self.sock.connect(endpoint.socket_path)
         elif not endpoint.host:
             raise OSError("the endpoint URL has no host")
-        elif endpoint.port > PORT_MAX:  # the OS would truncate it to 16 bits
+        # The OS would silently truncate a larger port number to 16 bits.
+        elif endpoint.port > PORT_MAX:
             raise OSError(errno.EINVAL, f"invalid port {endpoint.port}")
         else:
             address = endpoint.host, endpoint.port
@@ -318,7 +319,8 @@ class HttpTransport:
                 connections.pop().close()
 
     def _get_connection(self, endpoint: Endpoint) -> Connection:
-        with suppress(LookupError):  # no idle connection
+        # LookupError means that there is no idle connection.
+        with suppress(LookupError):
             idle = self._idle[endpoint.url].pop()
             # A readable idle socket has been closed or has received unexpected data.
             if not select.select([idle.sock], [], [], 0)[0]:
@@ -357,7 +359,8 @@ class HttpTransport:
         try:
             connection.request(request.method, target, request.body, headers)
         except (BrokenPipeError, ConnectionResetError):
-            # The server may have rejected the request before reading all of it.
+            # Sending failed, but still look for a response: the server may have
+            # rejected the request before reading all of it.
             with suppress(OSError, HTTPException):
                 return connection.getresponse()
             raise

@@ -69,7 +69,8 @@ def _load_application_file(name: str, arguments: Sequence[str]) -> Program:
     """
     Check an application file's syntax, and return a program that loads it on each run.
     """
-    path = os.path.abspath(name)  # twistd may change the working directory
+    # Make the path absolute now, because twistd may change the working directory.
+    path = os.path.abspath(name)
     if arguments:
         raise usage.UsageError(f"{name} takes no options")
     try:

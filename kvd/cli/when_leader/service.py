@@ -86,8 +86,8 @@ class Alarm:
     def arm(self, seconds: float) -> None:
         """Kill the process after ``seconds``, replacing any previous timer."""
         if not self._is_signal_configured:
-            # The parent process may have ignored or blocked SIGALRM, which is
-            # inherited.
+            # Restore SIGALRM's default action, because the process may have inherited
+            # an ignored or blocked SIGALRM from its parent.
             self._is_signal_configured = True
             signal.signal(signal.SIGALRM, signal.SIG_DFL)
             if os.getpid() == 1:  # the kernel applies no default signal action to PID 1
@@ -189,8 +189,8 @@ class WhenLeader(MultiService):
         """
         while not self._stopping:
             try:
-                # Query the leader first. Unlike campaigning, this fails if no member
-                # responds.
+                # Query the current leader first, so that an unreachable cluster is
+                # logged. Campaigning would retry instead of failing.
                 leader = await self._wait(self._election.leader())
                 self._problem = ""
                 self._log.info(
@@ -199,8 +199,8 @@ class WhenLeader(MultiService):
                 )
                 held: Held = await self._wait(self._election.campaign(self._name))
             except CancelledError:
-                # Withdraw before exiting, or other candidates would wait for the key to
-                # expire.
+                # Wait until this candidate's key is deleted, or other candidates would
+                # have to wait for it to expire.
                 await self._election.withdrawn()
             except ClientError as problem:
                 self._log_problem_once(str(problem))
@@ -219,8 +219,9 @@ class WhenLeader(MultiService):
             return
         lost = held.when_lost()
         checks = self._start_leadership_checks(held)
-        # The code below can only raise CancelledError. It avoids ``finally``, which
-        # would also run if the coroutine were garbage-collected.
+        # The cleanup below is not in a ``finally`` block, which would also run if the
+        # coroutine were garbage-collected. None is needed, because the only possible
+        # exception is CancelledError, which is suppressed.
         started = self._start(held.token)
         if started:
             with suppress(CancelledError):

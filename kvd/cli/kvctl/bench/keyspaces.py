@@ -57,7 +57,9 @@ class V3Keys:
 
     def writes(self, count: int, value: bytes) -> list[Request]:
         with translate_errors():
-            self.is_empty()  # logs in, and reports missing permissions once
+            # This read logs in, and reports missing permissions before the benchmark
+            # starts.
+            self.is_empty()
         return self._requests("kv/put", count, value=value)
 
     def reads(self, count: int, *, linearizable: bool) -> list[Request]:

@@ -40,7 +40,7 @@ def build_report(setting: Mapping[str, object], result: LoadResult) -> dict[str,
 
 
 def format_report(stats: Mapping[str, Any]) -> list[str]:
-    """The report as lines of text."""
+    """Format the benchmark's results as lines of text."""
     title = (
         "{kind}: {clients} clients, {keys} keys, {sizeBytes}-byte values, "
         "{endpoints} endpoints"
@@ -63,7 +63,7 @@ def format_report(stats: Mapping[str, Any]) -> list[str]:
 
 
 def percentile(latencies: Counter[float], percent: float) -> float:
-    """Return the given latency percentile in seconds, or 0 if there are no samples."""
+    """Return the given latency percentile in seconds, or 0 if no request completed."""
     wanted = math.ceil(latencies.total() * percent / 100)
     for seconds in sorted(latencies):
         wanted -= latencies[seconds]

@@ -31,7 +31,8 @@ if TYPE_CHECKING:
     from kvd.cli.kvctl.tls import TlsFiles
 
 CLOCK_SAMPLES: Final = 5
-# This interval spreads the clock samples evenly over one second.
+# This interval spreads the readings of a member's clock (its Date header) evenly over
+# one second.
 CLOCK_SAMPLE_INTERVAL_SECONDS: Final = 0.21
 MOUNTS: Final = "/proc/self/mounts"
 
@@ -66,7 +67,8 @@ def _check_cluster(context: Context, jobs: JobPool) -> Iterator[Finding]:
         found = survey.find()
     except MemberListUnavailable as error:
         for url, text in error.errors.items():
-            # The second line of a denial says which credentials are needed.
+            # If access was denied, the error's second line says which credentials are
+            # needed.
             reason, _, credentials = text.partition("\n")
             silent = "exceeded header timeout" in reason
             hint = _NO_QUORUM_HINT if silent else _UNREACHABLE_HINT
@@ -150,7 +152,9 @@ def _date_samples(
     found: DiscoveredCluster, cluster: Cluster, jobs: JobPool
 ) -> dict[str, list[clocks.DateSample]]:
     """
-    Sample the ``Date`` header of each reachable member several times over one second.
+    Read each reachable member's clock several times within one second.
+
+    The time comes from the ``Date`` header of its responses.
     """
 
     def samples(endpoint: str) -> list[clocks.DateSample]:
@@ -222,14 +226,14 @@ def format_text(findings: Sequence[Finding]) -> list[str]:
 
 
 def format_json(findings: Sequence[Finding]) -> str:
-    """The findings as one line of JSON."""
+    """Format the results of the checks as one line of JSON."""
     documents = [
         {
             "level": finding.level.value,
             "check": finding.about,
             "message": finding.message,
             "advice": finding.advice,
-            # Deprecated names of "check" and "message".
+            # "about" and "seen" are the deprecated names of "check" and "message".
             "about": finding.about,
             "seen": finding.message,
         }

@@ -13,7 +13,7 @@ _ROOT: Final = "root"
 
 
 async def copy_v2_accounts(source: ClusterClients, target: ClusterClients) -> None:
-    """Create the users and roles of the v2 API that the target does not have."""
+    """Copy the v2 users and roles that the target cluster lacks from the source."""
     source_auth, auth = source.v2.auth, target.v2.auth
     roles = {account.name for account in await target.send(auth.roles)}
     for role in await source.send(source_auth.roles):

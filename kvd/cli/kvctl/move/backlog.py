@@ -1,8 +1,9 @@
 """
-Reads the source's changes while the target is being written to, and coalesces them.
+Reads the source cluster's changes during writes to the target, and coalesces them.
 
-The further a move is behind, the more changes it can skip, so it catches up with a
-source that changes faster than the target responds (``docs/design/import.rst``).
+The further a migration lags, the more superseded changes it can skip. It therefore
+catches up even with a source that changes faster than the target responds
+(``docs/design/import.rst``).
 """
 
 from __future__ import annotations
@@ -24,10 +25,11 @@ _BYTES_MAX: Final = 16 << 20
 
 class Backlog:
     """
-    Consecutive changes of the source, without those that a later one supersedes.
+    Changes of the source cluster that are waiting to be written to the target.
 
-    For each key it keeps at most the last deletion, the last creation after that, and
-    the last modification after that. These determine the key's value and its order.
+    A change is dropped if a later change to the same key supersedes it. For each key,
+    the backlog keeps at most the last deletion, the last creation after that, and the
+    last modification after that. These determine the key's value and its order.
 
     :ivar position: the revision or index of the last change.
     :ivar revisions: number of source revisions that were added.
@@ -45,7 +47,7 @@ class Backlog:
 
     @property
     def size(self) -> int:
-        """The number of changes that remain to be written."""
+        """The number of changes that remain to be written to the target cluster."""
         return len(self._deletions) + len(self._creations) + len(self._modifications)
 
     @property
@@ -71,14 +73,16 @@ class Backlog:
 
     def groups(self) -> list[tuple[Record, ...]]:
         """
-        Return the changes in groups that must be written one after the other.
+        Return the changes in groups that must be written to the target in order.
 
-        Deletions leave no revision behind, so they come first and together. Each other
-        group is what remains of one source revision.
+        A deleted key has no revision to preserve, so all deletions form the first
+        group. Each other group holds the remaining changes of one source revision.
         """
         deletions = tuple(self._deletions.values())
         puts = (*self._creations.values(), *self._modifications.values())
-        if self.revisions == 1:  # a single transaction stays atomic
+        # Keep the changes of a single source transaction together, so that it stays
+        # atomic.
+        if self.revisions == 1:
             return [deletions + puts]
         by_revision: defaultdict[int, list[Record]] = defaultdict(list)
         for record in puts:
@@ -88,9 +92,9 @@ class Backlog:
 
 class BacklogReader:
     """
-    Collects the changes of a watch into backlogs, until the watch is closed or fails.
+    Collects a watch's changes into ``Backlog`` batches, until it closes or fails.
 
-    Reading pauses while two backlogs are waiting, which bounds the memory.
+    Reading pauses while two batches are waiting to be written, which bounds the memory.
     """
 
     def __init__(self, source: Store, watch: Watch | V3Watch) -> None:
@@ -98,7 +102,7 @@ class BacklogReader:
         self._watch = watch
         self._waiting: DeferredQueue[Backlog | BaseException] = DeferredQueue()
         self._slots = DeferredSemaphore(2)
-        # The last backlog in the queue, if it can still take changes.
+        # The newest queued batch, or None if no more changes may be added to it.
         self._open: Backlog | None = None
 
     def start(self) -> None:
@@ -123,7 +127,8 @@ class BacklogReader:
 
     async def _read(self) -> None:
         while True:
-            change: Any = await self._watch.next()  # its type depends on the store
+            # The event's type depends on whether the source is a v2 or a v3 store.
+            change: Any = await self._watch.next()
             position, changes = self._source.decode_event(change)
             # A change of a v2 directory affects other keys, so it cannot be reordered.
             is_barrier = any(map(self._source.is_directory, changes))

@@ -47,7 +47,7 @@ if TYPE_CHECKING:
 
 EXIT_DIFFERENT: Final = 1
 _REACH_TIMEOUT_SECONDS: Final = 5.0
-"""How long to wait for a first response before treating the URLs as wrong."""
+"""How long to wait for a cluster's first response before assuming wrong URLs."""
 LIMITS: Final = Limits(
     request_seconds=30.0, body_bytes_max=32 << 20, changes_max=500, idle_max=16
 )
@@ -63,7 +63,8 @@ def run(context: Context) -> int:
     """
     from twisted.internet import reactor as installed  # noqa: PLC0415 -- lazy import
 
-    reactor = cast(Any, installed)  # no single type covers all reactor interfaces
+    # Cast to Any, because no single type covers all the reactor's interfaces.
+    reactor = cast(Any, installed)
     context.arguments(0, "move: this command takes options only, no arguments")
     if context.text("only") not in {"", "2", "3"}:
         raise CommandError("move: --only must be 2 or 3 (the API version to migrate)")
@@ -72,9 +73,9 @@ def run(context: Context) -> int:
     try:
         with progress_bar(context, "move", None) as advance:
             shown = advance if context.streams.err.isatty() else None
-            # Use a job, because blockingCallFromThread waits without a timeout and can
-            # miss Ctrl-C. The type is Any because Twisted's annotations omit coroutine
-            # results.
+            # Wait in a worker thread, because blockingCallFromThread waits without a
+            # timeout and would make the main thread miss Ctrl-C. The result is typed as
+            # Any because Twisted's annotations omit coroutine results.
             move = partial(_run_migration, context, reactor, source, target, shown)
             jobs = JobPool(context, 1)
             migration: Any = jobs.submit(blockingCallFromThread, reactor, move)()
@@ -193,11 +194,12 @@ async def check_reachable(flag: str, side: ClusterClients) -> None:
     """
     retries = side.v3.retries
     until = retries.clock.seconds() + _REACH_TIMEOUT_SECONDS
-    request = partial(side.v3.range, MARKER, serializable=True)  # needs no leader
+    # A serializable read gets a response even if the cluster has no leader.
+    request = partial(side.v3.range, MARKER, serializable=True)
     try:
         await retries.until_response(request, deadline_seconds=until)
     except (NoResponse, OutcomeUnknown) as problem:
-        # a web server may return a whole page
+        # Show only the first line: a wrong URL may return a whole HTML page.
         line, _, _ = str(problem).partition("\n")
         raise CommandError(f"move: --{flag}: {line}", SERVER_ERROR) from None
     except ClientError:  # a rejection proves that the cluster is reachable
@@ -242,7 +244,9 @@ async def select_stores(
 
 
 async def _why_skip_v2(source: ClusterClients, target: ClusterClients) -> str:
-    """Say why the v2 API can be skipped without losing keys, or return ""."""
+    """
+    Return why the migration can skip the v2 API without losing keys, or "" if not.
+    """
     if not await _has_api(V2Store(source)):
         return "the source does not serve the v2 API"
     if await _has_api(V2Store(target)):

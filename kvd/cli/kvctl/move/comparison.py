@@ -9,16 +9,17 @@ from typing import Final
 from kvd.cli.kvctl.transfer.records import Record
 
 SUBTREES_MAX: Final = 50
-"""Maximum number of key prefixes that a report lists separately."""
+"""Maximum number of key prefixes that the comparison's summary lists separately."""
 NAMES_MAX: Final = 20
-"""Maximum number of keys that a report lists by name."""
+"""Maximum number of problem keys that the comparison's summary lists by name."""
 _OPERATIONS_MAX: Final = 128  # operations per transaction (etcd's max-txn-ops)
-_BATCH_BYTES: Final = 1 << 20  # 0.5 MiB below the default max-request-bytes
+# The size limit of one write request, 0.5 MiB below the default max-request-bytes.
+_BATCH_BYTES: Final = 1 << 20
 
 
 class Batch:
     """
-    Pending changes that fit in one request. Only the newest change per key is kept.
+    Changes to write to the target in one request, with only the newest for each key.
     """
 
     def __init__(self) -> None:
@@ -26,9 +27,7 @@ class Batch:
         self._bytes = 0
 
     def has_capacity(self, changes: tuple[Record, ...]) -> bool:
-        """
-        Return whether the changes fit. An empty batch accepts changes of any size.
-        """
+        """Return whether changes fit in the batch. An empty batch accepts any size."""
         size_bytes = sum(record.size_bytes for record in changes)
         return not self._records or (
             len(self._records) + len(changes) <= _OPERATIONS_MAX
@@ -136,7 +135,8 @@ class Comparison:
             one = source or target
             if one is None or one.is_about_to_expire:
                 return None
-            # Otherwise, its lease expired during the comparison.
+            # A leased key that only the target has is not a difference: its lease
+            # expired on the source during the comparison.
             if source or not one.lease:
                 side = "target" if target else "source"
                 self.different.add(key, f"only in the {side}")

@@ -1,4 +1,8 @@
-"""Coordinates the migration of all stores: safety checks, switchover and progress."""
+"""
+Coordinates the migration of the v2 and v3 stores: checks, switchover and progress.
+
+The *switchover* is the final phase, in which clients stop writing to the source.
+"""
 
 from __future__ import annotations
 
@@ -62,8 +66,8 @@ class Migration:
                 )
             _, mark = await migrator.target.read_marker()
             is_copy = mark == await migrator.source.cluster_id()
-            # An empty source may have lost its keys, leaving the target as the only
-            # copy.
+            # Even when resuming, do not overwrite the target if the source is empty.
+            # The source may have lost its keys, leaving the target as the only copy.
             may_proceed = delete_others or (
                 is_copy and await _has_keys(migrator.source)
             )
@@ -74,8 +78,9 @@ class Migration:
                 )
         for migrator in self.migrators:
             await migrator.target.write_marker(await migrator.source.cluster_id())
-            # Cluster IDs cannot detect this, since equal initial configurations give
-            # equal IDs.
+            # If the marker key just written to the target appears in the source, they
+            # are the same cluster. Comparing cluster IDs would not work, because
+            # clusters with equal initial configurations have equal IDs.
             if (await migrator.source.read_marker())[1]:
                 await migrator.target.write_marker("")
                 raise CommandError("move: --from and --to are the same cluster")
@@ -84,8 +89,9 @@ class Migration:
 
     async def run(self) -> None:
         """
-        Migrate until the clusters are equal and writes have stopped, or cannot be
-        equal.
+        Migrate until the clusters are equal and writes to the source have stopped.
+
+        Also return if some keys cannot be made equal.
 
         :raises ClientError: for an error that affects all keys.
         """
@@ -93,7 +99,8 @@ class Migration:
         if self._when_equal:
             self.request_switchover()
         renew = self._leases.renew
-        # Renewal errors are only reported here. The final renewal raises them.
+        # Only print errors of the periodic lease renewals. The final renewal, at the
+        # end of the migration, raises them.
         timers = Timers(
             self._clock,
             lambda failure: self._report(f"failed to renew leases: {failure.value}"),
@@ -114,11 +121,12 @@ class Migration:
 
     async def _move_keys(self) -> None:
         """
-        Run all migrators until their sources have had no writes for the quiet period.
+        Migrate all stores until the source has had no writes for ``quiet_seconds``.
         """
         moving = self.migrators
         hidden = [migrator for migrator in moving[1:] if migrator.source.is_subtree]
-        # The v2 root's index also counts writes to hidden keys.
+        # Hidden v2 subtrees need no separate check for new writes, because the index of
+        # the v2 root counts their writes too.
         watched = [migrator for migrator in moving if migrator not in hidden]
         while moving:
             # Migrate hidden keys again, since recreating their parent directory deletes
@@ -133,15 +141,16 @@ class Migration:
             await deferLater(self._clock, max(0.0, left))
             await self._copy_leases()
             if self.is_equal:
-                # Each expiry on the source uses up a revision that its watchers see.
+                # Each key or lease that later expires on the source advances its
+                # revision, so the target must stay ahead by that many more.
                 expiring = sum(it.full_comparison.expiring for it in self.migrators)
                 for migrator in watched:
                     margin = REVISION_MARGIN + self._leases.count + expiring
                     await migrator.raise_above_source(margin)
             await self._leases.renew()
             has_lost, self._leases.has_lost = self._leases.has_lost, False
-            # A store that finished early may have been written to while the others
-            # finished.
+            # Migrate a store again if clients wrote to it while the other stores were
+            # finishing.
             moving = [e for e in watched if has_lost or not await e.is_current()]
 
     async def _copy_leases(self) -> None:
@@ -158,7 +167,7 @@ class Migration:
     @property
     def summary(self) -> str:
         """
-        A one-line description of how exactly a successful migration matches the source.
+        One line that says whether the migration preserved revisions as well as keys.
         """
         if all(migrator.imports for migrator in self.migrators):
             return "keys, values and revisions match"
@@ -195,7 +204,10 @@ class Migration:
         return list(dict.fromkeys(lines))
 
     def request_switchover(self) -> None:
-        """Request the switchover, which starts when all stores are ready."""
+        """
+        Request the final phase, in which writers stop. It starts when all stores are
+        ready.
+        """
         for migrator in self.migrators:
             migrator.is_preparing = True
 

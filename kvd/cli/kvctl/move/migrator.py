@@ -42,18 +42,21 @@ _ATTEMPTS_MAX: Final = 3
 _EXPIRY_GRACE_SECONDS: Final = 1.0
 """Time that a cluster may take to delete a lease's keys after reporting it expired."""
 _READ_AHEAD: Final = 100
-"""Number of keys that a replay reads from the source at a time."""
+"""Number of source keys to read at a time when rewriting keys in revision order."""
 _RESTORE_JUMP: Final = 10**8
-"""A revision jump of this size indicates a restore rather than writes."""
+"""If the source's revision jumps this much, it was restored from a backup."""
 _OUT_OF_ORDER: Final = "created or modified out of order"
 _NOT_POLLED: Final = (2**63, -1)
 _DENIED: Final = (AuthenticationFailed, PermissionDenied, Unauthorized)
 PADDING_MAX: Final = 100_000
-"""Maximum number of writes that are spent on raising a revision."""
+"""Maximum number of dummy writes that are used to raise the target's revision."""
 REVISION_MARGIN: Final = 100
 """
-Revisions that the source may still use up after the move, not counting the expiry of
-known leases and TTLs. A member that restarts uses a v2 index, for example.
+How far the target's revision is raised above the source's, as a safety margin.
+
+The source's revision can still advance after the migration, for example because a
+member's restart uses a v2 index. The expiry of known leases and TTLs is allowed for
+separately.
 """
 _PADDING_STEP: Final = 256
 
@@ -122,23 +125,26 @@ class StoreMigrator:
     # True if the final comparison reads all keys, regardless of the watch's events.
     _always_compares_all: bool = attrs.field(default=False, init=False)
     _preparations: int = attrs.field(default=0, init=False)
-    # Number of times that the source changed just before a final comparison.
+    # How often a write to the source has postponed the final comparison.
     _stale_comparisons: int = attrs.field(default=0, init=False)
     _is_following: bool = attrs.field(default=False, init=False)
     _is_idle: bool = attrs.field(default=False, init=False)
-    # True once the backlog has stopped shrinking: a busy source never leaves it empty.
+    # True once the number of changes waiting to be written has stopped shrinking. With
+    # a busy source, that number never reaches zero.
     _is_steady: bool = attrs.field(default=False, init=False)
-    # True if a key was put (not just deleted) since the last poll.
+    # True if a source key was put (not just deleted) since the source was last polled.
     _has_put: bool = attrs.field(default=False, init=False)
-    # Source position up to which a watch or comparison has delivered all changes.
+    # The source revision or index up to which all changes have been written to the
+    # target.
     _applied: int = attrs.field(default=0, init=False)
-    # The highest source position seen so far.
+    # The highest revision or index seen on the source so far.
     _newest: int = attrs.field(default=0, init=False)
     # The target's largest lag since it was last in sync, for the progress bar.
     _backlog: int = attrs.field(default=1, init=False)
-    # The source's position and the applied position at the last poll.
+    # The source's revision or index, and the value of ``_applied``, at the last poll.
     _last_poll: tuple[int, int] = attrs.field(default=_NOT_POLLED, init=False)
-    # The target's revision after the last full comparison restored the key order.
+    # The target's revision after the last full comparison had rewritten its keys in the
+    # source's order.
     _ordered_until: int = attrs.field(default=0, init=False)
     # The long-running step in progress, as (name, work done, total work).
     _task: tuple[str, int, int] | None = attrs.field(default=None, init=False)
@@ -169,27 +175,33 @@ class StoreMigrator:
 
     @property
     def is_ready(self) -> bool:
-        """True if delaying the switchover would not make it any shorter."""
+        """
+        True if writers can be asked to stop, as waiting would not shorten their pause.
+        """
         return (
             self._always_compares_all
             or (self._has_caught_up and self._written is not None)
-            or self._preparations >= _ATTEMPTS_MAX  # clients write too fast to catch up
+            # Give up on catching up, because clients write too fast.
+            or self._preparations >= _ATTEMPTS_MAX
         )
 
     @property
     def _has_caught_up(self) -> bool:
-        """True if following for longer would not bring the target any closer."""
+        """
+        True if copying more changes would not reduce the target's lag any further.
+        """
         return self.is_in_sync or self._is_steady
 
     @property
     def is_in_place(self) -> bool:
-        """True if the target is a live store of the source's own cluster."""
+        """True if keys are migrated from v2 to v3 within one running cluster."""
         return isinstance(self.source, MigratedStore)
 
     async def choose_method(self) -> None:
         """
-        Detect whether the target can import revisions. The target must be claimed
-        first.
+        Detect whether the target can import keys with their original revisions.
+
+        Call this only after the migration's marker key has been written to the target.
         """
         if not self.is_in_place:
             mark = await self.source.cluster_id()
@@ -204,15 +216,17 @@ class StoreMigrator:
 
         :param margin: number of revisions that the source may still use up.
         """
-        # A watcher resumes one revision later, which must still be below the
-        # compaction.
+        # A watcher resumes at the revision after the last one it saw. Add 2, so that
+        # this revision is still below the target's compaction revision.
         goal = await self._source_position() + margin + 2
         await self._raise_revision(goal)
         if not self.imports and not self.is_in_place:
             await self.target.compact()
 
     async def _raise_revision(self, goal: int) -> None:
-        """Raise the target's revision until its history can start at ``goal``."""
+        """
+        Raise the target's revision so that its history before ``goal`` can be dropped.
+        """
         mark = await self.source.cluster_id()
         if self.imports:
             self.is_ahead = await self.target.import_marker(mark, goal)
@@ -222,7 +236,8 @@ class StoreMigrator:
         self.is_ahead = await pad_revision(self.target, padded, mark, progress)
         self._task = None
         if self.is_in_place and not self.is_ahead:
-            # This is the last resort, because an import cancels all watchers.
+            # Raise the revision through the import API only as a last resort, because
+            # an import cancels all watchers of this running cluster.
             self.is_ahead = await self.target.import_marker(mark, goal)
 
     def _set_task(self, name: str, done: int, total: int) -> None:
@@ -264,7 +279,9 @@ class StoreMigrator:
 
     async def _follow_expiries(self, until: int) -> None:
         """
-        Advance the comparison toward ``until`` as long as each change is an expiration.
+        Apply the source's expirations since the last comparison to the target.
+
+        Stop at revision ``until``, or at the first change that is not an expiration.
         """
         found, batch = self.comparison, Batch()
         watch = self.source.watch_expiries(found.position)
@@ -278,8 +295,8 @@ class StoreMigrator:
                     found.position = until if self.source.is_subtree else found.position
                     break
                 position, changes = self.source.decode_event(change)
-                # In a whole store, a gap means an unreported change, such as to a
-                # hidden key.
+                # When a whole store is watched, a skipped index means a change that the
+                # watch did not report, such as to a hidden key.
                 is_next = self.source.is_subtree or position == found.position + 1
                 if not is_next or not await self.source.is_expiry(change):
                     break
@@ -346,16 +363,20 @@ class StoreMigrator:
             self._always_compares_all = is_few or not self.source.supports_partial_reads
 
     async def _restore_order(self, timeline: Timeline) -> None:
-        """Rewrite the keys of a comparison that are missing or out of order."""
-        # A lock waiter's revision is its fencing token, so no key's revision may
-        # decrease.
+        """
+        Rewrite the compared keys that the target lacks or has out of revision order.
+        """
+        # Raise the target's revision first. Locks use a key's revision as a fencing
+        # token, so no key may get a lower revision than on the source.
         await self._raise_revision(self.comparison.position)
         stale, steps = timeline.plan(is_ahead=self.is_ahead)
         await self._replay(stale, steps)
         if self.comparison is self.full_comparison:
             self._ordered_until, _ = await self.target.read_marker()
             return
-        # A partial comparison cannot place an old step among the keys it did not read.
+        # A partial comparison reads only recently written keys. If it had to rewrite a
+        # change from before the last full comparison, that change is now out of order
+        # relative to the unread keys, so all keys must be compared again.
         old = self.full_comparison.position
         key = timeline.first_rewritten(old, self._ordered_until)
         if key is not None:
@@ -364,7 +385,12 @@ class StoreMigrator:
             self._written = None
 
     async def _replay(self, stale: Sequence[bytes], steps: Sequence[Step]) -> None:
-        """Delete keys from the target, then write one source revision at a time."""
+        """
+        Delete the ``stale`` keys from the target, then replay the writes in ``steps``.
+
+        The writes of each source revision are sent separately, which preserves their
+        order.
+        """
         if (stale or steps) and not self.comparison.different.count:
             key = steps[0].key if steps else stale[0]
             self.comparison.different.add(key, _OUT_OF_ORDER)
@@ -379,7 +405,9 @@ class StoreMigrator:
             for step in chunk:
                 record = records.get(step.key)
                 if record is None or record.revisions.created != step.created:
-                    continue  # it was deleted meanwhile, which the watch will report
+                    # The key was deleted from the source meanwhile, which the watch
+                    # will report.
+                    continue
                 if step.revision != revision:
                     await self._write(batch)
                     revision = step.revision
@@ -400,14 +428,15 @@ class StoreMigrator:
             return None
         if self._applied < self.comparison.position:
             self.comparison.position = self._applied
-            # First follow any write that arrived after the watch was closed.
+            # If the source was written to after the watch was closed, compare nothing
+            # yet, so that the caller copies those writes first.
             if not await self.is_current():
                 self._stale_comparisons += 1
                 return ()
         for _ in range(_ATTEMPTS_MAX):
             count = await self.source.count()
-            # Counts differ briefly while a lease expires on one cluster before the
-            # other.
+            # The key counts can differ briefly, because a lease expires on one cluster
+            # before the other.
             if not await self.is_current() or count == await self.target.count():
                 return sorted(self._written)
             await deferLater(self._clock, _EXPIRY_GRACE_SECONDS)
@@ -436,7 +465,8 @@ class StoreMigrator:
                 backlog = await reader.next()
                 self._is_idle = False
                 self._has_put |= backlog.has_put
-                # Only a backlog that reaches the present shows how much is left to do.
+                # Compare batch sizes only if the batch reaches the source's latest
+                # polled revision. An older batch does not show the remaining lag.
                 is_recent = backlog.position >= self._last_poll[0]
                 self._is_steady |= is_recent and backlog.size >= previous_size
                 previous_size = backlog.size if is_recent else inf
@@ -456,15 +486,19 @@ class StoreMigrator:
             poll_timers.stop()
 
     async def _write_backlog(self, backlog: Backlog) -> None:
-        """Write coalesced changes, in the source's order unless they are imported."""
+        """
+        Write a batch of changes to the target, preserving their revisions or order.
+        """
         if not self.imports and self.is_ahead and backlog.revisions > 1:
-            # Make up for the skipped changes first, so that no key's revision falls.
+            # Coalescing skipped some revisions, so first raise the target's revision.
+            # Otherwise keys would get lower revisions than on the source.
             await self._raise_revision(backlog.position)
         batch = Batch()
         for group in backlog.groups():
             for record in group:
                 await self._add_to_batch(batch, (record,))
-            if not self.imports:  # merging revisions would lose their order
+            # Write each source revision separately, to preserve their order.
+            if not self.imports:
                 await self._write(batch)
         await self._write(batch)
 
@@ -475,7 +509,8 @@ class StoreMigrator:
         position = await self._source_position()
         seen_position, seen_applied = self._last_poll
         self._last_poll = position, self._applied
-        # The v2 index also counts writes to hidden keys, which watches do not report.
+        # Treat an idle watch as caught up even if the source's index is higher. The v2
+        # index also counts writes to hidden keys, which watches do not report.
         is_quiet = self._is_idle and self._applied == seen_applied
         self.behind = 0 if is_quiet else max(0, position - self._applied)
         self._backlog = max(self.behind, self._backlog) if self.behind else 1
@@ -507,8 +542,8 @@ class StoreMigrator:
         for records in batch.take():
             is_removed = any(record.value is None for record in records)
             if is_removed and not self._is_following:
-                # Before deleting keys missing from the source, check that it has not
-                # lost data.
+                # Before deleting keys that the source lacks, check that the source has
+                # not lost data. This call raises an error if it has.
                 await self._source_position()
             await self._write_records(records)
 

@@ -1,7 +1,7 @@
 """
-Plans the writes that give a target the source's creation and modification order.
+Plans writes so that the target's keys are created and modified in the source's order.
 
-This is for targets that cannot import revisions (``docs/design/import.rst``).
+This is for target clusters that cannot import revisions (``docs/design/import.rst``).
 """
 
 from __future__ import annotations
@@ -16,11 +16,12 @@ _MISSING: Final = 0
 
 class Step(NamedTuple):
     """
-    The creation or the last modification of a key.
+    One write to replay on the target: a key's creation or its last modification.
 
-    :ivar revision: when it happened on the source.
+    :ivar revision: the write's revision on the source.
     :ivar created: the key's create revision on the source.
-    :ivar target_revision: when it happened on the target; 0 if it did not.
+    :ivar target_revision: the write's revision on the target, or 0 if the target lacks
+        it.
     """
 
     revision: int
@@ -32,7 +33,9 @@ class Step(NamedTuple):
 
 class Timeline:
     """
-    The creations and last modifications of keys, on both sides. It holds no values.
+    The revisions at which keys were created and last modified, on source and target.
+
+    It holds no values.
 
     :param position: the source's revision when the comparison started. Later changes
         are left to the watch, which delivers them in order.
@@ -47,7 +50,7 @@ class Timeline:
 
     def add(self, source: Record, target: Record | None, *, is_equal: bool) -> None:
         """
-        Add a key of the source.
+        Record the create and modify revisions of a source key and of its target copy.
 
         :param is_equal: True if the target has the same value, lease and TTL.
         """
@@ -68,7 +71,12 @@ class Timeline:
             self._steps.append(Step(modified, key, created, False, target_revision))
 
     def first_rewritten(self, source: int, target: int) -> bytes | None:
-        """Return a key with a step up to revision ``source`` but after ``target``."""
+        """
+        Return a key for which an old source write was applied late, or None.
+
+        :param source: a write is old if its source revision is at most this.
+        :param target: a write is late if its target revision is greater than this.
+        """
         for step in self._steps:
             if step.revision <= source and step.target_revision > target:
                 return step.key
@@ -76,13 +84,14 @@ class Timeline:
 
     def plan(self, *, is_ahead: bool) -> tuple[list[bytes], list[Step]]:
         """
-        Return the keys to delete from the target, and then the steps to replay.
+        Return the keys to delete from the target, and then the writes to replay on it.
 
-        The steps start at the first source revision that the target lacks or has out of
-        order. Both lists are empty if the target has all keys in the right order.
+        The writes start at the first source revision that the target lacks or has out
+        of order. Both lists are empty if the target has all keys in the right order.
 
-        :param is_ahead: True if the target's revision has reached the source's. Then a
-            step is also replayed if it has a lower revision there than on the source.
+        :param is_ahead: True if the target's revision has reached the source's. A write
+            is then also replayed if its revision is lower on the target than on the
+            source.
         """
         self._steps.sort()
         in_order = latest = 0

@@ -34,7 +34,8 @@ from kvd.cli.kvctl.transport import Request
 from kvd.client.v3 import Client as V3Client
 
 T = TypeVar("T")
-_URL: Final = "http://cluster:80"  # a placeholder; Cluster picks the endpoint
+# A placeholder URL for the clients. ``Cluster`` chooses the real endpoint.
+_URL: Final = "http://cluster:80"
 
 
 @attrs.frozen
@@ -103,7 +104,7 @@ class BlockingClusterClients(ClusterClients):
 
 def connect_cluster(context: Context) -> tuple[Cluster, tuple[str, str] | None]:
     """
-    Connect to the cluster, and return it with the credentials if v3 needs a token.
+    Connect to the cluster, and return it with the credentials for v3 logins, if any.
 
     :raises CommandError: if the cluster is unreachable or the flags are invalid.
     """
@@ -124,7 +125,7 @@ def make_blocking_clients(
     :param seconds: the timeout per request, or 0 to use the command's timeout.
     """
     http = ClusterHttp(cluster, seconds)
-    # The transport enforces its own response size limit.
+    # Disable the clients' response size limit, because kvctl's transport has its own.
     limits = client.Limits(body_bytes_max=1 << 62)
     v2 = client.Client(Clock(), [_URL], http=http, limits=limits)
     v3 = V3Client(Clock(), [_URL], http=http, limits=limits, auth=auth)

@@ -29,11 +29,14 @@ resume, and its absence protects a live cluster from being overwritten.
 Reporter = Callable[[str], object]
 _REQUESTS_MAX: Final = 16
 _REPORT_INTERVAL_SECONDS: Final = 10.0
-_TOO_OLD: Final = "not capable"  # the cluster's feature level is too low
+# The error text of a cluster whose feature level is too low for imports.
+_TOO_OLD: Final = "not capable"
 _TRANSIENT_ERRORS: Final = ("database space exceeded", "too many requests")
 """
-Errors that waiting or an operator can resolve. They are matched by message, because
-"request too large" has the same status.
+Errors that are retried, because waiting or an operator can resolve them.
+
+They are matched by message, because the permanent error "request too large" has the
+same status.
 """
 
 
@@ -84,7 +87,8 @@ async def create_if_absent(request: Awaitable[object]) -> bool:
     """
     Await a create request, and return False if the object already exists.
 
-    This also happens when a request is retried after a lost response.
+    The object also exists if the request succeeded, but was retried after a lost
+    response.
     """
     try:
         await request

@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from kvd.cli.kvctl.command import Context
 
 LEASES_MAX: Final = 100_000
-"""Maximum number of lease TTLs that an export caches. Others are queried again."""
+"""Maximum number of lease TTLs that an export caches to avoid repeated queries."""
 _PROGRESS_EVERY_RECORDS: Final = 1000
 
 Write = Callable[[bytes], object]
@@ -83,7 +83,8 @@ def _read_export(context: Context) -> tuple[Header, Iterator[Record]]:
     cluster, auth = connect_cluster(context)
     if api == "3":
         side, first = make_blocking_clients(cluster, auth), as_bytes(prefix)
-        # Read within the prefix, since the user may lack permission for other keys.
+        # Get the current revision with a read inside the prefix, since the user may
+        # lack permission for other keys.
         index = run_blocking(side.send(side.v3.range, keys_of(first), limit=1)).revision
         store = V3Store(side, LeaseMirror(side, side), first, index)
         records = with_lease_ttls(side, iterate_blocking(store.records()))
@@ -140,7 +141,11 @@ def normalize_prefix(text: str) -> str:
 def _write_records(
     context: Context, write: Write, header: Header, records: Iterator[Record]
 ) -> tuple[int, int]:
-    """Write the export, and return the number of records and of lossy records."""
+    """
+    Write the export file. Return the counts of all keys and of possibly altered keys.
+
+    The v2 API alters a key or value that is not valid UTF-8.
+    """
     count = lossy = 0
     with progress_bar(context, "export", None) as advance:
         write(encode(header))
@@ -166,7 +171,8 @@ def _open_output(context: Context, path: str) -> Iterator[Write]:
         return
     try:
         if os.path.exists(path) and not os.path.isfile(path):
-            with open(path, "wb") as special:  # never replace a pipe or device
+            # Write directly to a pipe or device, instead of replacing it with a file.
+            with open(path, "wb") as special:
                 yield special.write
             return
         with _atomic_file(os.path.realpath(path)) as file:

@@ -98,7 +98,9 @@ def _make_writer(
     cluster, auth = connect_cluster(context)
 
     def connect() -> Store:
-        """Create one thread's store, with its own random endpoint order."""
+        """
+        Create the cluster client for one thread, with its own random endpoint order.
+        """
         own = copy(cluster)
         own.reshuffle()
         side = make_blocking_clients(own, auth)
@@ -153,7 +155,7 @@ def _print_report(
 
 def _conflict_outcome(context: Context) -> Outcome:
     """
-    Validate the flags, and return the outcome for keys that exist with other content.
+    Validate the flags, and return what to do if a key exists with other content.
 
     :raises CommandError: if the flags are invalid.
     """

@@ -69,7 +69,11 @@ def records(file: BinaryIO, api: str = "2") -> Iterator[tuple[int, Record]]:
 
 
 def records_in_creation_order(file: BinaryIO, api: str) -> Iterator[tuple[int, Record]]:
-    """Like :func:`records`, but oldest key first. No values are kept in memory."""
+    """
+    Like :func:`records`, but yield the keys in creation order.
+
+    Values are not kept in memory for sorting.
+    """
     positions, offset = [], file.tell()
     for number, data in _numbered_lines(file):
         record = _decode_record(number, data, api)
@@ -112,8 +116,8 @@ class _FileValidator:
         self.count = 0
         self.problems: list[str] = []
         self._end: EndMarker | None = None
-        # Key hashes for duplicate detection. Lossy keys are excluded, because distinct
-        # ones can look identical.
+        # Hashes of the keys seen so far, to detect duplicates. Keys whose invalid UTF-8
+        # was replaced are excluded, because distinct ones can look identical.
         self._seen: set[int] = set()
 
     def finish(self) -> None:

@@ -1,4 +1,6 @@
-"""Imports records with bounded concurrency, and counts their outcomes."""
+"""
+Imports keys concurrently, and counts how many were written, skipped or in conflict.
+"""
 
 from __future__ import annotations
 
@@ -90,7 +92,8 @@ class ImportRun:
         self, group: Sequence[tuple[int, Record]], futures: Sequence[Future[Outcome]]
     ) -> BaseException | None:
         """
-        Count a group's outcomes, and return the error that stops the import, if any.
+        Count the results of one group of writes, and return any error that stops the
+        import.
         """
         end: BaseException | None = None
         for (number, record), future in zip(group, futures, strict=False):

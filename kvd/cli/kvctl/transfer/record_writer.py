@@ -1,4 +1,4 @@
-"""Writes single records to a cluster idempotently."""
+"""Writes the keys of an export file to a cluster, one at a time and idempotently."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ class RecordWriter:
     _thread_local: local = attrs.field(factory=local, init=False)
 
     def target_key(self, record: Record) -> bytes:
-        """The key that a record is written to."""
+        """Return the key in the target cluster to which an exported key is written."""
         source, prefix = as_bytes(self._header.prefix), as_bytes(self._prefix)
         if self._header.api == "2":
             source, prefix = source.rstrip(b"/"), prefix.rstrip(b"/")
@@ -91,7 +91,9 @@ class RecordWriter:
                 if not self._dry:
                     await store.replace(record, existing)
                 return Outcome.REPLACED
-        except (NotAFile, NotADirectory):  # a concurrent create, or a parent is a key
+        # A conflict: a directory was just created at this key, or a parent is not a
+        # directory.
+        except (NotAFile, NotADirectory):
             pass
         is_skipped = self._otherwise is Outcome.SKIPPED
         return Outcome.SKIPPED if is_skipped else Outcome.CONFLICT

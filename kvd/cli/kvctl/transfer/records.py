@@ -31,7 +31,8 @@ FORMAT: Final = "kvd-export"
 VERSIONS: Final = {"2": 1, "3": 2}
 """The export format version for each API version."""
 REPLACEMENT: Final = "\N{REPLACEMENT CHARACTER}"
-# Fits the largest possible value, even if every byte needs a six-byte JSON escape.
+# The line length limit of an export file. It fits the largest possible value, even if
+# every byte needs a six-byte JSON escape.
 LINE_BYTES_MAX: Final = 64 << 20
 TTL_TOLERANCE_SECONDS: Final = 2
 """Remaining TTLs within this many seconds count as equal, to allow for latency."""
@@ -101,13 +102,14 @@ class Record:
             return False
         if self.ttl is None or other.ttl is None:
             return self.ttl is other.ttl
-        # TTLs are rounded to whole seconds each time they are read, aged and written.
+        # Allow some extra difference, because a TTL is rounded to whole seconds each
+        # time it is read, reduced by the elapsed time, and written.
         tolerance = TTL_TOLERANCE_SECONDS + min(self.ttl // 10, 3)
         return abs(self.ttl - other.ttl) <= tolerance
 
     @property
     def size_bytes(self) -> int:
-        """The length of the key and the value."""
+        """The combined length of the key and the value in bytes."""
         return len(self.key) + len(self.value or b"")
 
     @property
@@ -217,7 +219,8 @@ def _parse_header(document: Mapping[str, object]) -> Header:
             'unsupported export format version; expected "version":1 or 2'
         )
     consistency = document.get("consistency")
-    if consistency not in (_INDEX, _DIRECTORIES):  # no set: the value may be unhashable
+    # Use a tuple rather than a set, because the JSON value may be unhashable.
+    if consistency not in (_INDEX, _DIRECTORIES):
         raise MalformedLine(f'expected "consistency":"{_INDEX}" or "{_DIRECTORIES}"')
     return Header(
         api=api,

@@ -33,7 +33,8 @@ from kvd.client import (
 )
 from kvd.client.keys import Text
 
-_MARKER = f"/_{MARKER}"  # hidden keys do not appear in listings
+# The leading underscore hides the migration's marker key from v2 listings.
+_MARKER = f"/_{MARKER}"
 _REPLACED: Final = REPLACEMENT.encode()
 _Write: TypeAlias = Callable[..., Awaitable[Response]]
 
@@ -68,7 +69,10 @@ class V2Store:
 
     @property
     def is_subtree(self) -> bool:
-        """True for a subtree, whose index also counts changes to keys outside it."""
+        """
+        True if this store is only a subtree, so its index also counts other keys'
+        changes.
+        """
         return self._top != "/"
 
     async def cluster_id(self) -> str:
@@ -76,7 +80,9 @@ class V2Store:
 
     async def read_marker(self) -> tuple[int, str]:
         """
-        Return the current index, and the migration marker's value or "" if absent.
+        Return the current index, and the value of the migration's marker key or "".
+
+        That key marks a cluster as the target of an unfinished migration.
         """
         try:
             found = await self._side.send(self._side.v2.get, _MARKER, quorum=True)
@@ -85,7 +91,11 @@ class V2Store:
         return found.etcd_index, found.node.value or ""
 
     async def write_marker(self, cluster_id: str) -> None:
-        """Set the migration marker, or delete it if ``cluster_id`` is empty."""
+        """
+        Mark this cluster as the target of an unfinished migration from ``cluster_id``.
+
+        An empty ``cluster_id`` deletes the marker key.
+        """
         if cluster_id:
             await self._side.send(self._side.v2.set, _MARKER, cluster_id)
         else:
@@ -93,15 +103,16 @@ class V2Store:
 
     async def import_marker(self, cluster_id: str, index: int) -> bool:
         """
-        Import the migration marker at an index. Return False if imports are
-        unsupported.
+        Write the migration's marker key at a given index, through kvd's import API.
+
+        Return False if the cluster does not support imports.
         """
         revisions = Revisions(index, index)
         marker = Record(_MARKER.encode(), cluster_id.encode(), revisions=revisions)
         return await is_supported(self._import(marker))
 
     async def compact(self) -> None:
-        """Do nothing: only newer events remove an event from the v2 history."""
+        """Do nothing, because the v2 event history cannot be compacted on request."""
 
     def is_directory(self, record: Record) -> bool:
         return record.key.endswith(b"/")
@@ -134,7 +145,9 @@ class V2Store:
                 if found is not None:
                     node, is_recursive = found
                     self.size += sum(1 for _ in node.walk())
-                elif REPLACEMENT not in node.key:  # a lossy name cannot be looked up
+                # A directory whose name had invalid UTF-8 cannot be looked up by the
+                # name that the server returned, so it may still exist.
+                elif REPLACEMENT not in node.key:
                     continue
             ttl = (node.ttl or 0) - int(now() - read) if node.expiration else None
             if ttl is not None and ttl <= 0:
@@ -207,7 +220,8 @@ class V2Store:
 
     async def import_all(self, records: tuple[Record, ...]) -> None:
         """Like :meth:`write`, but keep the indexes of the keys."""
-        # Deletions come first: one may be that of a directory above an imported key.
+        # Apply deletions first, because one may delete a parent directory of an
+        # imported key.
         await self.write(tuple(record for record in records if record.value is None))
         kept = [record for record in records if record.value is not None]
         await for_each(kept, self._import)
@@ -238,14 +252,15 @@ class V2Store:
                 raise
             existing = await self.find(record.key)
             if existing is not None and not existing.matches(record):
-                # etcd cannot change this TTL, so let the next comparison recreate it.
+                # etcd cannot change this directory's TTL, so delete the directory and
+                # let the next comparison recreate it.
                 await self._remove(record.key)
 
     async def _send(self, record: Record, to_key: _Write, to_directory: _Write) -> None:
         """
         Write a record with ``to_key``, or with ``to_directory`` if it is a directory.
         """
-        # 0 would mean no expiry
+        # Use a TTL of at least 1 second, because 0 would mean no expiry.
         ttl = None if record.ttl is None else max(1, record.ttl)
         if record.key.endswith(b"/"):
             await self._side.send(to_directory, record.key, ttl=ttl)
@@ -263,7 +278,8 @@ class V2Store:
         client = self._side.v2
         try:
             await self._send(record, client.create, client.mkdir)
-        except KeyExists:  # retry if the key has been deleted since
+        # Return the existing key, or retry if it was deleted meanwhile.
+        except KeyExists:
             return await self.find(record.key) or await self.create(record)
         return None
 
@@ -312,7 +328,8 @@ class MigratedStore(V2Store):
 
     def decode_event(self, event: Event) -> tuple[int, tuple[Record, ...]]:
         if event.removed and event.node.dir:
-            # Force a comparison, since the event does not list the deleted keys.
+            # Make the migration compare all keys again, because a directory's deletion
+            # event does not list the keys in it.
             raise EventIndexCleared(
                 EventIndexCleared.CODE, "a directory was removed", event.node.key, 0
             )

@@ -94,7 +94,7 @@ class LeaseMirror:
 
     def has(self, lease_id: int) -> bool:
         """
-        Return whether keys can be written with this lease ID. ID 0 is always valid.
+        Return whether the target has this lease. ID 0, for no lease, is always valid.
         """
         return not lease_id or lease_id in self._due
 
@@ -163,21 +163,28 @@ class V3Store:
 
     async def read_marker(self) -> tuple[int, str]:
         """
-        Return the current revision, and the migration marker's value or "" if absent.
+        Return the current revision, and the value of the migration's marker key or "".
+
+        That key marks a cluster as the target of an unfinished migration.
         """
         found = await self._side.send(self._side.v3.range, self._marker)
         return found.revision, found.kvs[0].text if found.kvs else ""
 
     async def write_marker(self, cluster_id: str) -> None:
-        """Set the migration marker, or delete it if ``cluster_id`` is empty."""
+        """
+        Mark this cluster as the target of an unfinished migration from ``cluster_id``.
+
+        An empty ``cluster_id`` deletes the marker key.
+        """
         key, client = self._marker, self._side.v3
         then = [Put(key, cluster_id) if cluster_id else Delete(key)]
         await self._side.send(client.txn, then=then, idempotent=True)
 
     async def import_marker(self, cluster_id: str, revision: int) -> bool:
         """
-        Import the migration marker at a revision. Return False if imports are
-        unsupported.
+        Write the migration's marker key at a given revision, through kvd's import API.
+
+        Return False if the cluster does not support imports.
         """
         revisions = Revisions(revision, revision, 1)
         marker = Record(self._marker, cluster_id.encode(), revisions=revisions)
@@ -337,7 +344,11 @@ class V3Store:
         records: tuple[Record, ...],
         send: Callable[[Sequence[Record]], Awaitable[T]],
     ) -> T:
-        """Grant the leases of records, and send those whose lease has not expired."""
+        """
+        Grant the records' leases on the target, then write the records with ``send``.
+
+        Records whose lease has expired are left out.
+        """
         leased = {item.lease: item.ttl for item in records if item.value is not None}
         tries = 0
         while True:
@@ -345,7 +356,8 @@ class V3Store:
             writable = [item for item in records if self._leases.has(item.lease)]
             try:
                 return await send(writable)
-            except LeaseNotFound:  # the request was delayed beyond a lease's TTL
+            # A lease expired while the request was delayed, so try again.
+            except LeaseNotFound:
                 tries += 1
                 if tries == _ATTEMPTS_MAX:
                     raise

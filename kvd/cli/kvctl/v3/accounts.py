@@ -24,7 +24,11 @@ _PERMISSION_TYPES: Final = ("read", "write", "readwrite")
 
 
 def _arguments(context: Context, count: int) -> tuple[str, ...]:
-    """:raises CommandError: unless the command has exactly ``count`` arguments."""
+    """
+    Return the command's arguments, of which there must be exactly ``count``.
+
+    :raises CommandError: the number of arguments is wrong.
+    """
     if len(context.args) != count:
         group, command = context.path[-2:]
         expected = command.arguments or "no arguments"
@@ -39,7 +43,7 @@ def _write(context: Context, method: str, message: Message, done: str) -> None:
 
 def _simple_write(method: str, fields: str, done: str) -> CommandHandler:
     """
-    Return a handler that sends its arguments unchanged.
+    Return a command handler that copies its arguments into a v3 request's fields.
 
     :param fields: the request field of each argument, separated by spaces.
     :param done: format string for the output, which is given the arguments.
@@ -158,7 +162,9 @@ def _enable(context: Context) -> None:
         ("auth/role/add", {"name": _ROOT}),
         ("auth/user/grant", {"user": _ROOT, "role": _ROOT}),
     ):
-        with suppress(ClusterError):  # if this was needed, the last call fails too
+        # Ignore errors. If root still lacks its role, enabling authentication fails
+        # below.
+        with suppress(ClusterError):
             gateway.request(method, message, reads=True)
     print_response(context, gateway.call("auth/enable", {}), ["Authentication Enabled"])
 

@@ -26,7 +26,8 @@ def run(context: Context) -> None:
     """
     Show the revisions of a key, newest first.
 
-    All endpoints are queried, because each member can identify only its own clients.
+    All endpoints are queried, because only the member that received a write knows which
+    client sent it.
     """
     if len(context.args) != 1:
         raise usage_error("history command needs 1 argument, the key")
@@ -61,7 +62,9 @@ def run(context: Context) -> None:
             "\n".join(["Error: no member returned the key's history", *problems]),
             hint=hint,
         )
-    if are_endpoints_given(context):  # one of the default endpoints is usually closed
+    # Warn about unreachable endpoints only if the user named them, because one of the
+    # default endpoints is usually closed.
+    if are_endpoints_given(context):
         for problem in problems:
             context.warn(f"kvctl: {problem}")
     newest = [changes[revision] for revision in sorted(changes, reverse=True)]

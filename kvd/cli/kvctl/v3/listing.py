@@ -22,7 +22,8 @@ from kvd.cli.kvctl.v3.keys import decode_base64_text
 DEPTH_MAX: Final = 100
 """Maximum directory depth of a tree. Deeper slashes are treated as part of the name."""
 _KEYS_PER_PAGE: Final = 1000
-_VALUES_PER_PAGE: Final = 100  # each value may exceed a megabyte
+# Pages with values are smaller, because each value may exceed a megabyte.
+_VALUES_PER_PAGE: Final = 100
 
 
 def scan(
