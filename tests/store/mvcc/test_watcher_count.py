@@ -1,0 +1,15 @@
+"""The store's count of watchers that are up to date."""
+
+from kvd.store.mvcc.intervals import EVERYTHING
+from kvd.store.mvcc.machine import V3
+from kvd.store.mvcc.messages import PutRequest, Request
+
+
+def test_watcher_counts_as_synced_only_until_it_rejects_a_change():
+    store = V3()
+    store.watch(EVERYTHING, position=store.revision + 1, callback=lambda *_: False)
+    assert store.synced_watcher_count == 1
+    put = Request(put=PutRequest(key=b"k"))
+    store.apply(index=1, time_ns=0, body=put.SerializeToString())
+    store.publish()
+    assert store.synced_watcher_count == 0
