@@ -121,7 +121,7 @@ class Auth:
         return self._put_role(name, "revoke", read, write)
 
     def remove_role(self, name: str) -> Deferred[None]:
-        """Remove a role. Users may still list its name among their roles."""
+        """Remove a role. Users that had the role may still list its name."""
         return self._send(Request("DELETE", _auth_path("roles", name)), expect_success)
 
     async def _set_password(

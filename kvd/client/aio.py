@@ -56,12 +56,13 @@ R = TypeVar("R", bound="_Resource[Any]")
 
 
 def _call_soon(loop: asyncio.AbstractEventLoop, function: Callable[[], None]) -> None:
-    with suppress(RuntimeError):  # The loop is closed, so nothing is waiting.
+    # RuntimeError means that the event loop is closed, so no task is waiting.
+    with suppress(RuntimeError):
         loop.call_soon_threadsafe(function)
 
 
 async def _run(call: Call[T]) -> T:
-    """Wait until a call completes. Canceling the task abandons it."""
+    """Await an operation in the reactor thread. Canceling the task abandons it."""
     loop = asyncio.get_running_loop()
     completed = loop.create_future()
 
@@ -81,7 +82,7 @@ async def _run(call: Call[T]) -> T:
 def _request(
     method: Callable[Concatenate[Any, P], Deferred[T]],
 ) -> Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]:
-    """Make a coroutine method with the arguments of a Twisted one."""
+    """Wrap a method of the Twisted client as a coroutine with the same arguments."""
 
     async def request(
         self: proxies.Proxy[Any], /, *args: P.args, **kwargs: P.kwargs
@@ -96,7 +97,7 @@ class _Wait(Protocol[T_co]):
 
 
 def _wait(method: Callable[[Any], Deferred[T]]) -> _Wait[T]:
-    """Make a coroutine method with a timeout from a Twisted one that has none."""
+    """Wrap a method of the Twisted client as a coroutine, adding a timeout."""
 
     async def wait(self: proxies.Proxy[Any], timeout: float | None = None) -> T:
         return await _run(self._wait(method, timeout))
@@ -115,9 +116,10 @@ class _Resource(proxies.Resource[T]):
 
 class Opening(Coroutine[Any, Any, R]):
     """
-    A coroutine that acquires something. Use it once, in one of two ways.
+    A coroutine that acquires a resource, such as a lock, lease or watch.
 
-    ``async with`` acquires it and releases it. ``await`` only acquires it.
+    Use it once, in one of two ways. ``async with`` acquires the resource and releases
+    it at the end of the block. ``await`` only acquires it.
     """
 
     def __init__(self, call: Call[R]) -> None:
@@ -149,9 +151,10 @@ class Opening(Coroutine[Any, Any, R]):
 
 class Stream(proxies.BaseStream[T], _Resource[Any]):
     """
-    An asynchronous iterator for one consumer. It ends when it or its client is closed.
+    An asynchronous iterator over changes, such as watch events, for one consumer.
 
-    Leaving ``async with`` closes it, and so does dropping the last reference.
+    It ends when it or its client is closed. Leaving ``async with`` closes it, and so
+    does dropping the last reference.
     """
 
     async def next(self, timeout: float | None = None) -> T:
@@ -206,11 +209,13 @@ class Held(proxies.BaseHeld[Any], _Resource[Any]):
     _interruption: LockLost | None = None
 
     async def wait_lost(self, timeout: float | None = None) -> str:
-        """Wait until this is lost or released, and return the reason."""
+        """Wait until the lock or leadership is lost or released, and return why."""
         return await _run(self._wait(recipes.Held.when_lost, timeout))
 
     async def release(self) -> None:
-        """Release it, waiting at most ``Limits.release_seconds`` for the cluster."""
+        """
+        Release the lock or leadership, waiting at most ``Limits.release_seconds``.
+        """
         await _run(self._request(self._give_up(recipes.Held.release)))
 
     async def __aenter__(self) -> Self:
@@ -227,7 +232,9 @@ class Held(proxies.BaseHeld[Any], _Resource[Any]):
         scope, self._scope = cast(asyncio.Timeout, self._scope), None
         try:
             await scope.__aexit__(kind, *rest)
-        except TimeoutError:  # The only cancellation was that of _interrupt().
+        # TimeoutError means that the block was canceled only because the lock was lost,
+        # so raise LockLost below instead.
+        except TimeoutError:
             kind = None
         await super().__aexit__(kind)
         if lost is not None and kind is None:
@@ -240,15 +247,23 @@ class Held(proxies.BaseHeld[Any], _Resource[Any]):
 
 
 class Claim(Held):
-    """A claim on a queue item. Releasing it before :meth:`done` returns the item."""
+    """
+    A worker's claim on a queue item.
+
+    Releasing the claim before :meth:`done` puts the item back in the queue.
+    """
 
     @property
     def item(self) -> recipes.Item:
-        """The claimed item."""
+        """The queue item that was claimed."""
         return cast(recipes.Claim, self._object).item
 
     async def done(self) -> None:
-        """Remove the item; see :meth:`kvd.client.recipes.Claim.done`."""
+        """
+        Remove the finished item from the queue.
+
+        See :meth:`kvd.client.recipes.Claim.done`.
+        """
         await _run(self._request(self._give_up(recipes.Claim.done)))
 
 
@@ -257,7 +272,7 @@ class Entered(Held):
 
     @property
     def round(self) -> int:
-        """A number that is the same for all participants of the round."""
+        """The number of this barrier round, which is the same for all participants."""
         return cast(recipes.Entered, self._object).round
 
     async def leave(self, timeout: float | None = None) -> None:
@@ -271,7 +286,7 @@ class Election(proxies.Recipe[recipes.Election]):
     leader = _wait(recipes.Election.leader)
 
     def campaign(self, name: str, timeout: float | None = None) -> Opening[Held]:
-        """Wait to become the leader under a name. Release the result to resign."""
+        """Wait to become the leader under a name. To resign, release the result."""
         return Opening(self._open(Held, lambda target: target.campaign(name), timeout))
 
     def observe(self) -> Stream[recipes.Leader | None]:
@@ -288,7 +303,7 @@ class Queue(proxies.Recipe[recipes.Queue]):
     discard = _request(recipes.Queue.discard)
 
     def take(self, timeout: float | None = None) -> Opening[Claim]:
-        """Wait for an item and claim it."""
+        """Wait for an item in the queue, and claim it."""
         return Opening(self._open(Claim, recipes.Queue.take, timeout))
 
 
@@ -312,12 +327,12 @@ class DoubleBarrier(proxies.Recipe[recipes.DoubleBarrier]):
     """A reusable double barrier. Create one with :meth:`Client.double_barrier`."""
 
     def enter(self, timeout: float | None = None) -> Opening[Entered]:
-        """Enter, and wait for the other participants."""
+        """Enter the barrier, and wait for the other participants."""
         return Opening(self._open(Entered, recipes.DoubleBarrier.enter, timeout))
 
 
 class Registration(proxies.BaseRegistration, _Resource[recipes.Registration]):
-    """Keeps an instance registered. ``async with`` stops it."""
+    """Keeps a service instance registered. Leaving ``async with`` unregisters it."""
 
     wait_lost = _wait(recipes.Registration.when_lost)
     wait_registered = _wait(recipes.Registration.when_registered)
@@ -328,7 +343,9 @@ class Instances(proxies.BaseInstances, _Resource[Any]):
     """A live list of a service's instances. ``async with`` closes it."""
 
     def changes(self) -> Stream[tuple[recipes.Instance, ...]]:
-        """Return a stream of the current list, and the latest one after each change."""
+        """
+        Return a stream that yields the list of instances now and after each change.
+        """
         return self._snapshots(Stream, lambda instances: instances.now)
 
 
@@ -344,7 +361,11 @@ class ServiceRegistry(proxies.Recipe[recipes.ServiceRegistry]):
         *,
         timeout: float | None = None,
     ) -> Opening[Registration]:
-        """See :meth:`kvd.client.recipes.ServiceRegistry.register`."""
+        """
+        Register an instance of a service.
+
+        See :meth:`kvd.client.recipes.ServiceRegistry.register`.
+        """
         start = partial(self._target.register, service, instance_id, address, metadata)
         return Opening(self._open(Registration, lambda _: start(), timeout))
 
@@ -362,7 +383,7 @@ class Config(proxies.BaseConfig[T], _Resource[Any]):
     """A live, read-only mapping of settings. ``async with`` closes it."""
 
     def changes(self) -> Stream[recipes.Settings[T]]:
-        """Return a stream of the current settings, and the latest after each change."""
+        """Return a stream that yields all settings now and after each change."""
         return self._snapshots(Stream, lambda config: config.settings)
 
 
@@ -391,7 +412,7 @@ class Client(proxies.BaseClient):
     registry = proxies.recipe_factory(ServiceRegistry, recipes.ServiceRegistry)
 
     async def scan(self, keys: Keys, *, page: int = 1000) -> AsyncIterator[v3.KeyValue]:
-        """See :meth:`kvd.client.v3.Client.scan`."""
+        """Iterate over a range of keys; see :meth:`kvd.client.v3.Client.scan`."""
         for call in self._pages(keys, page):
             if (listing := await _run(call)) is None:
                 return

@@ -44,9 +44,10 @@ _LOG_LEVELS: Final = {"info": logging.INFO, "warn": logging.WARNING}
 
 class ReactorThread:
     """
-    A private reactor in a daemon thread, which starts with the first call.
+    A daemon thread that runs a private reactor, and starts when it is first used.
 
-    :ivar retries: those of the clients that have made a call; see :meth:`_finish`.
+    :ivar retries: the retry helpers of the clients that have used this thread. At exit,
+        :meth:`_finish` waits for their pending releases.
     """
 
     def __init__(self) -> None:
@@ -59,17 +60,17 @@ class ReactorThread:
 
     @property
     def is_inherited(self) -> bool:
-        """True in a forked child, where the thread does not exist."""
+        """True in a forked child process, where the reactor thread does not exist."""
         return self._pid != os.getpid()
 
     @property
     def is_current(self) -> bool:
-        """True if this is the calling thread."""
+        """True if the caller is running in the reactor thread."""
         return self._thread.ident == threading.get_ident() and not self.is_inherited
 
     def submit(self, function: Callable[[], object]) -> None:
         """
-        Run a function in the thread, after those that were submitted before.
+        Run a function in the reactor thread, after those that were submitted before.
 
         This never blocks, so finalizers may use it. In a forked child, it does nothing.
         """
@@ -85,13 +86,17 @@ class ReactorThread:
         self.reactor.run_forever()
 
     def _forward_log(self, event: LogEvent) -> None:
-        """Pass the client's messages to :mod:`logging`. Twisted prints failures."""
+        """
+        Forward the client's Twisted log events to the :mod:`logging` module.
+
+        Twisted itself prints unhandled failures.
+        """
         if self.is_current and event.get("log_namespace", "").startswith("kvd."):
             level = _LOG_LEVELS.get(event["log_level"].name, logging.ERROR)
             logging.getLogger("kvd.client").log(level, "%s", formatEvent(event))
 
     def _finish(self) -> None:
-        """At exit, wait for releases in flight, such as those after Ctrl-C."""
+        """At exit, wait for pending releases of locks and leases, as after Ctrl-C."""
         finished = threading.Event()
 
         def wait() -> None:
@@ -106,10 +111,11 @@ class ReactorThread:
 @cache
 def reactor_thread(_pid: int) -> ReactorThread:
     """
-    Return the thread of a process.
+    Return the reactor thread for a process ID, creating it on first use.
 
-    The cache also keeps a parent's objects from being finalized in a forked child. A
-    process ID detects every fork, whereas C code can bypass ``os.register_at_fork``.
+    The cache also keeps a parent's objects from being finalized in a forked child.
+    Keying on the process ID detects every fork, whereas C code can bypass
+    ``os.register_at_fork``.
     """
     return ReactorThread()
 
@@ -117,9 +123,10 @@ def reactor_thread(_pid: int) -> ReactorThread:
 @attrs.define(eq=False)
 class Session:
     """
-    A Twisted client in one process.
+    The Twisted client that serves a blocking or asyncio client in one process.
 
-    :ivar waits: the pending calls that :meth:`close` cancels.
+    :ivar waits: the pending operations that may wait indefinitely, such as acquiring a
+        lock. :meth:`close` cancels them.
     """
 
     thread: ReactorThread
@@ -128,7 +135,11 @@ class Session:
     is_closed: bool = attrs.field(default=False, init=False)
 
     async def close(self) -> None:
-        """Cancel the waits, let them withdraw their keys, and close the client."""
+        """
+        Cancel pending waits, such as for a lock, and close the client.
+
+        The client closes only after the canceled waiters have deleted their keys.
+        """
         self.is_closed = True
         for wait in tuple(self.waits):
             wait.cancel()

@@ -68,7 +68,7 @@ class Client(ClusterClient):
 
     lease_name: str = ""
     """
-    Always empty, because the v2 API has no leases. Used by the recipes.
+    The lease name that the recipes use, always empty because the v2 API has no leases.
 
     Without a lease, the server chooses the name of an in-order key, and a recipe
     recognizes its own key by a unique value.
@@ -82,7 +82,8 @@ class Client(ClusterClient):
     @property
     def tree(self) -> Client:
         """
-        The interface that recipes use, which this client implements itself.
+        The key interface for the recipes, such as locks. For v2, it is the client
+        itself.
 
         :meta private:
         """
@@ -325,7 +326,7 @@ class Client(ClusterClient):
     # -- Member status (the endpoint argument selects the member) ----------------------
 
     def version(self, endpoint: str | None = None) -> Deferred[Version]:
-        """Get the version of a member."""
+        """Get the server and cluster versions from a member."""
         return self._query(Request("GET", "/version"), parse_version, endpoint)
 
     def health(self, endpoint: str | None = None) -> Deferred[bool]:

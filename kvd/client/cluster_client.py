@@ -86,7 +86,8 @@ class ClusterClient:
         ``Limits.release_seconds`` for unreachable members.
         """
         self._failover.close()
-        # A TLS connection closes only when the member responds.
+        # Limit the wait, because closing a TLS connection needs a response from the
+        # member.
         closed = self.retries.with_release_deadline(self._wire.close())
         self.retries.cancel_overdue()
         return closed
@@ -110,7 +111,7 @@ class ClusterClient:
     async def _sync_if_due(self) -> None:
         age_seconds = self.clock.seconds() - self._synced_seconds
         if self._sync_seconds is not None and age_seconds >= self._sync_seconds:
-            # Ignore a failed sync: the request that follows reports an unreachable
-            # cluster.
+            # Ignore a failure to update the endpoints. If the cluster is unreachable,
+            # the request that follows reports that.
             with suppress(ClientError):
                 await self._sync()

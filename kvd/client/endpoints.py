@@ -44,7 +44,8 @@ def normalize_endpoints(urls: Iterable[str]) -> tuple[str, ...]:
     """Normalize a member's client URLs, dropping duplicates and unusable URLs."""
     found: dict[str, None] = {}
     for url in urls:
-        with suppress(ValueError):  # for example, a Unix socket URL
+        # Skip a URL that the client cannot use, such as a Unix socket URL.
+        with suppress(ValueError):
             found[normalize_endpoint(url)] = None
     return tuple(found)
 

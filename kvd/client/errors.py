@@ -284,7 +284,7 @@ class TtlRequired(KeysError):
 
 class WatcherCleared(KeysError):
     """
-    The server dropped the watch during recovery.
+    The server dropped the watch while restoring its store from a snapshot.
 
     .. versionadded:: 1.0
     """

@@ -36,7 +36,9 @@ T = TypeVar("T")
 _FIRST_BACKOFF_SECONDS: Final = 0.05
 _BACKOFF_SECONDS_MAX: Final = 2.0
 _OVERLOAD_MESSAGES: Final = (b"too many requests", b"stay within client-memory-bytes")
-_random: Final = SystemRandom()  # Forked processes must not back off in step.
+# The backoff jitter comes from the OS, so that forked processes do not share a random
+# state and retry at the same moments.
+_random: Final = SystemRandom()
 
 
 @attrs.define(kw_only=True, eq=False)
@@ -149,8 +151,8 @@ class Failover:
                 if is_final:
                     self.endpoints.mark_responsive(endpoint)
                     self.note_revision(parse_etcd_index(response))
-                    # An error response does not show whether an earlier attempt was
-                    # applied.
+                    # If an earlier attempt may have been applied, an error response to
+                    # this retry does not show whether it was.
                     if response.status == 200 or not may_be_applied:
                         return response
                 else:
@@ -194,10 +196,11 @@ class Failover:
 
 def _is_overload(response: RawResponse) -> bool:
     """
-    Return whether a member rejected a request for now, before it had any effect.
+    Return whether a member rejected a request because it is temporarily overloaded.
 
-    Status 429 also reports lasting conditions, such as a full store or a response that
-    is too large. A member never uses it for a write that it has applied.
+    The status alone does not tell, because 429 also reports lasting conditions, such as
+    a full store or a response that is too large. A member never uses 429 for a write
+    that it has applied.
     """
     return response.status == 429 and (
         "retry-after" in response.headers

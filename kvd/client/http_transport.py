@@ -102,7 +102,7 @@ class RawResponse:
 class HttpClientLike(Protocol):
     """The part of treq that a client uses, so that a test may replace it."""
 
-    # treq's options have many types.
+    # The options are typed as Any, because treq's options have many types.
     def request(
         self,
         method: str,
@@ -129,7 +129,11 @@ class _HttpClient(HTTPClient):
 @implementer(IAgentEndpointFactory)
 @attrs.frozen
 class _EndpointFactory:
-    """Connects like ``Agent``, which schedules TLS writes on the global reactor."""
+    """
+    Creates endpoints as ``Agent`` does, but with the client's own reactor for TLS.
+
+    ``Agent``'s endpoints would schedule TLS writes on the global reactor.
+    """
 
     _reactor: Reactor
     _policy: ClientTlsPolicy
@@ -223,7 +227,8 @@ class HttpTransport:
         if request.wants_body is not None and not request.wants_body(fields):
             reading.addErrback(lambda _: None).cancel()
             return RawResponse(endpoint, response.code, fields, b"")
-        # A long poll or stream has no body timeout, but a stream's error response does.
+        # The body of a long poll or a stream has no timeout, unless it is the error
+        # response to a streaming request.
         is_endless = request.long_poll and (
             request.read_body is None or response.code == 200
         )

@@ -69,7 +69,9 @@ def is_visible_to_watch(watched: Text, key: str) -> bool:
     """
     above, path = _path_components(watched), _path_components(key)
     if any("\ufffd" in component for component in (*path, *above)):
-        return True  # the response hides the original non-UTF-8 bytes
+        # Assume a match. The server replaced non-UTF-8 bytes with U+FFFD, so the paths
+        # cannot be compared.
+        return True
     if above[: len(path)] == path:
         return True
     below = path[len(above) :]

@@ -71,7 +71,7 @@ def with_cleanup(
 @attrs.define(eq=False, repr=False)
 class Ownership:
     """
-    Something that the client holds until it is lost or released.
+    A lock, leadership, claim or lease that is held until it is lost or released.
 
     :param renewal: the renewed key or lease in the cluster that it relies on.
     """
@@ -96,7 +96,9 @@ class Ownership:
 
     def peek_loss(self) -> str:
         """
-        Return why this is no longer held, or "" if it is. Safe in any thread.
+        Return why the lock, claim or lease was lost, or "" if it is still held.
+
+        Any thread may call this.
 
         :meta private:
         """

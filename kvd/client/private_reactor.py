@@ -1,4 +1,6 @@
-"""A reactor that is never installed, and TCP connections that keep it that way."""
+"""
+A private reactor, and TCP endpoints that avoid installing Twisted's global reactor.
+"""
 
 # Relax mypy, because Twisted has no type annotations for its reactors and endpoints.
 # mypy: allow-untyped-calls
@@ -28,14 +30,17 @@ from zope.interface import implementer
 from kvd.base.reactor import Reactor
 from kvd.base.twisted_compat import epoll_internals
 
-# A poll does not count the time during which the machine is suspended.
+# Poll for at most this long, so that timers fire soon after the machine wakes from
+# suspend. A poll's timeout does not count the time spent suspended.
 _POLL_SECONDS_MAX: Final = 1.0
-_CONNECT_SECONDS_MIN: Final = 0.5  # for each address
+_CONNECT_SECONDS_MIN: Final = 0.5  # the minimum connection timeout per IP address
 _log_failures: Final = Logger().failureHandler("internal error in the client's thread")
 
 
 class PrivateReactor(PollReactor):
-    """A reactor based on ``poll``, which leaves no kernel state to a forked child."""
+    """
+    A reactor that uses ``poll``, as epoll state would be shared with forked children.
+    """
 
     def __init__(self) -> None:
         super().__init__()
@@ -44,15 +49,18 @@ class PrivateReactor(PollReactor):
 
     def wake_when_idle(self, wake: Callable[[], object]) -> None:
         """
-        Wake another thread just before this one next waits for I/O.
+        Call ``wake`` to wake another thread just before the reactor next waits for I/O.
 
-        Woken any earlier, that thread would only go back to sleep to wait for the GIL.
+        If that thread were woken any earlier, it would only go back to sleep to wait
+        for the GIL.
         """
         self._wakeups.append(wake)
 
     def run_forever(self) -> None:
         """Like ``run()``, but without registering as Twisted's global I/O thread."""
-        self.getThreadPool().start()  # for DNS; its threads inherit the daemon flag
+        # Start the pool for DNS lookups from this daemon thread, so that its threads
+        # are daemons too.
+        self.getThreadPool().start()
         while True:
             with _log_failures:
                 self.runUntilCurrent()
@@ -65,15 +73,16 @@ class PrivateReactor(PollReactor):
         """
         Like ``doIteration()``, but without a logging context for each event.
 
-        This saves 50 of 1,330 microseconds per call (paired, on a busy machine), which
-        pays for part of the thread switches.
+        This saved 50 of 1,330 microseconds per client call in a paired benchmark on a
+        busy machine, which offsets part of the cost of switching threads.
         """
         if self._internals is None:
             self.doIteration(seconds)
             return
         poller, selectables, handle, _ = self._internals
         for descriptor, event in poller.poll(seconds and seconds * 1000):
-            if descriptor in selectables:  # An earlier handler may have removed it.
+            # An earlier handler in this loop may have removed the descriptor.
+            if descriptor in selectables:
                 handle(selectables[descriptor], descriptor, event)
 
 
@@ -98,7 +107,7 @@ class PrivateEndpoint:
     async def _connect(self, factory: IProtocolFactory) -> IProtocol:
         addresses = await self._resolve()
         share = max(self._timeout / len(addresses), _CONNECT_SECONDS_MIN)
-        # Despite its name, this endpoint accepts IPv6 addresses.
+        # Despite its name, TCP4ClientEndpoint accepts IPv6 addresses.
         *others, last = (
             TCP4ClientEndpoint(self._reactor, address, self._port, share)
             for address in addresses
@@ -117,6 +126,7 @@ class PrivateEndpoint:
                 self._reactor.getThreadPool(),
                 lambda: socket.getaddrinfo(self._host, None, type=socket.SOCK_STREAM),
             )
-        except (OSError, CancelledError):  # Either way, no request was sent.
+        # Report a failed or canceled lookup as a connection error: no request was sent.
+        except (OSError, CancelledError):
             raise DNSLookupError(f"no address for {self._host}") from None
         return [str(address[0]) for *_, address in found]

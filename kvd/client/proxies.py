@@ -1,9 +1,10 @@
 """
-The parts of the blocking and asyncio clients that do not wait, and that they share.
+The non-blocking base classes that the blocking and asyncio clients share.
 
-A proxy stands for an object of the Twisted client. It reads that object's immutable
-values directly, and builds a :class:`~kvd.client.background.Call` for everything else.
-:mod:`kvd.client.sync` and :mod:`kvd.client.aio` differ in how they wait for a call.
+Each class is a proxy for an object of the Twisted client, which runs in another thread.
+A proxy reads that object's immutable values directly, and builds a
+:class:`~kvd.client.background.Call` for everything else. :mod:`kvd.client.sync` and
+:mod:`kvd.client.aio` differ in how they wait for such a call.
 """
 
 from __future__ import annotations
@@ -45,7 +46,9 @@ def describe(
     wrapper: F, original: Callable[..., object], returns: str | None = None
 ) -> F:
     """
-    Name and document a wrapper after a method or class of the Twisted client.
+    Give a wrapper the name and signature of the Twisted method or class that it wraps.
+
+    The wrapper's docstring links to the original.
 
     :param returns: the result type. By default, it is that of the method's Deferred.
     """
@@ -60,7 +63,8 @@ def describe(
     returns = returns or twisted.return_annotation.removeprefix("Deferred[")[:-1]
     signature = inspect.Signature(parameters, return_annotation=returns)
     vars(wrapper)["__signature__"] = signature
-    wrapper.__annotations__ = {}  # Sphinx would prefer these to the signature.
+    # Clear the annotations, or Sphinx would show them instead of the signature.
+    wrapper.__annotations__ = {}
     return wrapper
 
 
@@ -76,19 +80,24 @@ class Proxy(Generic[X]):
         raise NotImplementedError
 
     def _request(self, method: Callable[[X], Deferred[T]]) -> Call[T]:
-        """Prepare a call that the client's own limits keep from waiting forever."""
+        """Prepare a reactor-thread call that the client's request timeouts bound."""
         return Call(self._session, partial(method, self._target))
 
     def _wait(
         self, method: Callable[[X], Deferred[T]], timeout: float | None
     ) -> Call[T]:
-        """Prepare a call that may wait indefinitely."""
+        """Prepare a reactor-thread call that may wait indefinitely, as for a lock."""
         return Call(self._session, partial(method, self._target), True, timeout)
 
     def _open(
         self, kind: type[R], method: Callable[[X], Deferred[Any]], timeout: float | None
     ) -> Call[R]:
-        """Prepare a call whose result has to be released, and gets its own proxy."""
+        """
+        Prepare a reactor-thread call that acquires a resource, such as a lock.
+
+        The result is wrapped in a proxy of class ``kind``, and is released if the
+        caller gives up.
+        """
         session, target = self._session, self._target
 
         def start() -> Deferred[R]:
@@ -98,7 +107,9 @@ class Proxy(Generic[X]):
 
 
 class BaseClient(Proxy[v3.Client]):
-    """The settings of a client, and its session in each process."""
+    """
+    The base of the blocking and asyncio clients, with a Twisted client per process.
+    """
 
     def __init__(
         self,
@@ -121,7 +132,8 @@ class BaseClient(Proxy[v3.Client]):
             sync_seconds=sync_seconds,
         )
         self._sessions: dict[int, Session] = {}
-        self._add_session(os.getpid())  # This validates the arguments.
+        # Create the Twisted client now, so that invalid arguments raise here.
+        self._add_session(os.getpid())
 
     @property
     def endpoints(self) -> tuple[str, ...]:
@@ -140,7 +152,8 @@ class BaseClient(Proxy[v3.Client]):
     def _add_session(self, pid: int) -> Session:
         thread = reactor_thread(pid)
         session = Session(thread, self._make_client(thread.reactor))
-        return self._sessions.setdefault(pid, session)  # Another thread may have won.
+        # Keep the existing session if another thread has created one meanwhile.
+        return self._sessions.setdefault(pid, session)
 
     def _close(self) -> Call[None]:
         session = self._session
@@ -151,7 +164,11 @@ class BaseClient(Proxy[v3.Client]):
         return Call(session, start)
 
     def _pages(self, keys: Keys, page: int) -> Iterator[Call[v3.Listing | None]]:
-        """Yield a call for each page of a scan. The one after the last returns None."""
+        """
+        Yield one reactor-thread call for each page of a range scan.
+
+        The call after the last page returns None.
+        """
         session = self._session
         pages = session.client.pages(keys, page)
 
@@ -199,9 +216,10 @@ class BaseClient(Proxy[v3.Client]):
 
 class Recipe(Proxy[X]):
     """
-    A recipe, all of whose state is in the cluster.
+    A proxy for a recipe, such as a queue, that keeps all its state in the cluster.
 
-    Each call gets its own Twisted object, so threads and forked processes share none.
+    Each method call creates its own Twisted recipe object, so threads and forked
+    processes share none.
     """
 
     def __init__(self, client: BaseClient, make: Callable[[v3.Client], X]) -> None:
@@ -221,7 +239,9 @@ class Recipe(Proxy[X]):
 def recipe_factory(
     kind: type[AnyRecipe], original: Callable[Concatenate[Any, P], object]
 ) -> Callable[Concatenate[Any, P], AnyRecipe]:
-    """Make a method of the client that takes the arguments of a Twisted recipe."""
+    """
+    Make a client method that creates a recipe's proxy from the recipe's arguments.
+    """
 
     def create(self: BaseClient, /, *args: P.args, **kwargs: P.kwargs) -> AnyRecipe:
         return kind(self, lambda client: original(client, *args, **kwargs))
@@ -230,7 +250,7 @@ def recipe_factory(
 
 
 class Resource(Proxy[X]):
-    """Something that one process has opened or acquired, and has to give up again."""
+    """A proxy for a lock, watch or other resource that its process must release."""
 
     def __init__(self, session: Session, target: X) -> None:
         self._owner = session
@@ -248,29 +268,34 @@ class Resource(Proxy[X]):
 
     @staticmethod
     def _dispose(target: X) -> Deferred[None] | None:
-        """Release or close the Twisted object."""
+        """Release or close the wrapped Twisted object, in the reactor thread."""
         raise NotImplementedError
 
     def _dispose_soon(self) -> None:
         self._owner.thread.submit(partial(self._dispose, self._object))
 
     def _exit(self, kind: type[BaseException] | None) -> Call[None] | None:
-        """Prepare the call that ends a ``with`` block, if it can be waited for."""
+        """
+        Prepare the call that releases the resource at the end of a ``with`` block.
+
+        If the caller cannot wait, release it in the background and return None.
+        """
         if kind is GeneratorExit or self._owner.thread.is_inherited:
-            self._dispose_soon()  # The garbage collector may be the caller.
+            # Do not block, because the garbage collector may be closing a generator.
+            self._dispose_soon()
             return None
         return self._request(lambda target: self._dispose(target) or succeed(None))
 
 
 class BaseOwnership(Resource[Owned]):
-    """A lease, lock, leadership or claim."""
+    """A proxy for a lease, lock, leadership or queue claim that this process holds."""
 
     _loss = ""
 
     @property
     def is_held(self) -> bool:
         """
-        True if you can still rely on it. Once false, this stays false.
+        True if the lease, lock or claim is still held. Once false, this stays false.
 
         This checks the clock, so it is correct even right after a process pause.
         """
@@ -313,12 +338,15 @@ class BaseHeld(BaseOwnership[Held]):
     def _give_up(
         self, method: Callable[[Held], Deferred[None]]
     ) -> Callable[[Held], Deferred[None]]:
-        """Record that ``method`` ends the ownership on purpose, which is no loss."""
+        """
+        Record that ``method`` gives up the lock on purpose, so no loss is reported.
+        """
         self._is_given_up = True
         return method
 
     def _enter(self) -> None:
-        # Two blocks that share one acquisition would not exclude each other.
+        # Allow only one ``with`` block per acquisition, because two blocks that shared
+        # one would not exclude each other.
         if self._is_entered or self._is_given_up:
             raise RuntimeError("acquire the lock again for each 'with' block")
         self._is_entered = True
@@ -335,7 +363,7 @@ class BaseHeld(BaseOwnership[Held]):
 class BaseRegistration(Resource[recipes.Registration]):
     @property
     def instance(self) -> recipes.Instance:
-        """The registered instance."""
+        """The service instance that was registered."""
         return self._object.instance
 
     @property
@@ -349,7 +377,7 @@ class BaseRegistration(Resource[recipes.Registration]):
 
 
 class Closable(Resource[X]):
-    """A resource that only delivers data, so it is closed once it is unreachable."""
+    """A read-only resource, such as a watch, that closes when garbage-collected."""
 
     def __init__(self, session: Session, target: X) -> None:
         super().__init__(session, target)
@@ -368,7 +396,8 @@ class Closable(Resource[X]):
 class BaseStream(Closable[Stream[T]]):
     def __init__(self, session: Session, target: Stream[T]) -> None:
         super().__init__(session, target)
-        # Items that arrived just as their caller gave up. Only the reactor uses this.
+        # Items that arrived just as their caller timed out or was canceled, kept for
+        # the next call. Only the reactor thread uses this queue.
         self._unread: deque[T] = deque()
 
     def _next(self, timeout: float | None) -> Call[T]:
@@ -382,7 +411,7 @@ class BaseStream(Closable[Stream[T]]):
 
 @attrs.define(eq=False, repr=False)
 class Tracked(Generic[Live]):
-    """A live directory, and a count of its changes."""
+    """A self-updating list of instances or settings, and a count of its changes."""
 
     directory: Live = attrs.field(init=False)
     changes: int = 0
@@ -390,19 +419,23 @@ class Tracked(Generic[Live]):
     is_closed: bool = False
 
     def on_change(self, *_: object) -> None:
-        """Wake the streams that wait for a change."""
+        """Count a change of the instances or settings, and wake the waiting streams."""
         self.changes += 1
         self.waiters.fire(None)
 
     def close(self) -> None:
-        """Close the directory and its streams."""
+        """Stop tracking the instances or settings, and end their streams."""
         self.is_closed = True
         self.directory.close()
         self.waiters.fire(None)
 
 
 def start_live(make: Callable[..., Live]) -> Deferred[Tracked[Live]]:
-    """Start a live directory, which ``make`` builds from a ``changed`` callback."""
+    """
+    Create and start a self-updating list of instances or settings.
+
+    :param make: builds it, given a ``changed`` callback.
+    """
     tracked: Tracked[Live] = Tracked()
     tracked.directory = make(changed=tracked.on_change)
     return tracked.directory.start().addCallback(lambda _: tracked)
@@ -410,7 +443,11 @@ def start_live(make: Callable[..., Live]) -> Deferred[Tracked[Live]]:
 
 @attrs.define(eq=False, repr=False)
 class _Snapshots(Stream[T]):
-    """The current state of a live directory, and then the latest one after a change."""
+    """
+    A stream that yields the instances or settings now and after each change.
+
+    A slow consumer skips to the latest state.
+    """
 
     _tracked: Tracked[Any]
     _read: Callable[[], T]
@@ -434,30 +471,31 @@ class _Snapshots(Stream[T]):
 class BaseLive(Closable[Tracked[Live]]):
     @property
     def age_seconds(self) -> float:
-        """The seconds since the data was last known to be current."""
+        """The seconds since the instances or settings were last known to be current."""
         return self._target.directory.age_seconds
 
     @property
     def problem(self) -> ClientError | None:
-        """The error that currently prevents updates, or None."""
+        """The error that currently prevents updates from the cluster, or None."""
         return self._target.directory.problem
 
     def _snapshots(self, kind: type[R], read: Callable[[Self], object]) -> R:
-        # The stream refers to this proxy, which therefore stays open.
+        # The stream keeps a reference to this proxy, so that the proxy is not
+        # garbage-collected and closed while the stream is in use.
         return kind(self._session, _Snapshots(self._target, partial(read, self)))
 
 
 class BaseInstances(BaseLive[recipes.Instances]):
     @property
     def now(self) -> tuple[recipes.Instance, ...]:
-        """The current instances, sorted by ID."""
+        """The service's current instances, sorted by ID."""
         return self._target.directory.now
 
 
 class BaseConfig(BaseLive[recipes.ConfigWatcher[T]], Mapping[str, T]):
     @property
     def settings(self) -> recipes.Settings[T]:
-        """An immutable snapshot. Use it to read several values consistently."""
+        """An immutable snapshot of all settings, for reading several consistently."""
         return self._target.directory.settings
 
     @property

@@ -31,7 +31,11 @@ class QuorumProbe:
         self._probed_seconds: float | None = None
 
     def is_due(self, seconds: float) -> bool:
-        """Return True if ``seconds`` have passed since the last probe or first call."""
+        """
+        Return True if the next health probe is due, ``seconds`` after the last one.
+
+        Before the first probe, the time is counted from the first call of this method.
+        """
         now = self._clock.seconds()
         if self._probed_seconds is None:
             self._probed_seconds = now
@@ -43,7 +47,7 @@ class QuorumProbe:
         return seconds if probed == endpoint else None
 
     def reset(self) -> None:
-        """Forget the last successful probe, because the next member may be staler."""
+        """Forget the last successful probe, which says nothing about another member."""
         self._last_success = _NO_SUCCESS
 
     async def probe(self, endpoint: str) -> tuple[Attempt, ...]:
@@ -58,7 +62,8 @@ class QuorumProbe:
         except NoResponse as problem:
             return problem.attempts
         if response.status == 503:
-            self._failover.endpoints.mark_failed(endpoint)  # reachable but unhealthy
+            # The member is reachable but has no quorum, so prefer other endpoints.
+            self._failover.endpoints.mark_failed(endpoint)
             return (Attempt(endpoint, "the member has no quorum"),)
         if response.status == 200:
             self._last_success = endpoint, start_seconds

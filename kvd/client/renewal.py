@@ -100,7 +100,9 @@ class Renewal:
             self._mark_lost(_NOT_RENEWED)
 
     def peek_loss(self) -> str:
-        """Return the loss reason as :meth:`check` would set it, but change nothing."""
+        """
+        Return why the key or lease counts as lost now, or "", without recording it.
+        """
         is_overdue = self._retries.clock.seconds() >= self._valid_until_seconds
         return self.loss_reason or (_NOT_RENEWED if is_overdue else "")
 

@@ -52,12 +52,14 @@ class Retries:
     def __init__(self, clock: IReactorTime, release_seconds: float) -> None:
         self.clock = clock
         self._release_seconds = release_seconds
-        # One for each release that is within its deadline, and fired at its end.
+        # One Deferred for each pending release of a lock or lease. It fires when the
+        # release completes or misses its deadline.
         self._releases: set[Deferred[None]] = set()
-        # Releases that continue in the background after their deadline.
+        # Releases of locks or leases that missed their deadline and continue in the
+        # background.
         self._overdue: set[Deferred[None]] = set()
-        # True from a missed deadline until the cluster responds or no release is
-        # overdue.
+        # True after a release has missed its deadline, until the cluster responds or no
+        # release is overdue. Further releases do not wait during that time.
         self._is_unreachable = False
         self._logged_seconds: float | None = None
 
@@ -117,12 +119,12 @@ class Retries:
 
     def with_release_deadline(self, releasing: Deferred[None]) -> Deferred[None]:
         """
-        Wait for a release, but no longer than ``release_seconds``.
+        Wait for the release of a lock or lease, but at most ``release_seconds``.
 
         The release continues in the background after the deadline, and if the wait is
-        canceled. Once a deadline is missed, later releases do not wait at all while
-        the cluster stays unreachable, so an application that releases many keys in
-        sequence waits for one deadline in total.
+        canceled. Once a deadline is missed, later releases do not wait at all while the
+        cluster stays unreachable, so an application that releases many keys in sequence
+        waits for one deadline in total.
 
         :meta private:
         """
@@ -155,7 +157,7 @@ class Retries:
 
     def when_released(self) -> Deferred[None]:
         """
-        Fire when the current releases have completed or missed their deadline.
+        Fire when all pending releases of locks and leases have finished or timed out.
 
         :meta private:
         """
@@ -165,7 +167,9 @@ class Retries:
 
     def cancel_overdue(self) -> None:
         """
-        Abandon the releases that missed their deadline; their keys will expire.
+        Stop retrying the lock and lease releases that missed their deadline.
+
+        Their keys will expire.
 
         :meta private:
         """

@@ -29,7 +29,8 @@ class Stream(Generic[Item]):
     _noun = "stream"
 
     _closed: bool = attrs.field(default=False, init=False)
-    # The pending calls, which ``close`` cancels. Their result types differ.
+    # The Deferreds of pending methods such as ``next``, which ``close`` cancels. They
+    # are typed as Any because their results differ.
     _running: set[Deferred[Any]] = attrs.field(factory=set, init=False)
 
     def next(self) -> Deferred[Item]:

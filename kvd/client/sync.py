@@ -47,7 +47,9 @@ T_co = TypeVar("T_co", covariant=True)
 
 
 def _run(call: Call[T]) -> T:
-    """Block until a call completes. An exception such as Ctrl-C abandons it."""
+    """
+    Wait for an operation in the reactor thread. Ctrl-C or any exception abandons it.
+    """
     completed = threading.Lock()
     completed.acquire()
     try:
@@ -62,7 +64,7 @@ def _run(call: Call[T]) -> T:
 def _request(
     method: Callable[Concatenate[Any, P], Deferred[T]],
 ) -> Callable[Concatenate[Any, P], T]:
-    """Make a blocking method with the arguments of a Twisted one."""
+    """Wrap a Twisted client method as a blocking method with the same arguments."""
 
     def request(self: proxies.Proxy[Any], /, *args: P.args, **kwargs: P.kwargs) -> T:
         return _run(self._request(lambda target: method(target, *args, **kwargs)))
@@ -75,7 +77,7 @@ class _Wait(Protocol[T_co]):
 
 
 def _wait(method: Callable[[Any], Deferred[T]]) -> _Wait[T]:
-    """Make a blocking method with a timeout from a Twisted one without arguments."""
+    """Wrap an argumentless Twisted client method as a blocking one with a timeout."""
 
     def wait(self: proxies.Proxy[Any], timeout: float | None = None) -> T:
         return _run(self._wait(method, timeout))
@@ -139,11 +141,13 @@ class Held(proxies.BaseHeld[Any], _Resource[Any]):
     """
 
     def wait_lost(self, timeout: float | None = None) -> str:
-        """Wait until this is lost or released, and return the reason."""
+        """Wait until the lock or leadership is lost or released, and return why."""
         return _run(self._wait(recipes.Held.when_lost, timeout))
 
     def release(self) -> None:
-        """Release it, waiting at most ``Limits.release_seconds`` for the cluster."""
+        """
+        Release the lock or leadership, waiting at most ``Limits.release_seconds``.
+        """
         _run(self._request(self._give_up(recipes.Held.release)))
 
     def __enter__(self) -> Self:
@@ -158,15 +162,23 @@ class Held(proxies.BaseHeld[Any], _Resource[Any]):
 
 
 class Claim(Held):
-    """A claim on a queue item. Releasing it before :meth:`done` returns the item."""
+    """
+    A worker's claim on a queue item.
+
+    Releasing the claim before :meth:`done` puts the item back in the queue.
+    """
 
     @property
     def item(self) -> recipes.Item:
-        """The claimed item."""
+        """The queue item that was claimed."""
         return cast(recipes.Claim, self._object).item
 
     def done(self) -> None:
-        """Remove the item; see :meth:`kvd.client.recipes.Claim.done`."""
+        """
+        Remove the finished item from the queue.
+
+        See :meth:`kvd.client.recipes.Claim.done`.
+        """
         _run(self._request(self._give_up(recipes.Claim.done)))
 
 
@@ -175,7 +187,7 @@ class Entered(Held):
 
     @property
     def round(self) -> int:
-        """A number that is the same for all participants of the round."""
+        """The number of this barrier round, which is the same for all participants."""
         return cast(recipes.Entered, self._object).round
 
     def leave(self, timeout: float | None = None) -> None:
@@ -189,7 +201,7 @@ class Election(proxies.Recipe[recipes.Election]):
     leader = _wait(recipes.Election.leader)
 
     def campaign(self, name: str, timeout: float | None = None) -> Held:
-        """Wait to become the leader under a name. Release the result to resign."""
+        """Wait to become the leader under a name. To resign, release the result."""
         return _run(self._open(Held, lambda target: target.campaign(name), timeout))
 
     def observe(self) -> Stream[recipes.Leader | None]:
@@ -206,7 +218,7 @@ class Queue(proxies.Recipe[recipes.Queue]):
     discard = _request(recipes.Queue.discard)
 
     def take(self, timeout: float | None = None) -> Claim:
-        """Wait for an item and claim it."""
+        """Wait for an item in the queue, and claim it."""
         return _run(self._open(Claim, recipes.Queue.take, timeout))
 
 
@@ -230,12 +242,12 @@ class DoubleBarrier(proxies.Recipe[recipes.DoubleBarrier]):
     """A reusable double barrier. Create one with :meth:`Client.double_barrier`."""
 
     def enter(self, timeout: float | None = None) -> Entered:
-        """Enter, and wait for the other participants."""
+        """Enter the barrier, and wait for the other participants."""
         return _run(self._open(Entered, recipes.DoubleBarrier.enter, timeout))
 
 
 class Registration(proxies.BaseRegistration, _Resource[recipes.Registration]):
-    """Keeps an instance registered. A ``with`` block stops it."""
+    """Keeps a service instance registered. Leaving a ``with`` block unregisters it."""
 
     wait_lost = _wait(recipes.Registration.when_lost)
     wait_registered = _wait(recipes.Registration.when_registered)
@@ -246,7 +258,9 @@ class Instances(proxies.BaseInstances, _Resource[Any]):
     """A live list of a service's instances. A ``with`` block closes it."""
 
     def changes(self) -> Stream[tuple[recipes.Instance, ...]]:
-        """Return a stream of the current list, and the latest one after each change."""
+        """
+        Return a stream that yields the list of instances now and after each change.
+        """
         return self._snapshots(Stream, lambda instances: instances.now)
 
 
@@ -262,7 +276,11 @@ class ServiceRegistry(proxies.Recipe[recipes.ServiceRegistry]):
         *,
         timeout: float | None = None,
     ) -> Registration:
-        """See :meth:`kvd.client.recipes.ServiceRegistry.register`."""
+        """
+        Register an instance of a service.
+
+        See :meth:`kvd.client.recipes.ServiceRegistry.register`.
+        """
         start = partial(self._target.register, service, instance_id, address, metadata)
         return _run(self._open(Registration, lambda _: start(), timeout))
 
@@ -276,7 +294,7 @@ class Config(proxies.BaseConfig[T], _Resource[Any]):
     """A live, read-only mapping of settings. A ``with`` block closes it."""
 
     def changes(self) -> Stream[recipes.Settings[T]]:
-        """Return a stream of the current settings, and the latest after each change."""
+        """Return a stream that yields all settings now and after each change."""
         return self._snapshots(Stream, lambda config: config.settings)
 
 
@@ -305,7 +323,7 @@ class Client(proxies.BaseClient):
     registry = proxies.recipe_factory(ServiceRegistry, recipes.ServiceRegistry)
 
     def scan(self, keys: Keys, *, page: int = 1000) -> Iterator[v3.KeyValue]:
-        """See :meth:`kvd.client.v3.Client.scan`."""
+        """Iterate over a range of keys; see :meth:`kvd.client.v3.Client.scan`."""
         for call in self._pages(keys, page):
             if (listing := _run(call)) is None:
                 return

@@ -34,7 +34,7 @@ from kvd.client.values import Event, Node
 
 _CLUSTER_ID: Final = "x-etcd-cluster-id"
 _PROBES_MAX: Final = 10
-"""The number of health probes after which an idle long poll is sent again."""
+"""An idle long poll is sent again after this many health probes of its member."""
 
 
 @attrs.frozen
@@ -95,7 +95,8 @@ class Watch(Stream[Change]):
     _recursive: bool
     index: int | None
     """The index up to which events were delivered, or None before the start."""
-    # When history is lost, True reads the nodes again and False raises an error.
+    # Whether to read the keys again (True) or raise an error (False) when the watch
+    # falls behind the event history.
     _relists: bool
     _watch_idle_seconds: float
     current_seconds: float | None = attrs.field(default=None, init=False)
@@ -127,7 +128,9 @@ class Watch(Stream[Change]):
 
     def assume_reached(self) -> None:
         """
-        Declare that ``after_index`` has existed, so a lower index means a restore.
+        Declare that the cluster has already reached ``after_index``.
+
+        If the cluster's index is then found to be lower, it was restored from a backup.
 
         :meta private:
         """
@@ -189,7 +192,8 @@ class Watch(Stream[Change]):
             event, error = None, problem
             self._quorum_probe.reset()
         if event is None or event.index <= index:
-            # No event, or one that was delivered already: the member dropped the watch.
+            # The member dropped the watch: it sent no event, or one that was already
+            # delivered.
             await self._backoff.wait(error)
             return None
         self._backoff.reset()
@@ -202,7 +206,9 @@ class Watch(Stream[Change]):
         return event if is_visible_to_watch(self._key, event.node.key) else None
 
     def _continues_history(self, headers: dict[str, str]) -> bool:
-        """Return False for a member of another cluster, or one behind the watch."""
+        """
+        Return False if the responding member is in another cluster or behind the watch.
+        """
         cluster_id = headers.get(_CLUSTER_ID)
         self._cluster_id = self._cluster_id or cluster_id
         if cluster_id not in {None, self._cluster_id}:
@@ -269,8 +275,8 @@ class Watch(Stream[Change]):
         """
         failures: list[Attempt] = []
         if self._quorum_probe.is_due(self._watch_idle_seconds / 2):
-            # A busy watch never reaches the idle timer, but must still probe the
-            # member.
+            # A busy watch never reaches the idle timer that triggers a health probe, so
+            # probe the member here.
             failures.extend(await self._quorum_probe.probe(endpoint))
         if failures:
             raise NoResponse(failures)

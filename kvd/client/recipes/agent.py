@@ -216,7 +216,9 @@ class ServiceAgent:
             await service.when_ready(self._ready_seconds)
         except ClientError:
             if service.problem is not None and self._services.get(name) is service:
-                del self._services[name]  # the next request starts a new watch
+                # Forget the failed service, so that the next request starts a new
+                # watch.
+                del self._services[name]
             raise
         return service
 
@@ -296,7 +298,11 @@ class CompletionTrackingResponse(proxyForInterface(IResponse)):  # type: ignore[
 
 
 class _BodyRelay(proxyForInterface(IProtocol)):  # type: ignore[misc]
-    """Forwards a response body and reports its end, keeping the response alive."""
+    """
+    Forwards a response body to the caller's protocol, and reports when it ends.
+
+    It also keeps the response object from being garbage-collected until then.
+    """
 
     def __init__(
         self, protocol: IProtocol, counted: CompletionTrackingResponse

@@ -76,21 +76,27 @@ class Load:
 
     @property
     def is_ejected(self) -> bool:
-        """True if the instance is ejected or is receiving trial requests."""
+        """
+        True if the instance was excluded for failures and has not succeeded since.
+        """
         return self._is_on_trial or self._clock.seconds() < self._until_seconds
 
     def begin(self) -> None:
-        """Record the start of a request."""
+        """Record that a request to this instance has started."""
         self.in_flight += 1
         self._is_on_trial = self._outliers.seconds(self._failures) > 0.0
 
     def end(self) -> None:
-        """Record the end of a request. Report its success or failure separately."""
+        """
+        Record that a request to this instance has ended.
+
+        Report its success or failure separately.
+        """
         self.in_flight -= 1
         self._is_on_trial = False
 
     def succeeded(self) -> None:
-        """Report a successful request."""
+        """Report a successful request, which resets the instance's failure count."""
         self._failures, self._until_seconds, self._is_on_trial = 0, 0.0, False
 
     def failed(self) -> None:
@@ -176,9 +182,9 @@ class Balancer:
 
     def _current_loads(self) -> list[Load]:
         """
-        Return the loads of the registered instances.
+        Return the request and failure counts of the registered instances.
 
-        The load of an unregistered instance is dropped once its requests have
+        The counts of an unregistered instance are dropped once its requests have
         completed.
         """
         listed = {(item.id, item.address): item for item in self._instances()}

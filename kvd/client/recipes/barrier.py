@@ -83,7 +83,9 @@ class Barrier:
                     seen, f"{wanted} {self._unique()}"
                 )
             except AmbiguousWrite:
-                continue  # a later write may have reversed this one
+                # Write again, because another client's write may have reversed this
+                # one.
+                continue
             if written is not None:
                 return
 
@@ -107,7 +109,9 @@ def _is_blocking_value(value: str | None) -> bool:
 
 
 def _round_participants(node: Node | None) -> frozenset[str]:
-    """Return the participants' names that are stored in the round key."""
+    """
+    Return the names of the current round's participants, from the key that lists them.
+    """
     return frozenset((node.value or "").split()[1:] if node else ())
 
 
@@ -190,12 +194,14 @@ class DoubleBarrier(TicketedDirectory):
 
     async def _wait_for_round(self, ticket: Ticket) -> Node:
         """
-        Wait until this client is in a round, and return the round key's node.
+        Wait until this client is in a round, and return the node that lists its
+        members.
 
         When enough clients are present and the previous round has left, each of them
-        tries to write the participants of the next round. Exactly one write succeeds.
+        tries to write the participants of the next round to the ``round`` key. Exactly
+        one write succeeds.
 
-        :raises KeyLost: this client's ticket no longer exists.
+        :raises KeyLost: this client's key at the barrier no longer exists.
         """
         view = DirectoryView(self._client, self._path, deep=True)
         return await with_cleanup(view.close, self._join_round(ticket, view))
@@ -219,7 +225,8 @@ class DoubleBarrier(TicketedDirectory):
     async def _start_round(self, node: Node | None, names: list[str]) -> None:
         seen = ABSENT if node is None else KeyState.from_node(node)
         register = Register(self._client, f"{self._path}/round")
-        # If another client wrote the round key, the caller reads it next.
+        # Ignore an unknown outcome: the caller reads the ``round`` key next, whichever
+        # client wrote it.
         with suppress(AmbiguousWrite):
             await register.change(seen, " ".join([self._unique(), *names]))
 

@@ -112,7 +112,7 @@ class ConfigWatcher(LiveDirectory, Mapping[str, T]):
         keys_max: int = 10_000,
     ) -> None:
         super().__init__(client, path, deep=True, nodes_max=keys_max)
-        # Without ``decode``, T is str.
+        # Without ``decode``, values stay strings, so the type T is str.
         self._decode = decode or cast("Callable[[str], T]", str)
         self._defaults = dict(defaults or {})
         self._validate = validate
@@ -123,7 +123,7 @@ class ConfigWatcher(LiveDirectory, Mapping[str, T]):
         self._rejected: dict[str, str] = {}
         self.settings = Settings(MappingProxyType(dict(self._defaults)), 0)
 
-    # The mapping interface; it shows the defaults until the first state is known.
+    # The Mapping methods return the defaults until the settings have been loaded.
 
     def __getitem__(self, name: str) -> T:
         return self.settings.values[name]
@@ -207,5 +207,9 @@ class ConfigWatcher(LiveDirectory, Mapping[str, T]):
 
 
 def _last_write(node: Node | None) -> tuple[int, str | None] | None:
-    """Identify a key's last write. A restored cluster may reuse an index."""
+    """
+    Return a value that identifies a key's last write.
+
+    The modified index alone is not enough, because a restored cluster may reuse it.
+    """
     return None if node is None else (node.modified_index, node.value)

@@ -56,17 +56,17 @@ class DirectoryView:
 
     @property
     def is_started(self) -> bool:
-        """True once the initial state has been loaded."""
+        """True once the directory's keys have been loaded for the first time."""
         return self._watch is not None
 
     @property
     def index(self) -> int:
-        """The index that the view reflects, or 0 before it is loaded."""
+        """The etcd index up to which this copy is current, or 0 before it is loaded."""
         return (self._watch and self._watch.index) or 0
 
     @property
     def current_seconds(self) -> float:
-        """The time at which the view was last known to be up to date."""
+        """The time at which this copy of the directory was last known to be current."""
         seconds = self._watch.current_seconds if self._watch is not None else None
         return self._listed_seconds if seconds is None else seconds
 
@@ -286,7 +286,8 @@ class LiveDirectory:
             try:
                 await self._follow(view)
             except Closed as problem:
-                # Clear the reference first, so this coroutine does not cancel itself.
+                # Clear the reference to this coroutine first, or closing would cancel
+                # it.
                 self._running = None
                 self._fire_started(problem)
                 return

@@ -77,7 +77,8 @@ class Election(FairLock):
         """
 
         def is_cancelled() -> bool:
-            # True as soon as it is canceled, even while the work is still cleaning up.
+            # The Deferred counts as called as soon as it is canceled, even while the
+            # leader's work is still cleaning up.
             return leading.called
 
         leading = Deferred.fromCoroutine(self._lead(name, work, is_cancelled))

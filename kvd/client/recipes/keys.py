@@ -27,7 +27,7 @@ a trailing slash stands for all keys under it. The v2 API ignores that slash.
 """
 TreeWatch: TypeAlias = "Watch | v3.TreeWatch"
 ClientOrTree: TypeAlias = "Tree | V3Client"
-"""A v2 or v3 client, or a client's tree."""
+"""A v2 or v3 client, or the v2-style key interface (``Tree``) of one."""
 
 
 def tree_of(client: ClientOrTree) -> Tree:

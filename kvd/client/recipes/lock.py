@@ -32,7 +32,7 @@ H = TypeVar("H", bound=Held)
 
 
 class _Busy(ClientError):
-    """Another ticket is ahead, and the client does not want to wait."""
+    """Another client is ahead in the lock's queue, and the caller will not wait."""
 
 
 @attrs.define(eq=False, repr=False)
@@ -57,12 +57,12 @@ class Ticket(RenewedKey):
 
     @property
     def name(self) -> str:
-        """The name of the key in the directory."""
+        """The last path component of this waiter's key."""
         return self.key.rpartition("/")[2]
 
     async def enter(self) -> None:
         """
-        Create the ticket's key at the end of the queue.
+        Join the end of the wait queue by creating this waiter's key.
 
         :raises KeyLost: the outcome of the creation is unknown. If the key exists, it
             is not used and will expire.
@@ -84,10 +84,10 @@ class Ticket(RenewedKey):
 
     async def wait_until_first(self, *, waits: bool = True) -> None:
         """
-        Wait until this ticket is the oldest in the queue.
+        Wait until this waiter's key is the oldest in the wait queue.
 
         :param waits: if False, raise ``_Busy`` instead of waiting.
-        :raises KeyLost: the ticket's key no longer exists.
+        :raises KeyLost: this waiter's key no longer exists.
         """
         while True:
             try:
@@ -117,7 +117,8 @@ class Ticket(RenewedKey):
             try:
                 node = await self._find_own_node(until)
             except ClientError:
-                # The read was rejected or the client is closed. The key will expire.
+                # Our key cannot be looked up, because the read was rejected or the
+                # client is closed. If it exists, it will expire.
                 return
             if node is not None:
                 self.key = node.key
@@ -127,7 +128,7 @@ class Ticket(RenewedKey):
         return node.key == self.key if self.key else node.value == self._value
 
     async def _find_own_node(self, until_seconds: float = math.inf) -> Node | None:
-        """Find this ticket's key in the directory, or return None."""
+        """Find this waiter's key in the wait queue's directory, or return None."""
         directory = f"{self._directory}/"
         try:
             found = await read_linearizable(
@@ -139,16 +140,16 @@ class Ticket(RenewedKey):
 
 
 class TicketedDirectory(RenewedDirectory):
-    """The base of recipes whose clients queue in a directory, each with a ticket."""
+    """The base class of recipes whose clients wait in line, each with its own key."""
 
     _withdrawal: Deferred[None] | None = None
 
     def withdrawn(self) -> Deferred[None]:
         """
-        Fire when the key of a canceled wait has been deleted.
+        Fire when a canceled waiter's key has been deleted from the wait queue.
 
         This takes at most ``release_seconds``. Await it before exiting. Otherwise other
-        clients may have to wait for the TTL.
+        clients may have to wait for the key's TTL.
         """
         return self._withdrawal or succeed(None)
 
@@ -160,7 +161,8 @@ class TicketedDirectory(RenewedDirectory):
         hold: Callable[[Ticket, T], H],
     ) -> Deferred[H]:
         """
-        Wait in the queue, taking a new ticket whenever the current one is lost.
+        Wait in the queue, and join it again whenever this waiter's key (ticket) is
+        lost.
 
         Canceling the Deferred withdraws the ticket.
 
@@ -184,9 +186,9 @@ class TicketedDirectory(RenewedDirectory):
         hold: Callable[[Ticket, T], H],
     ) -> H:
         """
-        Wait in the queue with a single ticket.
+        Join the wait queue once, and wait until this client may proceed.
 
-        :raises KeyLost: the ticket was lost while waiting.
+        :raises KeyLost: this waiter's key was lost while waiting.
         """
         ticket = Ticket(
             self._client.retries, self._times, self._client, value, directory
@@ -199,7 +201,7 @@ class TicketedDirectory(RenewedDirectory):
             ticket.check()
             if ticket.loss_reason:
                 raise KeyLost(ticket.loss_reason)
-        except NoResponse:  # nothing was created
+        except NoResponse:  # The request had no effect, so there is no key to remove.
             raise
         except CancelledError:
             self._withdrawal = withdrawal = run_shielded(ticket.withdraw())

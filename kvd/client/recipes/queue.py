@@ -213,8 +213,8 @@ class ClaimAttempt:
         seen = KeyState.from_node(node)
         while seen.value is not None:
             before = ItemRecord.read(seen.value)
-            # A token that is no older than the item's last change is from another
-            # cluster.
+            # A higher token means a newer claim, but only if it is below the item's
+            # modified index. Any other token was copied from another cluster.
             if token < before.token < seen.index:
                 raise KeyLost("another client claimed the queue item")
             is_attempt = (
@@ -231,8 +231,8 @@ class ClaimAttempt:
                 raise KeyLost(self._renewed_key.loss_reason)
             if made is not None:
                 return after, made.index, is_attempt
-            # A worker with an older, lost claim has counted an attempt, or the item is
-            # done.
+            # The item changed, so read it again. Either a worker with an older, lost
+            # claim has counted an attempt, or the item is done.
             seen = await register.read()
         return None
 
@@ -390,7 +390,8 @@ class Queue(RenewedDirectory):
                 self._client, f"{self._path}/", recursive=True, until_seconds=until
             )
         except ClientError:
-            # A failed read does not prove that the put had no effect.
+            # Return "not found", which leaves the outcome of the put unknown. A failed
+            # read does not prove that the put had no effect.
             return None
         for node in listed.node.walk():
             if node.value is not None and ItemRecord.read(node.value).mark == mark:
@@ -407,7 +408,8 @@ class Queue(RenewedDirectory):
                 continue
             if isinstance(found, Claim):
                 return found
-            # the item looks unclaimed, but claiming it failed twice
+            # Pause if the same item looks unclaimed but claiming it has failed twice,
+            # to avoid a busy loop.
             if found == missed:
                 await self._client.retries.wait()
             missed = found

@@ -22,7 +22,7 @@ from kvd.client.values import Node, Response
 
 class AmbiguousWrite(OutcomeUnknown):
     """
-    Another client has changed the key, which hides the outcome of a write.
+    A write's outcome is unknown, because another client has changed the key since.
 
     The write may or may not have been applied, but it cannot be applied later.
 
@@ -133,7 +133,8 @@ class Register:
             except OutcomeUnknown as problem:
                 unknown_outcome = problem
             except ClientError as problem:
-                # This attempt changed nothing, but an earlier one may have.
+                # This attempt changed nothing, but an earlier one may have, so prefer
+                # to raise that attempt's "outcome unknown" error.
                 raise (unknown_outcome or problem) from problem.__cause__
             read_seconds = self._client.clock.seconds()
             try:

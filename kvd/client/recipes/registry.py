@@ -75,7 +75,7 @@ class Instance:
 
     def encode(self, session: str) -> str:
         """
-        Return the value of the instance's key for one registration session.
+        Return the value to store in the instance's key, unique to one registration.
 
         :meta private:
         """
@@ -262,7 +262,8 @@ class Registration:
                 if await self._try_register(replaces=False):
                     break
             except (Replaced, Closed) as problem:
-                # Clear the reference first, so this coroutine does not cancel itself.
+                # Clear the reference to this coroutine first, or finishing would cancel
+                # it.
                 self._reregistration = None
                 self._finish(problem)
                 return
@@ -277,7 +278,8 @@ class Registration:
         client = self._client
         made = RenewedKey(client.retries, self._times, client, self._value)
         made.on_lost = self._on_lost
-        # Set now, so that the key is removed even if an earlier attempt wrote it.
+        # Set the key's name before writing it, so that stopping also removes a key that
+        # an earlier attempt wrote.
         made.key = self._key
         return made
 

@@ -19,7 +19,7 @@ def unique_text() -> str:
 
 
 class KeyLost(ClientError):
-    """The key no longer exists, or it is unknown whether it does."""
+    """A client's renewed key no longer exists, or the client cannot tell if it does."""
 
 
 @attrs.define(eq=False, repr=False)

@@ -49,7 +49,7 @@ class Message:
 
     @property
     def position(self) -> int:
-        """The position of a subscription that has just delivered this message."""
+        """The offset from which a subscription continues after this message."""
         return self.offset
 
 
@@ -68,7 +68,7 @@ class Missed:
 
     @property
     def position(self) -> int:
-        """The position of a subscription that has just delivered this notice."""
+        """The offset from which a subscription continues after the missed messages."""
         return self.before - 1
 
 
@@ -107,8 +107,8 @@ class Retention:
         retained = _message_nodes(directory)
         seen = [node for node in retained if node.created_index <= position]
         if self.count is not None and not seen and len(retained) >= self.count:
-            # The oldest messages are removed first, and none up to the position is
-            # left.
+            # A later message may have been removed too: the oldest are removed first,
+            # and none up to the subscriber's offset is left.
             return True
         if self.seconds is None:
             return False
@@ -270,7 +270,9 @@ class Subscription(Stream[Delivery]):
         return self.position
 
     async def _open_watch(self) -> Watch:
-        """Determine the start position, and create the watch after it."""
+        """
+        Determine the offset at which the subscription starts, and watch from there.
+        """
         self._check_open()
         position = await self._initial_position()
         start_seconds = self._client.clock.seconds()
@@ -311,7 +313,8 @@ class Subscription(Stream[Delivery]):
 
     def _apply_relisting(self, relisted: Relisted) -> None:
         if relisted.index < self._seen:
-            # The cluster was restored and reuses offsets, so any message may be new.
+            # The index went backward, so the cluster was restored from a backup and
+            # reuses offsets. Any retained message may be new.
             self._ready.append(Missed(0, relisted.index + 1))
             return
         retained = decode_messages(relisted.node)
@@ -346,7 +349,7 @@ class DurableSubscription(Subscription):
     _key: str = attrs.field(kw_only=True)
     _oldest: bool = attrs.field(kw_only=True)
     saved: int = attrs.field(default=0, init=False)
-    """The position that is stored in the cluster. All messages up to it are done."""
+    """The offset saved in the cluster, up to which all messages were processed."""
     _saving: DeferredLock = attrs.field(factory=DeferredLock, init=False)
 
     def done(self, item: Delivery) -> Deferred[None]:
@@ -386,7 +389,9 @@ class DurableSubscription(Subscription):
             return position
 
     async def _create_position(self, position: int) -> bool:
-        """Create the key for the saved position. Return True on success."""
+        """
+        Create the key that stores this subscription's offset. Return True on success.
+        """
         try:
             await self._client.create(self._key, str(position))
         except KeyExists:
@@ -412,11 +417,11 @@ class DurableSubscription(Subscription):
 
     async def _verify_saved(self, position: int) -> None:
         """
-        Find out why saving the position failed its comparison.
+        Find out why the compare-and-swap that saves the subscription's offset failed.
 
-        An earlier attempt whose response was lost may have saved it already.
+        An earlier attempt whose response was lost may have saved the offset already.
 
-        :raises PositionLost: another subscription has changed the position.
+        :raises PositionLost: another subscription has changed the offset.
         """
         node, _ = await read_node_and_index(self._client, self._key)
         found = None if node is None else node.value

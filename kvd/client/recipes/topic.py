@@ -164,7 +164,8 @@ class Topic:
         try:
             directory, _ = await read_node_and_index(self._client, self._path)
         except ClientError:
-            # A failed read does not prove that the message was not published.
+            # Return "not found", which leaves the outcome unknown. A failed read does
+            # not prove that the message was not published.
             return None
         nodes = () if directory is None else directory.nodes
         return next((node.created_index for node in nodes if node.value == value), None)
@@ -193,6 +194,6 @@ class Topic:
     async def _trim(self, count: int) -> None:
         messages = await list_keys(self._client, self._path)
         for message in messages[:-count]:
-            # Oldest first and one at a time, so that the remaining messages have no
-            # gap.
+            # Delete the oldest first and one at a time, so that the remaining messages
+            # never have a gap.
             await delete_if_exists(self._client, message.key)

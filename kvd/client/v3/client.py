@@ -72,7 +72,7 @@ class Client(ClusterClient):
     .. versionadded:: 1.0
     """
 
-    _sends_password = False  # requests carry a token instead
+    _sends_password = False  # v3 requests carry an auth token, not the password
 
     _namespace: Text = attrs.field(default="", kw_only=True)
 
@@ -85,7 +85,8 @@ class Client(ClusterClient):
     @property
     def tree(self) -> Tree:
         """
-        The view of the keys that recipes use.
+        The v2-style key interface through which recipes, such as locks, use this
+        client.
 
         :meta private:
         """

@@ -82,7 +82,7 @@ class Gateway:
 
     @property
     def highest_revision(self) -> int:
-        """The highest revision in any response so far."""
+        """The highest store revision that any response has reported so far."""
         return self._failover.highest_revision
 
     def _note_revision(self, document: Message) -> None:
@@ -153,8 +153,8 @@ class Gateway:
             except RequestRejected as problem:
                 if not has_started or not is_token_error(problem):
                     raise
-                # Do not resend the request, because its start revision is outdated. The
-                # caller must build a new one.
+                # Renew the token, but do not resend the watch request, because its
+                # start revision is outdated. The caller must build a new one.
                 await self._tokens.get(rejected=request.authorization)
                 raise NoResponse([Attempt(endpoint, str(problem))]) from None
             raise parse_rejection(http_response)

@@ -102,7 +102,7 @@ async def grant(gateway: Gateway, lease_id: int, ttl: int) -> int:
     except RequestRejected as problem:
         if "lease already exists" not in problem.message:
             raise
-        return ttl  # an earlier attempt succeeded, with at least this TTL
+        return ttl  # An earlier attempt granted the lease, with at least this TTL.
 
 
 async def keep_alive(gateway: Gateway, lease_id: int, ttl: int) -> bool:

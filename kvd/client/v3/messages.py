@@ -57,7 +57,7 @@ class Interval:
 
 
 Keys: TypeAlias = Text | Interval
-"""One key, or all in an interval."""
+"""A single key, or an interval that selects all keys in it."""
 
 
 def require_single_key(key: Text) -> bytes:
@@ -70,7 +70,7 @@ def require_single_key(key: Text) -> bytes:
 
 
 def first_key(keys: Keys) -> bytes:
-    """The key, or the first one of an interval."""
+    """Return the key itself, or the first key of an interval."""
     return keys.first if isinstance(keys, Interval) else _to_bytes(keys)
 
 

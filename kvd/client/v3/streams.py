@@ -30,7 +30,7 @@ from kvd.net.http_client import ResponseLostError
 
 _IDLE_PROBES_MAX: Final = 25
 """
-The number of consecutive probes after which an idle stream is reconnected.
+The number of health probes without any data after which a stream is reconnected.
 
 With the default settings, a healthy member sends a progress notification before then.
 """
@@ -108,7 +108,8 @@ class ResponseStream(Protocol):
 
     def _disconnect(self) -> None:
         if self.transport is not None:
-            self.resume()  # a TLS shutdown has to read the peer's close_notify
+            # Resume reading, because a TLS shutdown must read the peer's close_notify.
+            self.resume()
             self.transport.loseConnection()
 
 

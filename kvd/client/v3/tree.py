@@ -42,7 +42,9 @@ from kvd.client.watch import Relisted as TreeRelisted
 
 
 class _Client(Protocol):
-    """The part of the v3 client that a tree uses. Avoids an import cycle."""
+    """
+    The v3 client methods that this adapter uses, declared to avoid an import cycle.
+    """
 
     @property
     def clock(self) -> IReactorTime: ...
@@ -86,7 +88,7 @@ class Tree:
 
     @property
     def tree(self) -> Tree:
-        """A new tree on the same client, with its own lease."""
+        """A new v2-style adapter for the same client, with its own lease."""
         return Tree(self._client, self._gateway)
 
     @property
@@ -105,7 +107,8 @@ class Tree:
     async def get(
         self, key: str, *, recursive: bool = False, quorum: bool = False
     ) -> Response:
-        # Every read of this tree is recursive and linearizable.
+        # Ignore both options: every read through this adapter is recursive and
+        # linearizable.
         del recursive, quorum
         listing = await self._client.range(_key_range(key))
         node = _to_node_or_directory(key, listing.kvs)
@@ -139,7 +142,8 @@ class Tree:
 
         The lease stays alive even if another client deletes or overwrites the key.
         """
-        del prev_value, prev_index  # the lease identifies the owner
+        # These conditions are not needed, because the key's lease identifies its owner.
+        del prev_value, prev_index
         is_alive = await keep_alive(self._gateway, self._lease_id, ttl)
         listing = await self._client.range(key)
         if not is_alive or [record.lease for record in listing.kvs] != [self._lease_id]:
@@ -184,8 +188,8 @@ class Tree:
     ) -> Response:
         if not ttl:
             return await self._write_if(condition, Put(key, value), error_class)
-        # A lease that an earlier attempt was granted may be about to expire: renew it
-        # first.
+        # If an earlier attempt was granted a lease, that lease may be about to expire,
+        # so renew it first.
         if not (
             self._has_lease and await keep_alive(self._gateway, self._lease_id, ttl)
         ):
@@ -200,7 +204,8 @@ class Tree:
             )
             raise NoResponse([late]) from None
         except KeysError:
-            await self._revoke_lease()  # no key is attached to the lease
+            # The write was rejected, so the lease has no key and is not needed.
+            await self._revoke_lease()
             raise
 
     async def _revoke_lease(self) -> None:

@@ -124,7 +124,8 @@ class Watch(Stream[Change]):
     _keys: Keys
     _options: Message
     _changes_max: int
-    # After a compaction, True reads the keys again and False raises an error.
+    # Whether to read the keys again (True) or raise an error (False) when the watch
+    # falls behind a compaction.
     _relists: bool
     # The latest revision received from the server. Delivery may lag behind it.
     _received: int | None
@@ -190,7 +191,7 @@ class Watch(Stream[Change]):
             except (NoResponse, Unacknowledged) as problem:
                 await self._backoff.wait(problem)
             else:
-                # Another call may have set the revision meanwhile.
+                # A concurrent call may have set the start revision during the read.
                 if self._received is None:
                     self._received = self._delivered = listing.revision
         return self._received
@@ -272,11 +273,18 @@ class Watch(Stream[Change]):
 
     @property
     def _confirmed_revision(self) -> int:
-        """The watch's revision, capped at the highest one known to have existed."""
+        """
+        The last received revision, capped at the highest that the client has seen
+        exist.
+
+        The cap matters for a watch that was started at a future revision.
+        """
         return min(self._received or 0, self._gateway.highest_revision)
 
     def _check_member(self, header: Message) -> None:
-        """Check that a new stream continues the history that the watch has seen."""
+        """
+        Check that a reconnected member is in the same cluster and not behind the watch.
+        """
         cluster_id = header.get("cluster_id")
         if self._cluster_id not in {None, cluster_id}:
             raise Compacted(200, "the cluster ID has changed")
@@ -285,7 +293,12 @@ class Watch(Stream[Change]):
             raise _MemberBehind
 
     def _on_response(self, message: Message, responses: ResponseStream) -> None:
-        """Handle a watch response, holding back the last revision of a fragment."""
+        """
+        Handle a watch response, and deliver the revisions that it completes.
+
+        If the response is a fragment, its last revision is held back until the rest
+        arrives.
+        """
         self._responses = responses
         if message.get("canceled"):
             if message.get("compact_revision"):
@@ -342,8 +355,8 @@ class Watch(Stream[Change]):
         if not self._changes.pending:
             if self._is_caught_up:
                 self.current_seconds = seconds
-            # The watch is up to date, unless a response before the next probe says
-            # otherwise.
+            # Count the watch as up to date at the next health probe, unless a response
+            # before then shows that it is behind.
             self._is_caught_up = True
 
     async def _relist(self) -> None:
@@ -354,6 +367,7 @@ class Watch(Stream[Change]):
         )
         self.current_seconds = start_seconds
         kvs = tuple(kv for page in pages for kv in page.kvs)
-        # After a restore, the listing may be older than what was delivered before.
+        # Forget the last revision and the cluster ID. After a restore from a backup,
+        # the keys just read may be older than the changes already delivered.
         self._received = self._cluster_id = None
         self._deliver(Relisted(kvs, pages[0].revision, unwatched_seconds))
