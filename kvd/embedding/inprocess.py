@@ -114,7 +114,8 @@ class InProcessResponse:
         self._reason: Failure | None = None  # set once the body has ended
         self._protocol: IProtocol | None = None
         self.call = Call(request, self)
-        self.call.blocked = True  # until deliverBody()
+        # Pause the member's writes until the client calls deliverBody().
+        self.call.blocked = True
         self.outcome: Deferred[IResponse] = Deferred(self._on_cancel)
         self.code = 0
         self.phrase = b""
@@ -122,7 +123,9 @@ class InProcessResponse:
         self.headers = Headers()
 
     def enable_delivery(self) -> None:
-        """Allow ``outcome`` to fire, once the request has been submitted."""
+        """
+        Record that the request was submitted, so the response's Deferred may now fire.
+        """
         self._in_request_call = False
         if self._result is not None:
             self._clock.callLater(0, self._fire)
@@ -170,7 +173,8 @@ class InProcessResponse:
     def deliverBody(self, protocol: IProtocol) -> None:
         """Deliver the body to ``protocol``, which may pause or close its transport."""
         self._protocol = protocol
-        protocol.makeConnection(cast(Any, self))  # a read-only transport
+        # This response acts as a read-only transport for its body.
+        protocol.makeConnection(cast(Any, self))
         self.call.resume()
         self._deliver()
 
@@ -207,7 +211,7 @@ class InProcessResponse:
 
     def _set_outcome(self, result: Failure | InProcessResponse) -> None:
         """
-        Fire ``outcome``, or postpone that if the request is still being submitted.
+        Fire the response's Deferred, or postpone that during the request's submission.
         """
         self._result = result
         if not self._in_request_call:
@@ -215,7 +219,8 @@ class InProcessResponse:
 
     def _fire(self) -> None:
         if not self.outcome.called:
-            self.outcome.callback(cast(Any, self._result))  # may be a Failure
+            # The result may be a Failure, which makes the Deferred fail.
+            self.outcome.callback(cast(Any, self._result))
 
     def _on_cancel(self, outcome: Deferred[IResponse]) -> None:
         has_started = self.call.has_started

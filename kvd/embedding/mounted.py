@@ -24,8 +24,9 @@ from kvd.server.service import KvdService
 if TYPE_CHECKING:
     from twisted.web.server import Request
 
-# These header fields are dropped. The site has already read the body, and they vary per
-# request, which would defeat the member's cache of header blocks.
+# These request headers are not passed to the member. The site has already read the
+# body, and they vary per request, which would defeat the member's cache of parsed
+# headers.
 _FRAMING: Final = frozenset((b"content-length", b"transfer-encoding"))
 _CONNECTION: Final = b"connection"
 
@@ -76,7 +77,8 @@ class MemberResource(Resource):
         client = Client(getattr(request.getClientAddress(), "host", ""), names)
         mounted = MountedCall(request)
         mounted.call = call = Call(_to_call_request(request, client), mounted)
-        # The client has disconnected, or a route has finished the request itself.
+        # Cancel the member's work when the client disconnects, or when a route finishes
+        # the request itself.
         request.notifyFinish().addBoth(lambda _: call.cancel())
         self._port.submit(call)
         return NOT_DONE_YET
@@ -182,7 +184,8 @@ def _to_call_request(request: Request, client: Client) -> CallRequest:
         for value in values
     ]
     if request.clientproto == b"HTTP/2" and request.getHeader(b"host") is None:
-        fields.append((b"Host", b""))  # only HTTP/1.1 requires this header
+        # The member expects a Host header, which HTTP/2 requests may omit.
+        fields.append((b"Host", b""))
     return CallRequest(
         method=request.method,
         target=b"/" + b"/".join(names[prefix_length:]) + mark + query,

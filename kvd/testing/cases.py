@@ -25,17 +25,17 @@ class KvdTestMixin:
     .. versionadded:: 1.0
     """
 
-    # The TestCase provides this method; a cleanup may return anything.
+    # The TestCase that this class is mixed into provides this method.
     addCleanup: Callable[..., object]
 
     def kvd_member(self, *, seed: int = 0) -> InMemoryMember:
-        """Create an :class:`InMemoryMember`."""
+        """Create an :class:`InMemoryMember` that is closed after the test."""
         member = InMemoryMember(seed=seed)
         self.addCleanup(member.close)
         return member
 
     def kvd_cluster(self, members: int = 3, *, seed: int = 0) -> InMemoryCluster:
-        """Create an :class:`InMemoryCluster`."""
+        """Create an :class:`InMemoryCluster` that is closed after the test."""
         cluster = InMemoryCluster(members, seed=seed)
         self.addCleanup(cluster.close)
         return cluster

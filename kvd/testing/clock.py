@@ -1,4 +1,4 @@
-"""Simulated time: one timeline for all members, and a clock for each of them."""
+"""Simulated time: one global event queue, and a separate clock for each member."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _PENDING, _CALLED, _CANCELLED = range(3)
 
 class SimulatedCrash(BaseException):
     """
-    Raised when a simulated power loss interrupts a call.
+    Raised when a simulated power loss interrupts a member's disk operation.
 
     It derives from ``BaseException``, so that the member's ``except`` clauses do not
     catch it.
@@ -29,7 +29,7 @@ class SimulatedCrash(BaseException):
 @attrs.define(eq=False, repr=False)
 class Timer:
     """
-    A scheduled call on the timeline, which ``callLater`` also returns.
+    A function call scheduled in simulated time, which ``callLater`` also returns.
 
     :ivar requested_delay_seconds: the delay that was passed to ``callLater``, or None
         for other events, such as a message delivery or a disk job.
@@ -97,7 +97,9 @@ class Timeline:
         heapq.heappush(self._heap, (timer.time, timer.sequence, timer))
 
     def step(self, until: float) -> bool:
-        """Run the next call that is due by ``until``. Return False if there is none."""
+        """
+        Run the next timer that is due by ``until``. Return False if there is none.
+        """
         heap = self._heap
         while heap and heap[0][0] <= until:
             time, sequence, timer = heapq.heappop(heap)
@@ -114,14 +116,17 @@ class Timeline:
         return False
 
     def run(self, until: float) -> None:
-        """Run all calls that are due by ``until``, and advance the time to it."""
+        """
+        Run all timers that are due by ``until``, and advance simulated time to it.
+        """
         while self.step(until):
             pass
         self.now = max(self.now, until)
 
     def has_work_in_flight(self) -> bool:
         """Return True if any message, disk job or zero-delay call is pending."""
-        # Imminent calls are near the front of the heap, so this usually stops early.
+        # Imminent timers are near the front of the heap, so this search usually stops
+        # early.
         return any(
             timer.state == _PENDING
             and timer.sequence == sequence
@@ -142,7 +147,8 @@ class MachineClock:
     """
     The clock of one simulated machine, which survives process restarts.
 
-    :ivar rate: the clock's speed relative to the timeline, which models drift.
+    :ivar rate: the clock's speed relative to the global simulated time, which models
+        drift.
     """
 
     def __init__(self, timeline: Timeline, *, epoch_ns: int) -> None:
@@ -151,11 +157,11 @@ class MachineClock:
         self.rate = 1.0
 
     def seconds(self) -> float:
-        """The monotonic time."""
+        """The simulated machine's monotonic time."""
         return self._timeline.now
 
     def wall_time_ns(self) -> int:
-        """The wall clock's time."""
+        """The simulated machine's wall-clock time."""
         return self._epoch_ns + int(self.seconds() * 1_000_000_000)
 
 
@@ -226,7 +232,7 @@ class SimulatedProcess:
 
     def run(self, function: _Function, *args: object, **kwargs: object) -> None:
         """
-        Run a call now. Delay it if the process is paused, or drop it if it exited.
+        Call a function now, or later if the process is paused, or never if it exited.
         """
         if not self.alive:
             return
@@ -244,7 +250,9 @@ class SimulatedProcess:
         self.paused = True
 
     def hold(self, timer: Timer) -> None:
-        """Keep a timer that became due during a pause. The timer stays active."""
+        """
+        Postpone a timer that became due while the process is paused, until it resumes.
+        """
         self._deferred_timers.append((timer, timer.sequence))
 
     def resume(self) -> None:

@@ -12,9 +12,11 @@ from kvd.testing.clock import SimulatedCrash
 from kvd.testing.files import Directory, Inode, apply_changes
 from kvd.testing.handles import SimulatedFile, SimulatedLock, SimulatedOpenFile
 
-_ZEROS_IN_8 = 1  # out of 8 torn writes, this many end in zeros
+# Of every 8 torn writes, this many leave zeros in place of the missing bytes.
+_ZEROS_IN_8 = 1
 _FREE_BYTES = 1 << 40
-# The typical number of disk calls in a job: an append, its fsync, and a few more.
+# The typical number of disk operations in a storage worker's job: an append, its fsync,
+# and a few more.
 _CALLS_IN_JOB = 4
 
 
@@ -270,11 +272,14 @@ class SimulatedDisk:
         self._restart()
 
     def _interrupt_job(self) -> None:
-        """Run the pending worker job up to a random mutating call."""
+        """
+        Run the storage worker's pending job, and crash at a random disk operation.
+        """
         job, self.job = self.job, None
         if job is not None:
             self.crash_after = self._random.randrange(_CALLS_IN_JOB)
-            # The process that would have received the job's error has crashed.
+            # Ignore the job's errors, because the process that would receive them has
+            # crashed.
             with suppress(Exception, SimulatedCrash):
                 job()
 
@@ -333,7 +338,9 @@ class SimulatedDisk:
             raise SimulatedCrash
 
     def _start_mutation(self) -> None:
-        """Count a mutating call, and raise SimulatedCrash if the power fails now."""
+        """
+        Count a disk-modifying operation, and raise SimulatedCrash if power fails now.
+        """
         self._check_alive()
         if self.crash_after >= 0:
             if self.crash_after == 0:

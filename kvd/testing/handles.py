@@ -14,7 +14,11 @@ if TYPE_CHECKING:
 
 
 class SimulatedFile:
-    """Provides :class:`kvd.replica.storage.disk.AppendFile`."""
+    """
+    A simulated file opened for appending.
+
+    It implements :class:`kvd.replica.storage.disk.AppendFile`.
+    """
 
     def __init__(self, disk: SimulatedDisk, inode: Inode) -> None:
         self._disk = disk
@@ -49,7 +53,11 @@ class SimulatedFile:
 
 @attrs.define(eq=False, repr=False)
 class SimulatedOpenFile:
-    """Provides :class:`kvd.replica.storage.disk.OpenFile`."""
+    """
+    A simulated file opened for reading.
+
+    It implements :class:`kvd.replica.storage.disk.OpenFile`.
+    """
 
     _disk: SimulatedDisk
     _inode: Inode
@@ -65,7 +73,9 @@ class SimulatedOpenFile:
 
 
 class SimulatedLock:
-    """Provides :class:`kvd.replica.storage.disk.Lock`."""
+    """
+    A simulated file lock, which implements :class:`kvd.replica.storage.disk.Lock`.
+    """
 
     def __init__(self, disk: SimulatedDisk, path: str) -> None:
         self._disk = disk

@@ -44,13 +44,13 @@ class OrderedLink:
 
     @property
     def held(self) -> int:
-        """The number of deliveries that wait until the link works again."""
+        """The number of deliveries that are held back because the link is cut."""
         return len(self._held)
 
     def carry(
         self, process: SimulatedProcess, function: Callable[..., object], *args: object
     ) -> None:
-        """Run a call in the receiving process after the link's latency."""
+        """Call a function in the receiving process after the link's latency."""
         if self.cut:
             self._held.append((process, function, args))
         else:

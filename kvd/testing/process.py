@@ -19,9 +19,12 @@ import attrs
 from kvd.base.deprecation import renamed
 from kvd.testing.servers import HOST, Server, ServerFailed, ServerLocation, free_ports
 
-_STARTS_MAX = 3  # another process may take a port that was just free
+# Start attempts, because another process may take a port that was just free.
+_STARTS_MAX = 3
 _IN_USE = "in use"  # part of the EADDRINUSE message
-_SETTLED_INDEX = 3  # member added, attributes published, cluster version set
+# The v2 index of a new member once its startup writes are done: it was added, published
+# its attributes, and set the cluster version.
+_SETTLED_INDEX = 3
 _KEYS = "/v2/keys/"
 _ZERO = "AA=="  # a zero byte in base64; as both key and range_end it selects all keys
 

@@ -114,9 +114,11 @@ class Server:
     def start(self) -> None:
         """Start the process. Use :meth:`wait_ready` to wait until it is serving."""
         self.location.directory.mkdir(parents=True, exist_ok=True)
-        file = self.location.directory / "config.json"  # JSON is YAML
+        # kvd reads this file as YAML, of which JSON is a subset.
+        file = self.location.directory / "config.json"
         file.write_text(json.dumps(self._file_options()), encoding="utf-8")
-        # Inherited variables such as ETCD_NAME would also configure the server.
+        # Drop inherited variables such as ETCD_NAME, which would also configure the
+        # server.
         environment = {
             name: value
             for name, value in os.environ.items()
@@ -138,7 +140,9 @@ class Server:
             )
 
     def wait_ready(self, index: int = 0) -> None:
-        """Wait until the server is healthy and any v2 index has reached ``index``."""
+        """
+        Wait until the server is healthy and, if given, its v2 index reaches ``index``.
+        """
         has_v2 = self.options.get("enable-v2", True)
         deadline = time.monotonic() + START_SECONDS
         while time.monotonic() < deadline:

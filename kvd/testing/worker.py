@@ -32,7 +32,7 @@ class SimulatedWorker:
     _process: SimulatedProcess
     _disk: SimulatedDisk
     _random: Random
-    # Any: each job has its own kind of result.
+    # The results are typed as Any, because each job returns a different type.
     _jobs: deque[tuple[Callable[[], Any], Callable[[Any], None]]] = attrs.field(
         factory=deque, init=False
     )

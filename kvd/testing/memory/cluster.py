@@ -85,7 +85,7 @@ class InMemory:
         """The members' client URLs."""
         return tuple(member.url for member in self.members)
 
-    # Client's options have many types.
+    # The options are typed as Any, because the client's arguments have many types.
     def client(self, *members: Member, **options: Any) -> Client:  # noqa: ANN401
         """
         Create a :class:`kvd.client.Client` for the given members, or for all.
@@ -195,8 +195,8 @@ class InMemory:
         try:
             world.run_while(world.timeline.has_work_in_flight, _SETTLE_SECONDS_MAX)
             watches = [str(item) for item in world.pending_requests() if item.is_watch]
-            # Close twice, because a request that completes meanwhile leaves an idle
-            # connection.
+            # Close the clients twice, because a request that completes after the first
+            # close leaves an idle connection.
             for _ in range(2):
                 for client in self._clients:
                     client.close()
@@ -326,7 +326,7 @@ class InMemoryCluster(InMemory, Faults):
             member.heal()
 
     def clear_history(self) -> None:
-        """Discard the event history on all running members."""
+        """Discard the v2 event history, which watches use, on all running members."""
         for member in self.members:
             if member.is_running:
                 member.clear_history()

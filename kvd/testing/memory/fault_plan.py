@@ -12,7 +12,7 @@ PLANNED_MAX = 10_000
 
 
 class FaultKind(Enum):
-    """The kind of a planned fault."""
+    """The kind of fault to inject into a request."""
 
     FAIL = "fail"
     LOSE_REQUEST = "lose the request"
@@ -54,14 +54,14 @@ class PlannedFault:
 
 
 class FaultPlan:
-    """All planned faults, the oldest first."""
+    """The faults that a test has scheduled for future requests, oldest first."""
 
     def __init__(self) -> None:
         self.planned: list[PlannedFault] = []
 
     def add(self, planned: PlannedFault) -> None:
         """
-        Add a fault to the plan.
+        Schedule a fault for the next matching requests.
 
         :raises ValueError: the count or delay is invalid, or too many faults are
             pending.
@@ -96,7 +96,7 @@ class Faults:
     """
 
     _plan: FaultPlan
-    _target_member = ""  # the member's name, or empty for any member
+    _target_member = ""  # the member whose requests get faults, or empty for any member
 
     def fail_next(
         self,

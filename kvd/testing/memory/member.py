@@ -187,10 +187,9 @@ class Member(Faults):
 
     def clear_history(self) -> None:
         """
-        Discard the member's event history.
+        Discard the member's v2 event history. Watches from an older index then fail.
 
-        Watches from an older index then fail. A restart restores the events that are
-        still in the member's WAL.
+        A restart restores the events that are still in the member's WAL.
         """
         store = self._require_running(self._host.parts).v2._store  # noqa: SLF001 -- only tests need this access
         store.history = EventHistory(store.history.events_max)

@@ -179,7 +179,8 @@ class Connector:
     def _on_disconnected(self, notify: Callable[..., object], reason: Failure) -> None:
         self._set_state("disconnected", None)
         notify(self, reason)
-        if self.state == "disconnected":  # the factory may have reconnected
+        # Stop the factory only if it did not reconnect when it was notified.
+        if self.state == "disconnected":
             self._factory_started = False
             self.factory.doStop()
 
@@ -204,7 +205,8 @@ class ListeningPort:
         self.pipes: set[Pipe] = set()
         self._net = net
         self._address = reactor.address, port or next(net.unused_ports)
-        self._waiting: list[Pipe] | None = None  # None unless paused
+        # The backlog of connections while accepting is paused, or else None.
+        self._waiting: list[Pipe] | None = None
 
     def startListening(self) -> None:
         """Start listening, or raise CannotListenError if the port is in use."""
@@ -258,7 +260,9 @@ class ListeningPort:
 @implementer(IHostResolution)
 @attrs.define
 class _Resolution:
-    """A name lookup, which is complete before its caller can cancel it."""
+    """
+    The handle of a name lookup. Lookups finish at once, so canceling does nothing.
+    """
 
     name: str
 
@@ -305,8 +309,9 @@ class MemoryReactor(SimulatedProcess):
     .. versionadded:: 1.0
     """
 
-    # The extra delay of each timer. It is small enough that a chain of a thousand
-    # timers still completes within the time that a test advances.
+    # Each timer fires this much late, as in a real reactor. The delay is small enough
+    # that a chain of a thousand timers still completes within the time that a test
+    # advances.
     late_seconds = 1e-9
 
     def __init__(

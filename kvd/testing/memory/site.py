@@ -1,4 +1,4 @@
-"""The real client port, extended to inject a test's faults into requests."""
+"""The member's real HTTP server, extended to inject a test's faults into requests."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from kvd.testing.pipes import Pipe
 
 class _PipeClient(Client):
     """
-    An HTTP client's identity, with its pipe so that a fault can break it.
+    An HTTP client's identity, with its connection so that a fault can break it.
 
     :ivar start_seconds: the arrival time of its latest request, on the member's clock.
     """

@@ -1,4 +1,4 @@
-"""Advances virtual time one call at a time, and detects infinite loops."""
+"""Advances virtual time one timer at a time, and detects infinite loops."""
 
 from __future__ import annotations
 
@@ -15,7 +15,8 @@ from kvd.testing.clock import SimulatedProcess, Timeline, Timer
 from kvd.testing.memory.errors import TooManyIterations
 
 _SHOWN_MAX = 5
-_SAMPLED_CALLS = 200  # calls sampled to describe an infinite loop
+# How many more timers to run to find out which functions are in an infinite loop.
+_SAMPLED_CALLS = 200
 
 
 def describe_timer(timer: Timer) -> str:
@@ -48,10 +49,10 @@ def describe_await_location(coroutine: object) -> str:
 @attrs.define(eq=False, repr=False)
 class TimelineRunner:
     """
-    Runs a timeline, rejecting reentrant calls and infinite loops.
+    Runs the simulation's timers, and rejects reentrant use and infinite loops.
 
-    :param iterations_max: the maximum number of calls per second of virtual time.
-    :param after_each: called after every call. It may raise an exception to stop the
+    :param iterations_max: the maximum number of timers per second of virtual time.
+    :param after_each: called after every timer. It may raise an exception to stop the
         run.
     """
 
@@ -61,11 +62,11 @@ class TimelineRunner:
     _second: float = attrs.field(default=0.0, init=False)
     _iterations: int = attrs.field(default=0, init=False)
     is_running: bool = attrs.field(default=False, init=False)
-    """True while the runner is executing calls on the timeline."""
+    """True while this runner is executing the simulation's timers."""
 
     def run_while(self, condition: Callable[[], bool], until: float) -> bool:
         """
-        Run the timeline while a condition holds. Return False if ``until`` is reached.
+        Run timers while a condition holds. Return False if time reaches ``until``.
 
         :raises TooManyIterations: the reactor is in an infinite loop.
         :raises RuntimeError: the method was called reentrantly.
@@ -102,7 +103,7 @@ class TimelineRunner:
             )
 
     def _sample_repeated_calls(self) -> str:
-        """Run a few more calls, and describe the most frequent ones."""
+        """Run a few more timers, and name the functions that are called most often."""
         calls: Counter[str] = Counter()
         for _ in range(_SAMPLED_CALLS):
             pending = self._timeline.pending()

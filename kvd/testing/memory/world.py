@@ -16,13 +16,14 @@ from kvd.testing.pipes import HOP_SECONDS, OrderedLink
 
 MEMBERS_MAX = 9
 _SHOWN_MAX = 8
-_EXPIRY_SECONDS_MAX = 1.0  # the leader checks for expired keys twice a second
+# The extra time allowed for keys to expire. The leader checks twice a second.
+_EXPIRY_SECONDS_MAX = 1.0
 _SETTLE_SECONDS_MAX = 1.0
 
 
 class World:
     """
-    The hosts, network and timeline of an in-memory cluster.
+    The hosts, network and virtual time of an in-memory cluster.
 
     :ivar reactor: the reactor of the application under test.
     :ivar problems: the fatal errors that have stopped members, oldest first.
@@ -77,7 +78,7 @@ class World:
             raise self.problems[0]
 
     def run_while(self, condition: Callable[[], bool], seconds: float) -> bool:
-        """Run the timeline while a condition holds, for at most ``seconds``."""
+        """Advance virtual time while a condition holds, for at most ``seconds``."""
         return self._runner.run_while(condition, self.timeline.now + seconds)
 
     def pass_time(self, seconds: float) -> None:
@@ -103,7 +104,11 @@ class World:
         return due
 
     def deliver_disconnects(self) -> None:
-        """Run briefly so that clients notice a process exit, unless already running."""
+        """
+        Advance virtual time briefly, so that clients notice a member's exit.
+
+        This does nothing if it is called from inside the running simulation.
+        """
         if not self._runner.is_running:
             self.run_while(lambda: True, 2 * HOP_SECONDS)
 
