@@ -141,7 +141,7 @@ class Server:
 
     def wait_ready(self, index: int = 0) -> None:
         """
-        Wait until the server is healthy and, if given, its v2 index reaches ``index``.
+        Wait until the server is healthy and, with v2 enabled, has reached ``index``.
         """
         has_v2 = self.options.get("enable-v2", True)
         deadline = time.monotonic() + START_SECONDS

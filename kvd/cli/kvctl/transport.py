@@ -27,7 +27,11 @@ from kvd.cli.kvctl.tls import TlsFiles
 FORM: Final = "application/x-www-form-urlencoded"
 JSON: Final = "application/json"
 CLIENT_CERTIFICATE_OPTION: Final = "kvd-client-certificate"
-"""A copy of a constant in :mod:`kvd.net.http.headers`, which is slow to import."""
+"""
+The ``Connection`` option by which kvctl states that its TLS certificate is its own.
+
+This copies a constant in :mod:`kvd.net.http.headers`, which is slow to import.
+"""
 
 KEEPALIVE_SECONDS: Final = 30
 """

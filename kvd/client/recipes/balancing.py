@@ -77,7 +77,8 @@ class Load:
     @property
     def is_ejected(self) -> bool:
         """
-        True if the instance was excluded for failures and has not succeeded since.
+        True while the instance is excluded for failures, or its trial request is
+        pending.
         """
         return self._is_on_trial or self._clock.seconds() < self._until_seconds
 
