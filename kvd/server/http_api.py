@@ -189,7 +189,11 @@ class HttpApi:
     @app.route("/debug/clients", methods=["GET"])
     @endpoint
     async def debug_clients(self, request: Request) -> AnyResponse:
-        """List the heaviest clients. Only root may see their names and addresses."""
+        """
+        List the clients that use the most resources, such as CPU time and memory.
+
+        Only a user with the root role may see their names and addresses.
+        """
         port = self._port
         try:
             if not await port.is_from_root(parsed(request)):

@@ -66,7 +66,9 @@ class Row:
 
 @attrs.frozen
 class Screen:
-    """One refresh: the rows of the members, and the lines of the client table."""
+    """
+    The content of one ``kvctl top`` refresh: the member table and the client table.
+    """
 
     members: Sequence[Row]
     clients: Sequence[str] = ()
@@ -225,9 +227,9 @@ def _poll_tables(
     pause: Callable[[], object],
 ) -> Iterator[Screen | str]:
     """
-    Yield the screen for each refresh, or an error message if no member responds.
+    Yield the tables for each refresh, or an error message if no member responds.
 
-    The first table has no rates.
+    The first member table shows no request rates, because they need two measurements.
     """
     before: dict[str, Observation] = {}
     while True:

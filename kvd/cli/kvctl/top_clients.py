@@ -1,4 +1,4 @@
-"""The table of the heaviest clients in ``kvctl top``."""
+"""The table in ``kvctl top`` of the clients that use the most resources."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from kvd.frontend.checks.observations import format_bytes
 
 _PATH: Final = "/debug/clients"
 _ROWS_MAX: Final = 10
-# Each column's heading, the field of the report that it shows, and its format.
+# Each column's heading, the field of ``/debug/clients`` that it shows, and its format.
 _COLUMNS: Final[tuple[tuple[str, str, Callable[[float], str]], ...]] = (
     ("CPU", "cpu", "{:.1%}".format),
     ("MEMORY", "memory_bytes", format_bytes),
@@ -36,7 +36,7 @@ SORT_KEYS: Final = ("cpu", "memory", "requests", "watchers")
 
 @attrs.frozen
 class ClientRow:
-    """What one client uses on one member; ``values`` has one number per column."""
+    """One client's resource usage on one member, with one value per table column."""
 
     name: str
     member: str
@@ -46,7 +46,7 @@ class ClientRow:
 @attrs.frozen
 class ClientSurvey:
     """
-    Asks all members for their heaviest clients.
+    Asks all members which of their clients use the most resources.
 
     :param sort: one of :data:`SORT_KEYS`.
     """
@@ -56,7 +56,10 @@ class ClientSurvey:
     _sort: str
 
     def lines(self, found: DiscoveredCluster) -> list[str]:
-        """Return the table and its notes, or nothing if no member reports clients."""
+        """
+        Return the client table's lines, and a note on each member that failed to list
+        them.
+        """
         members = [one for one in found.members if one.member_id in found.endpoints]
         reports = self._jobs.map(
             lambda member: self._fetch(found, member.member_id, member.shown), members
@@ -70,7 +73,8 @@ class ClientSurvey:
     ) -> list[ClientRow] | str:
         """Return a member's clients, or a note that says why they are not shown."""
         cluster, name = self._cluster, printable(name)
-        # Whatever listens at an advertised URL must not receive a password.
+        # Send credentials only to endpoints that the user gave. Whatever listens at an
+        # advertised URL must not receive a password.
         given = found.given_endpoints.get(member_id)
         endpoint = parse_endpoint(given or found.endpoints[member_id])
         request = Request("GET", _PATH, anonymous=given is None)
@@ -78,7 +82,7 @@ class ClientSurvey:
             response = cluster.transport.send(endpoint, request, cluster.deadline())
         except ClusterError as error:
             return f"{name} did not list its clients: {printable(str(error))}"
-        if response.status == 404:  # etcd, or kvd 1.0
+        if response.status == 404:  # etcd and kvd 1.0 do not serve this path
             return []
         if response.status == 401 and given is None and cluster.transport.auth:
             return f"To list the clients of {name}, add its URL to --endpoints."
@@ -91,7 +95,7 @@ class ClientSurvey:
 
 
 def parse_clients(body: bytes, member: str) -> list[ClientRow]:
-    """Parse a member's report, and escape the control characters in its names."""
+    """Parse a ``/debug/clients`` response, escaping control characters in names."""
     return [
         ClientRow(
             printable(str(client["name"])),
