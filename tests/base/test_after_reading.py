@@ -48,7 +48,7 @@ def test_callback_queued_outside_a_read_runs_in_next_iteration():
     assert seen == [1, 2, 3]
 
 
-def test_read_also_runs_callbacks_queued_earlier():
+def test_socket_read_also_runs_callbacks_that_were_queued_before_it():
     clock = Clock()
     after, seen = AfterReading(clock), []
     after.call(partial(seen.append, 1))
@@ -76,7 +76,7 @@ def test_failing_callback_does_not_prevent_the_others(logged_failures):
     logged_failures.clear()
 
 
-def test_nested_read_loses_no_callbacks():
+def test_nested_read_does_not_lose_queued_callbacks():
     after, seen = AfterReading(Clock()), []
 
     def read():

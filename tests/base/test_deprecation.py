@@ -88,14 +88,14 @@ def test_old_retry_method_accepts_its_old_keywords():
         assert member.result_of(retried).node.value == "1"
 
 
-def test_embedded_accepts_its_old_keyword():
+def test_embedded_class_accepts_the_deprecated_keyword_for_on_exit():
     statuses = []
     with pytest.deprecated_call(match="use on_exit"):
         Embedded(ended=statuses.append).end(78)
     assert statuses == [78]
 
 
-def test_promises_lists_exactly_the_renamed_names():
+def test_compatibility_promises_page_lists_exactly_the_renamed_python_names():
     import_module("kvd.testing.process")
     page = (Path(__file__).parents[2] / "docs/promises.rst").read_text()
     section = page.partition(".. _renamed-python-names:")[2].partition(".. _")[0]

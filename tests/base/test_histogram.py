@@ -15,7 +15,7 @@ def test_bucket_upper_bounds_are_inclusive():
     assert histogram.total == 107.5
 
 
-def test_peak_resets_when_read():
+def test_histogram_peak_value_resets_when_it_is_read():
     peak = Peak()
     for value in (1.0, 3.0, 2.0):
         peak.observe(value)

@@ -53,7 +53,7 @@ def test_sorted_map_matches_a_sorted_dict_model(changes, least, end, most):
 
 
 @pytest.mark.parametrize("changes", REMOVALS)
-def test_range_removal_handles_partial_and_whole_runs(changes):
+def test_range_removal_works_on_parts_of_sorted_sublists_and_on_whole_sublists(changes):
     compare([("put", key, key) for key in range(10)] + changes, 0, None, 9)
 
 
@@ -91,7 +91,7 @@ def compare(changes, least, end, most):
 
 
 @pytest.mark.parametrize("gone", [range(0), range(1), range(4), range(9), range(4, 9)])
-def test_put_after_get_works_when_the_key_has_moved(gone):
+def test_put_after_get_updates_the_right_key_when_deletions_have_shifted_it(gone):
     keys = SortedMap()
     for key in range(9):
         keys.put(key, "old")
@@ -105,7 +105,7 @@ def test_put_after_get_works_when_the_key_has_moved(gone):
     )
 
 
-def test_free_run_releases_one_run_per_call():
+def test_map_is_freed_incrementally_by_one_sorted_sublist_per_call():
     keys = SortedMap()
     for key in range(7):
         keys.put(key, None)

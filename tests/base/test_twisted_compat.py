@@ -123,11 +123,11 @@ def test_only_twisted_compat_uses_private_library_names():
         "class T(Base):\n def f(self): return self._aborted",
     ],
 )
-def test_the_scan_finds_each_kind_of_private_use(source):
+def test_private_name_scanner_finds_each_kind_of_private_access(source):
     assert list(private_uses(nodes_of(source)))
 
 
-def test_optimizations_fall_back_if_a_name_is_missing():
+def test_optimizations_fall_back_if_a_private_twisted_name_is_missing():
     other = SimpleNamespace(dataBuffer=b"", _poller=None, _lib=None, _ssl=None)
     assert compat.epoll_internals(other) is None
     assert compat.openssl_bindings(other) is None
@@ -164,13 +164,15 @@ def test_the_coroutine_that_awaits_a_deferred_is_found():
     deferred.callback(None)
 
 
-def test_log_observers_are_listed_or_the_release_is_rejected():
+def test_listing_log_observers_fails_clearly_on_an_unsupported_twisted_release():
     assert compat.log_observers(LogPublisher(print)) == [print]
     with pytest.raises(ConfigError, match="not supported: logging needs _observers"):
         compat.log_observers(SimpleNamespace())
 
 
-def test_tls_is_rejected_at_startup_if_twisted_lacks_a_name(monkeypatch):
+def test_tls_is_rejected_at_startup_if_twisted_lacks_a_required_private_name(
+    monkeypatch,
+):
     port = Certificates().port(TlsSettings(trusted_ca_file="ca.pem"), Clock())
     monkeypatch.setattr(compat, "BufferingTLSTransport", TLSMemoryBIOProtocol)
     with pytest.raises(ConfigError, match="TLS needs _aggregator; reinstall kvd"):

@@ -17,11 +17,13 @@ BEFORE = {"GET": 100_000, "PUT": 300_000}
         ({"event": 900_000}, []),
     ],
 )
-def test_increase_above_three_percent_is_a_regression(now, regressions) -> None:
+def test_instruction_count_increase_above_three_percent_is_a_regression(
+    now, regressions
+) -> None:
     assert Comparison(BEFORE, now).regressions == regressions
 
 
-def test_a_comparison_shows_each_path() -> None:
+def test_comparison_table_shows_instruction_counts_for_each_request_type() -> None:
     shown = str(Comparison(BEFORE, {"GET": 104_000, "PUT": 270_000, "event": 5}))
     assert shown.splitlines() == [
         "instructions        before       now",
@@ -31,7 +33,9 @@ def test_a_comparison_shows_each_path() -> None:
     ]
 
 
-def test_a_baseline_keeps_the_counts_of_other_builds(tmp_path) -> None:
+def test_writing_a_baseline_for_one_build_keeps_the_baselines_of_other_builds(
+    tmp_path,
+) -> None:
     file = tmp_path / "baseline.json"
     assert Baseline.load(file).builds == {}
     Baseline.load(file).write(file, "source", BEFORE)

@@ -75,7 +75,9 @@ def test_build_directory_takes_precedence_over_the_source_tree(
         ((7, 10, 10), 0),
     ],
 )
-def test_longest_iteration_is_computed_from_histogram_deltas(now, longest) -> None:
+def test_longest_reactor_iteration_is_computed_from_histogram_deltas(
+    now, longest
+) -> None:
     before = iteration_counts((TURNS % (7, 10, 10)).encode())
     assert longest_iteration(before) == 0.1
     assert (
@@ -83,5 +85,5 @@ def test_longest_iteration_is_computed_from_histogram_deltas(now, longest) -> No
     )
 
 
-def test_longest_iteration_is_zero_for_etcd() -> None:
+def test_longest_reactor_iteration_is_zero_for_etcd_which_lacks_the_metric() -> None:
     assert longest_iteration(iteration_counts(b"etcd_server_has_leader 1\n")) == 0

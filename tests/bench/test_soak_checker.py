@@ -147,13 +147,13 @@ def test_duplicate_event_is_detected(again):
 
 
 @pytest.mark.parametrize("missing", [UPDATED, DELETED])
-def test_a_gap_is_detected_by_the_next_event_of_the_key(missing):
+def test_missed_watch_event_is_detected_by_the_next_event_of_the_key(missing):
     with pytest.raises(Violation, match="was"):
         checker_with_events(*(event for event in ALL if event != missing))
 
 
 @pytest.mark.parametrize("missing", [0, 3])
-def test_a_gap_is_detected_by_the_acknowledged_writes(missing):
+def test_missed_watch_event_is_detected_by_comparing_with_acknowledged_writes(missing):
     checker = checker_with_events(*(event for event in ALL if event != ALL[missing]))
     with pytest.raises(Violation, match="but not the write of"):
         checker.check_complete(ACKNOWLEDGED)
@@ -188,6 +188,6 @@ def test_prev_kv_may_be_missing_after_a_compaction():
     checker.record_event(late, compacted=7)
 
 
-def test_empty_range_result_maps_to_absent():
+def test_empty_range_result_is_recorded_as_an_absent_key():
     assert record_of([]) == ABSENT
     assert record_of([CREATED.kv]) == Record(5, b"a")

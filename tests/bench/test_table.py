@@ -68,7 +68,7 @@ def loads(*values, **more) -> tuple[Measurement, ...]:
     return tuple(Measurement(value, **more) for value in values)
 
 
-def test_a_ratio_is_the_median_of_the_rounds() -> None:
+def test_reported_ratio_is_the_median_over_all_benchmark_rounds() -> None:
     etcd, kvd = loads(100.0, 200.0, 100.0), loads(90.0, 100.0, 120.0)
     figure = BenchResult("PUT", "requests/s", etcd, kvd)
     assert figure.ratios == [0.9, 0.5, 1.2]
@@ -112,7 +112,7 @@ def test_saturated_load_generator_is_reported_as_the_bottleneck() -> None:
         ((10.0, 10.0), (9.0, 12.0), True, "-"),
     ],
 )
-def test_a_server_is_ahead_if_it_is_better_in_every_round(
+def test_server_counts_as_faster_only_if_it_wins_every_benchmark_round(
     etcd, kvd, less_is_better, ahead
 ) -> None:
     text = table([BenchResult("x", "s", loads(*etcd), loads(*kvd), less_is_better)])

@@ -62,7 +62,7 @@ def links(root: str) -> list[str]:
 
 
 @pytest.mark.parametrize("root", ["v2", "v3"])
-def test_every_name_opens_by_its_link(visit, member, root):
+def test_every_hostile_key_name_can_be_opened_by_its_link(visit, member, root):
     page = visit(member.url).page
     for number, link in enumerate(links(root)):
         page.goto(f"{member.url}/ui/{link}")

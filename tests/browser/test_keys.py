@@ -39,7 +39,9 @@ def allow_changes(page: Page) -> None:
     page.get_by_role("button", name="Enable editing").click()
 
 
-def test_a_new_cluster_says_how_to_make_the_first_key(visit, make_members):
+def test_empty_cluster_shows_instructions_for_creating_the_first_key(
+    visit, make_members
+):
     (empty,) = make_members(1)
     page = visit(empty.url).page
     expect(page.locator("main#keys")).to_contain_text("No keys yet")
@@ -150,7 +152,7 @@ def test_slow_request_shows_a_loading_placeholder(visit, member):
     expect(page.locator("#keys .lines")).to_have_text("at last")
 
 
-def test_a_hidden_key_opens_by_its_path(member, open_key):
+def test_hidden_v2_key_can_be_opened_by_its_path(member, open_key):
     put(member, "/_hidden/key", "seen")
     opened, shown = open_key("/")
     expect(shown).not_to_contain_text("_hidden")
@@ -160,7 +162,7 @@ def test_a_hidden_key_opens_by_its_path(member, open_key):
     expect(shown).to_contain_text("seen")
 
 
-def test_part_of_a_name_finds_a_key(member, open_key):
+def test_searching_for_part_of_a_key_name_finds_the_key(member, open_key):
     put(member, "/search/for/needle-7", "found")
     opened, shown = open_key("/")
     opened.page.keyboard.press("/")

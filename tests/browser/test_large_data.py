@@ -89,7 +89,7 @@ def test_directory_of_100000_keys_renders_few_dom_rows(visit, member):
     expect(page.get_by_role("option", name="much/key-054300")).to_be_visible()
 
 
-def test_a_thousand_events_a_second_are_all_counted(visit, member):
+def test_ui_counts_every_event_at_a_thousand_events_per_second(visit, member):
     page = visit(member.url, "#/events?below=/queue").page
     expect(page.locator("main#events")).to_be_visible()
     paths = [f"/queue/{number % 500}" for number in range(EVENTS)]

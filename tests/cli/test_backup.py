@@ -269,7 +269,7 @@ def test_sigterm_removes_partial_backup(shell, running_member):
     assert signal.getsignal(signal.SIGTERM) is before
 
 
-def test_error_outside_known_directories_has_no_flag_prefix():
+def test_error_about_an_unrelated_path_is_not_attributed_to_a_directory_flag():
     folders = {"data-dir": "/d", "backup-dir": "/b"}
     error = backup.StorageError("odd", path="/elsewhere")
     assert backup.describe_error(error, folders) == "/elsewhere: odd"
@@ -292,7 +292,7 @@ def test_backup_module_runs_with_python_m():
     assert done.stderr.startswith(b"kvd: data-dir: this flag is required")
 
 
-def test_keep_limits_the_number_of_timestamped_backups(shell, running_member):
+def test_keep_flag_limits_the_number_of_timestamped_backups(shell, running_member):
     """Old backups are deleted only after the new one is complete."""
     os.makedirs(shell.path("b/mine"))
     for day in range(4):

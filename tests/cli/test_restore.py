@@ -102,7 +102,7 @@ def test_empty_store_can_be_restored():
     other.put(b"a")
 
 
-def test_bumped_revisions_count_as_compacted():
+def test_revisions_skipped_by_a_revision_bump_count_as_compacted():
     subject = populated_store()
     other = restore_store(database(subject), bump=1000)
     revision = subject.v3.revision + 1000
@@ -425,7 +425,7 @@ def test_kvd_command_dispatches_to_restore(monkeypatch, capsys):
     assert "kvd restore [flags] [snapshot]" in capsys.readouterr().out
 
 
-def test_restore_module_runs_with_python_m():
+def test_restore_module_can_be_run_with_python_dash_m():
     done = subprocess.run(
         [sys.executable, "-m", "kvd.cli.restore", "--help"],
         capture_output=True,
@@ -457,7 +457,9 @@ def test_restore_accepts_etcdutl_flags_for_a_single_member(shell):
     assert any(wal.iterdir())
 
 
-def test_restore_of_several_members_is_rejected_with_the_procedure(shell):
+def test_restore_with_several_initial_members_fails_and_explains_what_to_do_instead(
+    shell,
+):
     target = shell.directory / "k"
     members = "--initial-cluster=a=http://a:1,b=http://b:1"
     assert shell.run(shell.file, "--data-dir", target, members) == 1

@@ -266,7 +266,9 @@ def test_initial_cluster_options_are_not_checked_for_existing_member(tmp_path, c
     assert parse_options(*arguments).config.data_dir == "d"
 
 
-def test_root_does_not_write_into_the_data_of_another_user(tmp_path, monkeypatch):
+def test_kvd_run_as_root_does_not_write_into_a_data_dir_owned_by_another_user(
+    tmp_path, monkeypatch
+):
     identity = tmp_path / "member" / "identity"
 
     def start(user_id):
@@ -361,7 +363,7 @@ def restore_signal_handlers():
 
 
 @pytest.mark.usefixtures("restore_signal_handlers")
-def test_the_command_is_twistd_in_the_foreground_without_a_pid_file(monkeypatch):
+def test_kvd_command_runs_twistd_in_the_foreground_without_a_pid_file(monkeypatch):
     seen = []
     monkeypatch.setattr(sys, "argv", ["kvd", "--name", "a"])
     monkeypatch.setattr(twistd, "runApp", seen.append)

@@ -189,7 +189,7 @@ def test_tls_error_after_the_handshake_gives_unknown_outcome(cluster):
             result(written)
 
 
-def test_pending_max_limits_requests_in_flight(cluster):
+def test_number_of_requests_in_flight_is_limited(cluster):
     client = cluster.client(limits=Limits(pending_max=2))
     first = client.get("/a")
     client.get("/b")
@@ -200,7 +200,7 @@ def test_pending_max_limits_requests_in_flight(cluster):
     assert is_pending(client.get("/c"))
 
 
-def test_a_closed_client_sends_nothing(cluster):
+def test_closed_client_sends_no_requests(cluster):
     client = cluster.client()
     read = client.get("/k")
     result(client.close())

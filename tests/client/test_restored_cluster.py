@@ -48,7 +48,9 @@ def test_a_v3_watch_waits_for_a_future_revision(gateway):
     assert result(change).revision == 23
 
 
-def test_a_v3_watch_detects_a_restore_once_its_revision_was_reached(gateway):
+def test_v3_watch_relists_if_the_cluster_revision_falls_below_one_it_had_reached(
+    gateway,
+):
     change = gateway.client().watch("/k", after=22).next()
     created(gateway, 22).end(ConnectionLost())
     gateway.clock.advance(0.05)
@@ -67,7 +69,7 @@ def test_a_v2_watch_waits_for_a_future_index_and_then_detects_a_restore(cluster)
     assert cluster.last.send_headers(Etcd_Index=3).dropped
 
 
-def test_a_v2_watch_below_a_key_survives_a_lagging_member(cluster):
+def test_v2_watch_on_a_path_under_a_file_survives_a_lagging_member(cluster):
     change = v2_at(cluster, 22).watch("/k/below", after_index=22).next()
     cluster.last.send_headers(Etcd_Index=3)
     cluster.last.reply_with(400, error_body(104, index=22))

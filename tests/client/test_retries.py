@@ -22,7 +22,9 @@ def lines(log_events):
     return [formatEvent(event) for event in log_events]
 
 
-def test_a_wrong_url_is_logged_at_once_and_every_ten_minutes(log_events):
+def test_unreachable_cluster_is_logged_immediately_and_then_every_ten_minutes(
+    log_events,
+):
     cluster = FakeCluster()
     client = cluster.client(A)
     waits = [Lock(client, f"/lock/{number}").acquire() for number in range(5)]

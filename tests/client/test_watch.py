@@ -101,7 +101,7 @@ def test_watch_does_not_deliver_an_event_twice(cluster):
     assert result(change).index == 8
 
 
-def test_watch_delivers_relisted_after_history_is_lost(cluster):
+def test_watch_delivers_a_fresh_listing_after_event_history_is_lost(cluster):
     watch = cluster.client().watch("/d", recursive=True, after_index=4)
     change = watch.next()
     cluster.last.reply_with(400, error_body(401, "outdated", "[900/5]", 1900))
@@ -127,7 +127,7 @@ def test_lost_history_is_an_error_when_relist_is_disabled(cluster):
         result(change)
 
 
-def test_relisted_has_no_node_when_the_watched_key_is_gone(cluster):
+def test_fresh_listing_has_no_node_when_the_watched_key_is_gone(cluster):
     watch = cluster.client().watch("/k", after_index=4)
     change = watch.next()
     cluster.last.reply_with(400, error_body(401, index=1900))
@@ -382,7 +382,7 @@ def test_closing_the_client_closes_its_watches(cluster):
         result(later)
 
 
-def test_canceled_next_loses_no_event(cluster):
+def test_canceling_a_pending_next_call_loses_no_event(cluster):
     watch = cluster.client().watch("/k", after_index=4)
     change = watch.next()
     change.cancel()
@@ -395,14 +395,14 @@ def test_canceled_next_loses_no_event(cluster):
         watch.next()
 
 
-def test_watches_max_limits_pending_watches(cluster):
+def test_number_of_pending_watches_is_limited(cluster):
     client = cluster.client(limits=Limits(watches_max=1))
     client.watch("/a", after_index=4).next()
     with pytest.raises(LimitExceeded):
         result(client.watch("/b", after_index=4).next())
 
 
-def test_each_awaits_the_callback_for_every_change(cluster):
+def test_each_method_awaits_the_callback_for_every_change(cluster):
     watch = cluster.client().watch("/k", after_index=4)
     received, busy = [], Deferred()
 
@@ -421,7 +421,7 @@ def test_each_awaits_the_callback_for_every_change(cluster):
     assert result(finished) is None
 
 
-def test_exception_in_callback_fails_each(cluster):
+def test_each_method_fails_if_its_callback_raises(cluster):
     watch = cluster.client().watch("/k", after_index=4)
 
     def on_change(change):

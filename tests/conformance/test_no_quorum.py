@@ -76,7 +76,7 @@ def _names(servers: list[Server]) -> dict[str, str]:
     return names
 
 
-def test_three_member_cluster_starts_at_index_seven(clusters) -> None:
+def test_new_three_member_cluster_starts_at_v2_index_seven_like_etcd(clusters) -> None:
     for servers in clusters:
         assert [server.etcd_index() for server in servers] == [7, 7, 7]
 

@@ -137,7 +137,7 @@ BY_DEFAULT = row(
 )
 
 
-def test_default_cors_behavior_compared_with_etcd(lone_servers):
+def test_default_cors_behavior_differs_from_etcd_only_as_expected(lone_servers):
     pair = ServerPair(
         *(ComparedServer(server.port) for server in lone_servers(cors=""))
     )
@@ -164,7 +164,7 @@ def test_whitelisted_hosts_are_served(guarded, row):
 
 
 @pytest.mark.parametrize("row", MISDIRECTED, ids=names(MISDIRECTED))
-def test_other_hosts_get_misdirected_request(guarded, row):
+def test_hosts_outside_the_whitelist_get_421_misdirected_request(guarded, row):
     """The status, the headers and their order match etcd. Only the body differs."""
     check(guarded, row)
     heads = [

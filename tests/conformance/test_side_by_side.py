@@ -54,12 +54,12 @@ def test_different_status_header_framing_or_body_is_reported(changes) -> None:
     assert describe_difference(normalized(b"x"), normalized(b"x", **changes)) != ""
 
 
-def test_dates_and_raft_positions_may_differ() -> None:
+def test_date_and_raft_position_headers_may_differ_between_servers() -> None:
     later = (("X-Raft-Index", "9"), ("Date", "Tue, 02 Jan 2024 00:00:00 GMT"))
     assert describe_difference(normalized(b"x"), normalized(b"x", headers=later)) == ""
 
 
-def test_the_length_may_differ_only_where_a_time_is_shown() -> None:
+def test_content_length_may_differ_only_if_the_body_contains_a_timestamp() -> None:
     def response(length: str, body: bytes) -> NormalizedResponse:
         return normalized(body, headers=(("Content-Length", length),))
 
@@ -159,7 +159,7 @@ class ExpiringServer(ComparedServer):
 @pytest.mark.parametrize(
     ("ttl", "difference", "attempts"), [(1, "", 2), (1000, "gone", 1)]
 )
-def test_row_is_retried_if_it_ran_too_slowly_for_its_ttl(
+def test_case_is_retried_if_it_ran_too_slowly_for_its_ttl(
     ttl, difference, attempts
 ) -> None:
     oracle, subject = ExpiringServer([0.0, 0.0]), ExpiringServer([0.0, 0.6])

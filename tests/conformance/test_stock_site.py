@@ -107,13 +107,15 @@ def site_pair(servers) -> ServerPair:
 
 
 @pytest.mark.parametrize(("entrance", "row"), cases(V2_ROWS))
-def test_v2_matches_etcd(servers, site_pair, entrance, row):
+def test_v2_api_mounted_in_a_twisted_site_matches_etcd(
+    servers, site_pair, entrance, row
+):
     site_pair.subject.port = getattr(servers[1], entrance)
     check(site_pair, row)
 
 
 @pytest.mark.parametrize(("entrance", "row"), cases(test_gateway.ROWS))
-def test_gateway_matches_etcd(servers, entrance, row):
+def test_v3_gateway_mounted_in_a_twisted_site_matches_etcd(servers, entrance, row):
     etcd, kvd = servers
     members = [
         test_gateway.Member(port) for port in (etcd.port, getattr(kvd, entrance))
@@ -121,7 +123,7 @@ def test_gateway_matches_etcd(servers, entrance, row):
     test_gateway.test_gateway_responses_match_etcd(members, row)
 
 
-def test_client_certificate_names_the_user(servers):
+def test_client_certificate_identifies_the_user(servers):
     _, kvd = servers
     guest, root = ComparedServer(kvd.port), ComparedServer(kvd.tls_port)
     try:

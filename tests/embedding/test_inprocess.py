@@ -119,7 +119,9 @@ def test_in_process_client_reads_its_own_writes(embedded):
     ],
 )
 @pytest.mark.parametrize("method", ["GET", "HEAD", "OPTIONS", "PATCH"])
-def test_in_process_response_matches_the_client_port(embedded, method, target):
+def test_in_process_response_matches_the_response_over_the_network(
+    embedded, method, target
+):
     own = embedded.port.request(method, target)
     pending = embedded.http().request(method, ENDPOINT + target)
     response = embedded.settle(pending)
@@ -199,7 +201,7 @@ def test_write_that_times_out_has_an_unknown_outcome(embedded):
     assert not embedded.site.calls
 
 
-def test_write_that_the_member_times_out_has_an_unknown_outcome(embedded):
+def test_write_that_times_out_on_the_server_has_an_unknown_outcome(embedded):
     late = embedded.client().set("/a", "1")
     embedded.member.fail(Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=True))
     with pytest.raises(OutcomeUnknown, match="status 500"):
@@ -292,7 +294,7 @@ def test_request_is_aborted_after_the_drain_timeout(embedded):
         result(write)
 
 
-def test_call_queue_holds_requests_until_a_member_connects(embedded):
+def test_in_process_requests_are_queued_until_a_member_is_attached(embedded):
     queue = CallQueue(waiting_max=2)
     client = embedded.client(calls=queue)
     first, second, third = (client.set(f"/{number}", "") for number in range(3))
@@ -308,7 +310,7 @@ def test_call_queue_holds_requests_until_a_member_connects(embedded):
     assert not embedded.site.calls
 
 
-def test_closed_call_queue_reports_the_reason(embedded):
+def test_requests_to_a_closed_queue_fail_with_the_reason_it_was_closed(embedded):
     queue = CallQueue(waiting_max=2)
     client = embedded.client(calls=queue)
     first = client.set("/a", "")
@@ -490,7 +492,9 @@ def test_aborted_body_is_not_reported_as_complete(embedded):
     assert embedded.site.watches.watcher_count == 0
 
 
-def test_exception_in_one_sink_does_not_affect_other_calls(logged_failures):
+def test_exception_while_delivering_one_response_does_not_affect_other_requests(
+    logged_failures,
+):
     """This holds even when the calls were queued together."""
     embedded = EmbeddedMember(is_open=False)
 

@@ -156,7 +156,7 @@ OPTIONS = {
 
 
 @pytest.mark.parametrize("name", SAME)
-def test_mounted_resource_responds_with_the_same_bytes_as_the_port(name):
+def test_mounted_resource_responds_with_the_same_bytes_as_the_client_port(name):
     pending = SAME[name]
     own, site = (
         _populated_site().request_port(*pending),
@@ -174,7 +174,7 @@ def _populated_site():
     return outer
 
 
-def test_malformed_request_gets_the_same_error_as_on_the_port():
+def test_malformed_request_gets_the_same_error_as_on_the_client_port():
     own, site = MountedMember().request_both("GET", "/v2/keys/%zz")
     (own_head, own_body), (head, body) = (
         item.split(b"\r\n\r\n") for item in (own, site)
@@ -183,14 +183,14 @@ def test_malformed_request_gets_the_same_error_as_on_the_port():
     assert body == own_body == b"400 Bad Request"
 
 
-def test_too_many_headers_get_the_same_error_as_on_the_port():
+def test_too_many_headers_get_the_same_error_as_on_the_client_port():
     head = "A: 1\r\nB: 2\r\nC: 3\r\n"
     own, site = MountedMember(header_count_max=3).request_both("GET", "/version", head)
     assert own.startswith(b"HTTP/1.1 431 Request Header Fields Too Large\r\n")
     assert site.split(b"\r\n")[0] == own.split(b"\r\n")[0]
 
 
-def test_large_response_is_chunked_as_on_the_port():
+def test_large_response_is_chunked_as_on_the_client_port():
     outer = MountedMember()
     outer.put("a", "x" * 5000)
     own, site = outer.request_both("GET", "/v2/keys/a")
@@ -417,7 +417,9 @@ def test_users_are_authenticated_only_by_password_by_default():
 
 
 @pytest.mark.parametrize(("enabled", "status"), [(False, b"401"), (True, b"200")])
-def test_client_certificates_count_only_when_enabled(monkeypatch, enabled, status):
+def test_client_certificates_authenticate_users_only_when_enabled(
+    monkeypatch, enabled, status
+):
     monkeypatch.setattr("kvd.embedding.mounted.peer_names", lambda _: ("root",))
     outer = MountedMember(place="")
     outer.users()

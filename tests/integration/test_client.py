@@ -189,7 +189,7 @@ async def users_that_exist_already(reactor, url):
     await client.close()
 
 
-def test_a_user_is_neither_overwritten_nor_created_by_mistake(alone):
+def test_client_never_overwrites_or_creates_a_user_by_accident(alone):
     react(users_that_exist_already, alone.url)
 
 
@@ -205,7 +205,7 @@ def test_client_reads_members_health_version_and_statistics(alone):
     react(cluster_information, alone.url)
 
 
-def test_connection_refused_raises_no_response():
+def test_connection_refused_raises_no_response_error():
     (port,) = free_ports(1)
 
     async def send_request(reactor):

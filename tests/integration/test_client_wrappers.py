@@ -265,7 +265,7 @@ def test_blocking_client_tries_each_address_of_a_host_name(member, monkeypatch):
         assert client.put("by name", "v")
 
 
-def test_mistakes_raise_in_the_calling_thread(client):
+def test_invalid_arguments_raise_in_the_calling_thread(client):
     with pytest.raises(TypeError, match="str or bytes"):
         client.put("k", 1)
     with pytest.raises(ValueError, match="timeout"):
@@ -329,7 +329,7 @@ def test_lock_timeout_raises_and_leaves_the_queue(client, timeout):
         until(lambda: contenders(client) == 1)
 
 
-def test_one_acquisition_cannot_serve_two_blocks(client, run):
+def test_lock_object_cannot_be_entered_again_while_it_is_held(client, run):
     held = client.lock("lock")
     with held, pytest.raises(RuntimeError, match="again"), held:
         pass
@@ -416,7 +416,7 @@ def test_ctrl_c_releases_held_locks_and_withdraws_waiting_ones(client, script):
 # -- Threads, processes and exit -------------------------------------------------------
 
 
-def test_threads_that_share_a_client_exclude_each_other(client):
+def test_lock_gives_mutual_exclusion_between_threads_that_share_a_client(client):
     def increment(number):
         with client.lock("lock") as held:
             kv = client.get("count")
@@ -515,7 +515,7 @@ def test_leases_are_renewed_while_the_thread_and_its_event_loop_block(client, ru
     run(main)
 
 
-def test_blocking_holder_is_told_of_a_lost_lock(client):
+def test_blocking_client_notifies_the_holder_when_its_lock_is_lost(client):
     with pytest.raises(LockLost, match="lock/"), client.lock("lock", ttl=2) as held:
         revoke(client, held)
         assert held.wait_lost(WAIT)
@@ -532,7 +532,7 @@ def test_paused_holder_sees_the_loss_before_any_timer_has_run(client):
         assert not held.is_held
 
 
-def test_losing_a_lock_cancels_only_the_asyncio_block(client, run):
+def test_losing_a_lock_cancels_only_the_body_of_its_async_with_block(client, run):
     async def main(other):
         with pytest.raises(LockLost):
             async with other.lock("lock", ttl=2) as held:

@@ -187,7 +187,9 @@ def test_recipes_keep_their_guarantees_under_faults(checked_run, checker):
     assert not problems, "\n".join([*problems[:10], REPRODUCE])
 
 
-def test_named_additions_are_acknowledged_unless_process_is_killed(checked_run):
+def test_counter_additions_with_an_id_are_acknowledged_unless_process_is_killed(
+    checked_run,
+):
     record = checked_run.record
     unsure = record.count("adding", of="named") - record.count("added", of="named")
     # Each process may have been killed or stopped during one addition.

@@ -59,7 +59,9 @@ def start_new_cluster(server, directory):
     server.wait_ready()
 
 
-def test_a_bit_flip_in_the_last_record_is_rejected_and_salvaged(make_cluster, tmp_path):
+def test_bit_flip_in_the_last_wal_record_fails_startup_and_salvage_repairs_it(
+    make_cluster, tmp_path
+):
     (server,) = make_cluster(1)
     put(server, range(5))
     server.kill()
@@ -78,7 +80,7 @@ def test_a_bit_flip_in_the_last_record_is_rejected_and_salvaged(make_cluster, tm
     assert stored(server) == [0, 1, 2, 3, 4]
 
 
-def test_a_zeroed_last_record_is_rejected_once_it_is_sealed(make_cluster):
+def test_zeroed_last_wal_record_fails_startup_once_it_was_marked_durable(make_cluster):
     (server,) = make_cluster(1)
     put(server, [0])
     (path,) = member_directory(server).glob("wal/*.wal")

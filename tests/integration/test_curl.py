@@ -68,7 +68,7 @@ def test_curl_examples_of_atomic_operations_work(curl):
     assert (got, body["action"]) == (200, "compareAndDelete")
 
 
-def test_a_watch_waits_for_its_change(curl, shared_cluster):
+def test_curl_watch_blocks_until_the_key_changes(curl, shared_cluster):
     _, body = parse_response(curl("/v2/keys/watched", "-XPUT", "-d", "value=1"))
     index = body["node"]["modifiedIndex"]
     url = f"{shared_cluster[0].url}/v2/keys/watched?wait=true&waitIndex={index + 1}"

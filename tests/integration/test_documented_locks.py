@@ -78,7 +78,7 @@ def server(tmp_path):
     ],
     ids=["v3", "v2", "kvctl"],
 )
-def test_one_contender_at_a_time_holds_the_lock(
+def test_documented_lock_examples_allow_one_holder_at_a_time(
     etcdctl_installed, server, tmp_path, names
 ):
     (tmp_path / "critical.sh").write_text(CRITICAL_SECTION)
@@ -120,7 +120,7 @@ def test_one_contender_at_a_time_holds_the_lock(
     assert journal.read_text().split() == ["enter", "leave"] * len(names)
 
 
-def test_no_page_shows_the_lock_of_a_third_party_python_client():
+def test_docs_do_not_show_the_unsafe_locks_of_third_party_python_clients():
     """The context managers of etcd3gw and aetcd ignore a failed acquisition."""
     pages = [ROOT / "README.rst", *(ROOT / "docs").rglob("*.rst")]
     untested = re.compile(r"\.lock\(|\betcd\w*\.Lock\(")

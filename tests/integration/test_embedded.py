@@ -75,7 +75,7 @@ async def puts(reactor, member):
     return sum(map(int, counted))
 
 
-def test_three_members_in_one_process_are_a_cluster(tmp_path):
+def test_three_members_embedded_in_one_process_form_a_cluster(tmp_path):
     configs = configurations(tmp_path)
 
     async def work(reactor):

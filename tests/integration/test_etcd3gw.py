@@ -13,7 +13,7 @@ def client(make_cluster):
     return etcd3gw.client(host="127.0.0.1", port=server.port)
 
 
-def test_etcd3gw_key_operations(client):
+def test_etcd3gw_key_operations_work(client):
     assert client.put("a", "1") is True
     assert client.get("a") == [b"1"]
     assert client.replace("a", "1", "2")

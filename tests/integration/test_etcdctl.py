@@ -29,7 +29,7 @@ def test_etcdctl_set_get_update_and_rm_work(etcdctl, key):
     assert "100: Key not found" in etcdctl("update", key, "three", fails=True)
 
 
-def test_mk_makes_a_key_only_once(etcdctl, key):
+def test_etcdctl_mk_fails_if_the_key_already_exists(etcdctl, key):
     assert lines(etcdctl("mk", key, "one")) == ["one"]
     assert "105: Key already exists" in etcdctl("mk", key, "two", fails=True)
     assert lines(etcdctl("get", key)) == ["one"]
@@ -112,7 +112,7 @@ def test_watch_receives_changes(etcdctl, shared_cluster, key):
         watcher.stdout.close()
 
 
-def test_watch_after_an_index_reads_the_history(etcdctl, key):
+def test_etcdctl_watch_after_an_index_returns_past_events(etcdctl, key):
     shown = etcdctl("-o", "extended", "set", key, "one")
     index = int(shown.split("Modified-Index: ")[1].split()[0])
     etcdctl("set", key, "two")

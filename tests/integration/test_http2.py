@@ -330,7 +330,7 @@ def test_client_certificate_identifies_user_over_http2(curl):
         assert status("/v2/auth/enable", "-XDELETE") == "200"
 
 
-def test_grpcio_needs_a_certificate(secure_member):
+def test_grpcio_client_is_rejected_without_a_client_certificate(secure_member):
     member, files = secure_member
     read = {name: Path(files.file(name)).read_bytes() for name in ("ca.pem", *ANNA)}
     certificate, key = (read[name] for name in ANNA)
@@ -349,7 +349,9 @@ def test_grpcio_needs_a_certificate(secure_member):
     assert error.value.code() == grpc.StatusCode.UNAVAILABLE
 
 
-def test_etcdctl_needs_a_certificate(etcdctl_installed, secure_member):
+def test_etcdctl_is_rejected_without_a_client_certificate(
+    etcdctl_installed, secure_member
+):
     member, files = secure_member
     certificate, key = (files.file(name) for name in ANNA)
 

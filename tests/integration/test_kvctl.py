@@ -291,7 +291,7 @@ def test_ctrl_c_during_startup_never_prints_a_traceback(server, key):
             assert watch.returncode in {0, 1, 130, -signal.SIGINT}
 
 
-def test_dead_members_are_skipped(make_cluster):
+def test_kvctl_fails_over_past_dead_members(make_cluster):
     """This applies to both configured and discovered endpoints."""
     require(not missing_tools("etcdctl"), "etcdctl 3.4 (Debian 12: etcd-client)")
     servers = make_cluster(3)

@@ -145,7 +145,7 @@ def test_srv_discovery_matches_etcdctl(namespace, status, line, environ):
     assert notified[0] == status
 
 
-def test_more_records_than_fit_into_a_datagram_are_found(namespace):
+def test_srv_discovery_finds_more_records_than_fit_in_a_udp_datagram(namespace):
     """The server truncates this response in a way that Go's resolver cannot parse."""
     line = f"--debug --no-sync --insecure-discovery -D many.{DOMAIN} get /a"
     status, out, err = run_client(namespace, "kvctl", line)

@@ -194,7 +194,7 @@ def test_top_and_check_work_with_members_down(three):
             server.wait_ready()
 
 
-def test_a_disk_and_a_configuration_are_checked_without_a_cluster(tmp_path):
+def test_check_inspects_a_disk_and_a_config_file_without_a_running_cluster(tmp_path):
     nobody = ["--endpoints", "http://127.0.0.1:1", "-o", "json"]
     good = tmp_path / "good.yml"
     good.write_text(f"data-dir: {tmp_path}/data\n")

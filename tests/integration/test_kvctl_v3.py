@@ -310,7 +310,7 @@ def test_missing_key_hints_at_other_api_on_a_terminal(member):
     assert kvctl(member, "export", "-", "--prefix", "/hint")[2].startswith(left_out)
 
 
-def test_keys_of_the_chosen_api_are_completed(member):
+def test_shell_completion_offers_keys_of_the_selected_api(member):
     kvctl(member, "put", "/complete/me", "1")
     found = kvctl(member, "completion", "candidates", "--", "get", "/complete/")
     assert found == (0, "/complete/me\n", "")

@@ -72,7 +72,7 @@ def test_a_learner_copies_the_data_and_votes_once_it_is_promoted(growing):
     assert not any(member.get("isLearner") for member in listed)
 
 
-def test_a_check_does_not_count_a_learner_that_was_never_started(growing):
+def test_kvctl_check_does_not_count_an_unstarted_learner_toward_the_quorum(growing):
     growing.add_learner("m3")
     checked = run_kvctl("--endpoints", growing.leader().url, "check")
     assert "2 of 2 voting members are healthy" in checked.out

@@ -135,7 +135,7 @@ def test_every_exempted_command_still_appears_in_its_page():
         assert command in lines
 
 
-def test_make_test_runs_all_stages():
+def test_make_test_target_runs_linters_type_checks_and_all_test_suites():
     done = subprocess.run(
         ["make", "test", "--dry-run"],
         cwd=ROOT,

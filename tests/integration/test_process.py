@@ -55,7 +55,7 @@ def value_of(server, key):
     return json.loads(body)["node"]["value"] if status == 200 else status
 
 
-def test_a_start_logs_the_member_its_urls_and_that_it_is_ready(started, tmp_path):
+def test_startup_logs_the_member_its_urls_and_readiness(started, tmp_path):
     server = single_member(Implementation.KVD, tmp_path, **{"snapshot-cont": 7})
     started.append(server)
     start_all([server])
@@ -80,7 +80,7 @@ def test_a_start_logs_the_member_its_urls_and_that_it_is_ready(started, tmp_path
     assert log_of(server) == output
 
 
-def test_sigterm_ends_with_status_0_and_a_second_start_recovers(started, tmp_path):
+def test_sigterm_exits_with_status_0_and_a_restart_recovers_the_data(started, tmp_path):
     server = single_member(Implementation.KVD, tmp_path)
     started.append(server)
     start_all([server])
@@ -98,7 +98,9 @@ def test_sigterm_ends_with_status_0_and_a_second_start_recovers(started, tmp_pat
     assert "Traceback" not in log_of(server)
 
 
-def test_sigterm_during_a_snapshot_finishes_it_for_the_next_start(started, tmp_path):
+def test_sigterm_during_a_snapshot_lets_the_snapshot_finish_before_exit(
+    started, tmp_path
+):
     server = single_member(Implementation.KVD, tmp_path, **{"snapshot-count": 300})
     started.append(server)
     start_all([server])

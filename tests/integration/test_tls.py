@@ -231,7 +231,7 @@ def test_certificate_common_name_identifies_the_user(files, members, make):
     assert anna.fetch("/v2/stats/self")[0] == 200
 
 
-def test_a_stop_does_not_wait_for_hanging_clients(files, members):
+def test_shutdown_does_not_wait_for_hanging_tls_clients(files, members):
     (server,) = members(1)
     port = secure_port(server)
     with urllib.request.urlopen(

@@ -180,7 +180,7 @@ def kill_leader(servers, rng):
     leader.wait_ready()
 
 
-def test_nothing_is_lost_while_leaders_are_killed(make_cluster):
+def test_no_acknowledged_v3_write_is_lost_while_leaders_are_killed(make_cluster):
     servers = make_cluster(3)
     rng = random.Random(SEED)
     clients = Clients(servers, random.Random(SEED))

@@ -326,7 +326,9 @@ def test_default_release_bootstraps_and_keeps_its_secret_in_an_upgrade(release):
     assert "could cost the quorum" in release.helm("replicaCount=1", check=False)
 
 
-def test_secured_release_scales_heals_and_upgrades_under_load(release, tmp_path):
+def test_secured_helm_release_scales_recovers_and_upgrades_under_load(
+    release, tmp_path
+):
     release.tls = create_secrets(release, tmp_path)
     release.helm(f"{BASE},tls.existingSecret=tls,auth.rootPasswordSecret=root")
     release.settle(3)

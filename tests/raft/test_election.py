@@ -50,7 +50,7 @@ def take_vote_response(member):
 # -- votes and the disk ----------------------------------------------------------------
 
 
-def test_term_and_vote_fsynced_before_vote_reply():  # R02
+def test_term_and_vote_are_fsynced_before_the_vote_response():  # R02
     member = start_lone_member(term=1)
     member.saves_at_once = False
     member.step(vote_request(2))
@@ -68,7 +68,7 @@ def test_term_and_vote_fsynced_before_vote_reply():  # R02
     assert not take_vote_response(member).granted
 
 
-def test_term_and_vote_survive_restart_of_all():  # R03
+def test_term_and_vote_survive_a_restart_of_all_members():  # R03
     network = Network([1, 2, 3])
     term = network.until_leader().raft.term
     for member in network:
@@ -133,7 +133,7 @@ def test_sole_voter_becomes_leader_only_after_its_vote_is_durable():
 # -- counting --------------------------------------------------------------------------
 
 
-def test_votes_counted_once_and_only_for_this_term():  # R11
+def test_votes_are_counted_once_per_voter_and_only_for_the_current_term():  # R11
     member = start_lone_member(voters=(1, 2, 3, 4, 5), pre_vote=False)
     time_out(member)
     term = member.raft.term
@@ -201,7 +201,7 @@ def test_member_votes_for_one_candidate_per_term_and_may_repeat_it():  # raft pa
         assert take_vote_response(member).granted is granted
 
 
-def test_no_vote_in_a_term_that_has_a_leader():
+def test_member_grants_no_vote_in_a_term_that_already_has_a_leader():
     member = start_lone_member(check_quorum=False)
     make_follower(member, 2, term=1)
     member.step(vote_request(1, (5, 5), sender=3))
@@ -285,7 +285,7 @@ def test_leader_with_a_quorum_ignores_vote_requests():
         [(2, 1), (3, 1)],
     ],
 )
-def test_partial_connectivity_elects_and_keeps_leader(cuts):  # R16
+def test_partially_connected_cluster_elects_and_keeps_a_leader(cuts):  # R16
     for first in (1, 2, 3):
         network = Network([1, 2, 3], seed=first)
         network.elect(first)
@@ -361,7 +361,7 @@ def test_election_timeout_is_randomized_for_each_campaign():
         assert member.state.election_timeout == 10 + drawn
 
 
-def test_noop_on_election_commits_previous_terms():  # R19, raft paper 5.4.2 and 8
+def test_new_leaders_noop_entry_commits_entries_of_previous_terms():  # R19, raft paper 5.4.2 and 8
     member = start_lone_member((1, 1, 2))
     term = make_leader(member)
     assert terms_of(member) == [1, 1, 2, term]
@@ -469,7 +469,7 @@ def test_non_voter_never_campaigns():
         assert take_sent(member) == []
 
 
-def test_no_campaign_with_unapplied_change():  # M04
+def test_member_does_not_campaign_while_a_config_change_is_unapplied():  # M04
     network = Network([1, 2, 3])
     member = network[1]
     member.step(
@@ -500,7 +500,7 @@ def test_inconsistent_recovered_state_violates_an_invariant():
             Network(disks={1: disk})
 
 
-def test_earlier_disk_write_does_not_count_as_the_durable_vote():
+def test_candidate_does_not_treat_an_earlier_disk_write_as_persisting_its_vote():
     member = start_lone_member(pre_vote=False)
     member.saves_at_once = False
     entry = Entry(1, 1, EntryKind.NORMAL, b"")
@@ -546,7 +546,7 @@ def test_implausibly_high_term_is_not_adopted(message):
     assert member.raft.term in {FAR - 1, FAR}, "the term may rise this far"
 
 
-def test_member_at_term_zero_accepts_terms_up_to_the_initial_limit():
+def test_member_at_term_zero_adopts_a_peers_term_only_up_to_a_sanity_limit():
     for term, taken in ((TERM_FIRST_MAX, TERM_FIRST_MAX), (TERM_FIRST_MAX + 1, 0)):
         member = start_lone_member()
         member.step(Heartbeat(1, 2, term, 0, 1))
@@ -556,7 +556,7 @@ def test_member_at_term_zero_accepts_terms_up_to_the_initial_limit():
 @pytest.mark.parametrize(
     ("term", "sender", "taken"), [(2, 3, True), (3, 3, False), (2, 9, False)]
 )
-def test_transfer_vote_overrides_a_leader_only_for_a_voter_in_the_next_term(
+def test_transfer_vote_request_overrides_a_live_leader_only_from_voter_in_next_term(
     term, sender, taken
 ):
     member = start_lone_member(term=1)

@@ -80,7 +80,7 @@ def test_log_tracks_the_indexes_of_membership_changes():
     st.integers(0, 14),
     st.integers(0, 5),
 )
-def test_last_at_or_before_matches_a_linear_search(terms, compacted, index, term):
+def test_index_search_by_term_matches_a_linear_search(terms, compacted, index, term):
     log = filled(terms)
     log.stable = log.last
     log.compact(min(compacted, log.last))
@@ -101,7 +101,7 @@ def test_last_at_or_before_matches_a_linear_search(terms, compacted, index, term
     st.integers(0, 300),
     st.data(),
 )
-def test_slice_is_the_longest_that_fits_the_byte_limit(payloads, limit, data):
+def test_log_slice_is_the_longest_that_fits_the_byte_limit(payloads, limit, data):
     log = Log(0, 0)
     log.append(make_entries(1, 1, EntryKind.NORMAL, payloads))
     sizes = [len(d) + ENTRY_OVERHEAD_BYTES for d in payloads]
@@ -125,7 +125,7 @@ def test_slice_is_the_longest_that_fits_the_byte_limit(payloads, limit, data):
     st.integers(0, 300),
     st.data(),
 )
-def test_tail_is_the_longest_that_fits_the_byte_limit(payloads, limit, data):
+def test_log_tail_is_the_longest_that_fits_the_byte_limit(payloads, limit, data):
     log = Log(0, 0)
     log.append(make_entries(1, 1, EntryKind.NORMAL, payloads))
     log.stable = log.last

@@ -129,7 +129,7 @@ def test_follower_rejects_a_change_while_another_is_pending():  # M02
     assert member.change(ChangeKind.REMOVE, 3) is ChangeRejection.PENDING
 
 
-def test_new_leader_rederives_pending_change():  # M03
+def test_new_leader_finds_a_pending_config_change_in_its_log():  # M03
     # etcd/raft: TestNewLeaderPendingConfig. An earlier leader proposed the change.
     everyone = SnapshotMeta(0, 0, configuration(1, 2, 3))
     pending = change_entry(2, 1, ChangeKind.ADD_VOTER, 4)
@@ -147,7 +147,7 @@ def test_new_leader_rederives_pending_change():  # M03
     assert member.change(ChangeKind.REMOVE, 2) is None
 
 
-def test_a_change_takes_effect_when_it_is_applied():
+def test_config_change_takes_effect_when_it_is_applied():
     member = make_ready_leader()
     member.change(ChangeKind.ADD_VOTER, 4)
     assert 4 not in member.state.configuration.voters
@@ -210,7 +210,7 @@ def test_commit_of_a_change_is_persisted_immediately():
     assert network[1].raft.role is Role.LEADER
 
 
-def test_a_removed_member_stays_until_its_removal_is_established():
+def test_removed_member_stays_until_the_remaining_quorum_has_persisted_the_commit():
     check_removal_from_two_member_cluster()
 
 
@@ -241,7 +241,7 @@ def check_removal_from_two_member_cluster():
     network.check()
 
 
-def test_change_is_announced_once_its_commit_is_durable():
+def test_config_change_commit_is_sent_to_followers_only_once_it_is_durable():
     network = Network((1, 2, 3))
     leader = network.elect(1)
     network.settle()
@@ -300,7 +300,7 @@ def test_removed_leader_transfers_to_an_up_to_date_voter_with_disk_space(roomy):
     assert [m.to for m in take_sent(member, TimeoutNow)] == [roomy]
 
 
-def test_heartbeat_response_is_immediate_and_reports_the_settled_index():
+def test_heartbeat_response_is_immediate_and_reports_the_durable_commit_index():
     check_heartbeat_response_with_slow_disk()
 
 
@@ -322,7 +322,7 @@ def check_heartbeat_response_with_slow_disk():
     assert member.state.configuration == configuration(1, 2)
 
 
-def test_snapshot_index_is_settled_only_once_the_snapshot_is_durable():
+def test_snapshot_index_is_reported_as_durable_only_once_the_snapshot_is_saved():
     member = start_lone_member((1,), term=1)
     take_sent(member)
     member.saves_at_once = False
@@ -337,7 +337,7 @@ def test_snapshot_index_is_settled_only_once_the_snapshot_is_durable():
     assert take_sent(member, HeartbeatResponse) == [HeartbeatResponse(2, 1, 1, 2, 9)]
 
 
-def test_all_members_learn_that_a_change_is_established():
+def test_all_members_learn_when_a_quorum_has_persisted_a_config_change_commit():
     network = Network((1, 2, 3, 4))
     leader = network.elect(1)
     network.tick(count=2)
@@ -611,21 +611,21 @@ def test_change_is_rejected_if_it_would_lose_quorum():
     assert loose.change(ChangeKind.ADD_VOTER, 4) is None
 
 
-def test_a_single_member_may_add_a_second():  # M08
+def test_single_member_cluster_may_add_a_second_member():  # M08
     member = start_lone_member(voters=(1,))
     member.tick()
     assert member.change(ChangeKind.ADD_VOTER, 2) is None
     assert member.state.configuration == configuration(1, 2)
 
 
-def test_the_last_voter_is_not_removed():
+def test_removing_the_last_voter_is_rejected():
     member = start_lone_member(voters=(1,))
     member.tick()
     for kind in (ChangeKind.REMOVE, ChangeKind.ADD_LEARNER):
         assert member.change(kind, 1) is ChangeRejection.LAST_VOTER
 
 
-def test_snapshot_carries_membership():  # M10, etcd #18055
+def test_snapshot_includes_the_cluster_membership():  # M10, etcd #18055
     network = Network([1, 2, 3])
     leader = network.elect(1)
     network.tick(count=2)
@@ -662,7 +662,7 @@ def test_truncated_config_change_rolls_back():  # M11
     assert member.log.changes == []
 
 
-def test_config_changes_replayed_at_restart():  # M12, PySyncObj #133
+def test_config_changes_are_replayed_at_restart():  # M12, PySyncObj #133
     network = Network([1, 2, 3])
     leader = network.elect(1)
     network.tick(count=2)
@@ -756,7 +756,7 @@ def test_learner_is_promotable_once_its_lag_is_small():  # M15
     assert member.raft.promotable({3: 0}) == 0
 
 
-def test_leader_outside_a_stale_configuration_is_considered_plausible():
+def test_member_with_a_stale_configuration_may_accept_an_unknown_leader():
     newcomer = Network(disks={1: Disk()})[1]
     assert newcomer.raft.may_be_led_by(9)
     make_follower(newcomer, leader=9)
@@ -894,7 +894,7 @@ def test_demoted_voter_gets_the_commit_index_after_being_unreachable():
     assert (append.to, append.commit) == (3, member.log.last)
 
 
-def test_change_is_rejected_when_too_much_is_uncommitted():
+def test_config_change_is_rejected_when_too_many_entries_are_uncommitted():
     member = make_ready_leader(uncommitted_bytes_max=100)
     member.propose(b"x" * 90)
     assert (
@@ -956,7 +956,7 @@ def test_learner_can_skip_a_rejected_change():
     assert member.state.configuration == configuration(2, 3, learners=[1])
 
 
-def test_removal_is_established_at_a_follower_that_compacted_its_log():
+def test_follower_that_compacted_its_log_learns_that_a_removal_is_durable_on_quorum():
     """
     After compaction, the follower waits for an index beyond all compacted entries.
     """
@@ -997,7 +997,7 @@ def test_core_exposes_its_id_configuration_and_transfer_state():
     assert core.is_transferring
 
 
-def test_applied_bytes_and_log_tail_agree():
+def test_log_tail_by_byte_size_is_consistent_with_the_applied_byte_count():
     core = make_ready_leader().raft
     last = core.applied_index
     assert core.applied_bytes(last) == 0

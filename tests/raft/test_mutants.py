@@ -458,24 +458,32 @@ PLANTED = [
     (
         "R02",
         vote_leaves_before_it_is_durable,
-        E.test_term_and_vote_fsynced_before_vote_reply,
+        E.test_term_and_vote_are_fsynced_before_the_vote_response,
     ),
-    ("R02", vote_is_not_persisted, E.test_term_and_vote_fsynced_before_vote_reply),
+    (
+        "R02",
+        vote_is_not_persisted,
+        E.test_term_and_vote_are_fsynced_before_the_vote_response,
+    ),
     (
         "R02",
         own_vote_counts_at_once,
         E.test_candidate_requests_votes_only_after_its_own_vote_is_durable,
     ),
-    ("R03", term_is_not_persisted, E.test_term_and_vote_survive_restart_of_all),
+    (
+        "R03",
+        term_is_not_persisted,
+        E.test_term_and_vote_survive_a_restart_of_all_members,
+    ),
     (
         "R04",
         append_is_acknowledged_before_it_is_durable,
-        A.test_append_fsynced_before_ack,
+        A.test_appended_entries_are_fsynced_before_they_are_acknowledged,
     ),
     (
         "R05",
         leader_counts_unpersisted_entries,
-        A.test_leader_counts_itself_only_when_durable,
+        A.test_leader_counts_itself_toward_commit_only_once_its_entries_are_durable,
     ),
     (
         "R05",
@@ -494,14 +502,26 @@ PLANTED = [
         A.test_old_append_does_not_truncate_matching_suffix,
     ),
     ("R09", truncation_is_not_guarded, A.test_committed_entries_are_never_truncated),
-    ("R10", commit_is_not_limited, A.test_follower_commit_limited_to_verified_prefix),
-    ("R11", non_member_votes_count, E.test_votes_counted_once_and_only_for_this_term),
+    (
+        "R10",
+        commit_is_not_limited,
+        A.test_follower_commits_only_entries_known_to_match_the_leaders_log,
+    ),
+    (
+        "R11",
+        non_member_votes_count,
+        E.test_votes_are_counted_once_per_voter_and_only_for_the_current_term,
+    ),
     (
         "R11",
         votes_are_counted_as_often_as_they_come,
-        E.test_votes_counted_once_and_only_for_this_term,
+        E.test_votes_are_counted_once_per_voter_and_only_for_the_current_term,
     ),
-    ("R11", votes_of_any_term_count, E.test_votes_counted_once_and_only_for_this_term),
+    (
+        "R11",
+        votes_of_any_term_count,
+        E.test_votes_are_counted_once_per_voter_and_only_for_the_current_term,
+    ),
     (
         "R12",
         longer_log_wins,
@@ -522,23 +542,35 @@ PLANTED = [
     (
         "R19",
         no_empty_entry_at_the_start_of_a_term,
-        E.test_noop_on_election_commits_previous_terms,
+        E.test_new_leaders_noop_entry_commits_entries_of_previous_terms,
     ),
     (
         "R20",
         read_index_before_the_first_commit,
-        Q.test_read_index_waits_for_first_commit_of_term,
+        Q.test_read_index_waits_for_the_leaders_first_commit_in_its_term,
     ),
     (
         "R21",
         read_joins_the_round_before_it,
-        Q.test_read_index_needs_quorum_after_arrival,
+        Q.test_read_is_confirmed_only_by_a_heartbeat_round_started_after_it_arrived,
     ),
-    ("R21", read_needs_no_round, Q.test_read_index_needs_quorum_after_arrival),
-    ("R22", read_retries_share_a_number, Q.test_read_index_retry_takes_new_index),
-    ("R23", reads_outlive_the_leader, Q.test_read_index_dropped_on_leader_change),
-    ("R24", read_index_is_what_is_applied_here, Q.test_read_waits_for_apply),
-    ("R26", proposals_are_passed_on, A.test_forwarded_write_never_proposed_twice),
+    (
+        "R21",
+        read_needs_no_round,
+        Q.test_read_is_confirmed_only_by_a_heartbeat_round_started_after_it_arrived,
+    ),
+    ("R22", read_retries_share_a_number, Q.test_retried_read_gets_a_new_read_index),
+    (
+        "R23",
+        reads_outlive_the_leader,
+        Q.test_pending_read_index_requests_are_dropped_on_leader_change,
+    ),
+    (
+        "R24",
+        read_index_is_what_is_applied_here,
+        Q.test_linearizable_read_waits_until_its_read_index_is_applied,
+    ),
+    ("R26", proposals_are_passed_on, A.test_forwarded_write_is_never_proposed_twice),
     (
         "R27",
         losing_leadership_says_that_proposals_failed,
@@ -553,12 +585,12 @@ PLANTED = [
     (
         "M03",
         new_leader_forgets_the_pending_change,
-        M.test_new_leader_rederives_pending_change,
+        M.test_new_leader_finds_a_pending_config_change_in_its_log,
     ),
     (
         "M04",
         campaign_with_an_unapplied_change,
-        E.test_no_campaign_with_unapplied_change,
+        E.test_member_does_not_campaign_while_a_config_change_is_unapplied,
     ),
     (
         "M05",
@@ -606,13 +638,17 @@ PLANTED = [
         M.check_removal_from_two_member_cluster,
     ),
     ("M06", non_member_terms_count, M.test_removed_member_cannot_disrupt_or_rejoin),
-    ("M10", snapshot_forgets_the_configuration, M.test_snapshot_carries_membership),
+    (
+        "M10",
+        snapshot_forgets_the_configuration,
+        M.test_snapshot_includes_the_cluster_membership,
+    ),
     (
         "M11",
         change_takes_effect_when_appended,
         M.test_truncated_config_change_rolls_back,
     ),
-    ("M12", changes_are_not_replayed, M.test_config_changes_replayed_at_restart),
+    ("M12", changes_are_not_replayed, M.test_config_changes_are_replayed_at_restart),
 ]
 
 

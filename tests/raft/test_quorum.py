@@ -10,7 +10,7 @@ from kvd.raft.quorum import VoteResult, majority, quorum_value, vote_result
 @pytest.mark.parametrize(
     ("count", "needed"), [(0, 1), (1, 1), (2, 2), (3, 2), (4, 3), (5, 3), (6, 4)]
 )
-def test_a_majority_is_more_than_half(count, needed):
+def test_majority_is_more_than_half_of_the_voters(count, needed):
     assert majority(count) == needed
 
 

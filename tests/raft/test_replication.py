@@ -68,7 +68,7 @@ def test_old_term_entry_is_not_committed_by_counting_replicas():
     assert terms_of(member) == [1, 2, term]
 
 
-def test_append_fsynced_before_ack():  # R04, raft paper figure 2
+def test_appended_entries_are_fsynced_before_they_are_acknowledged():  # R04, raft paper figure 2
     member = start_lone_member()
     member.saves_at_once = False
     member.step(append((0, 0), 1, 1))
@@ -83,7 +83,7 @@ def test_append_fsynced_before_ack():  # R04, raft paper figure 2
     assert [e.index for e in member.disk.entries] == [1, 2, 3]
 
 
-def test_leader_counts_itself_only_when_durable():  # R05, thesis 10.2.1
+def test_leader_counts_itself_toward_commit_only_once_its_entries_are_durable():  # R05, thesis 10.2.1
     member = start_lone_member()
     make_leader(member)
     member.saves_at_once = False
@@ -191,7 +191,7 @@ def test_committed_entries_are_never_truncated():  # R09
         invariants.check_truncation(member.state, 4)
 
 
-def test_follower_commit_limited_to_verified_prefix():  # R10, raft paper figure 2
+def test_follower_commits_only_entries_known_to_match_the_leaders_log():  # R10, raft paper figure 2
     member = start_lone_member((1, 1, 1, 1))
     member.step(append((1, 1), 1, commit=4))
     assert member.raft.commit == 2, "entries 3 and 4 were not verified"
@@ -328,7 +328,7 @@ def test_entries_are_pipelined_without_waiting_for_responses():  # thesis 10.2.1
     assert prevs == [(2, 1), (3, 1), (4, 1), (5, 1), (6, 1)]
 
 
-def test_proposals_between_two_readies_share_one_append():
+def test_proposals_in_one_ready_batch_share_one_append_message():
     member = make_replicating_leader()
     for _ in range(5):
         member.raft.propose([b"x"])
@@ -505,7 +505,7 @@ def test_slow_disk_does_not_stop_a_leaders_heartbeats():
     assert len(member.saving.entries) == 1, "pending entries share one save"
 
 
-def test_uncommitted_log_bounded_while_partitioned():  # R28
+def test_uncommitted_log_stays_bounded_while_the_leader_is_partitioned():  # R28
     member = start_lone_member(uncommitted_bytes_max=1000, check_quorum=False)
     make_leader(member)
     ack(member, 2)
@@ -524,7 +524,7 @@ def test_uncommitted_log_bounded_while_partitioned():  # R28
 # -- Forwarded proposals ---------------------------------------------------------------
 
 
-def test_forwarded_write_never_proposed_twice():  # R26
+def test_forwarded_write_is_never_proposed_twice():  # R26
     member = start_lone_member(term=1)
     assert not member.propose(b"x"), "there is no leader to forward to"
     make_follower(member, 2, term=1)
@@ -574,7 +574,7 @@ def meta(index, term, *voters):
     return SnapshotMeta(index, term, configuration(*(voters or (1, 2, 3))))
 
 
-def test_slow_follower_after_compaction_gets_snapshot():  # R30, raft paper 7
+def test_follower_behind_the_compacted_log_receives_a_snapshot():  # R30, raft paper 7
     network = Network([1, 2, 3])
     leader = network.elect(1)
     network.isolate(3)
@@ -796,7 +796,7 @@ def test_a_log_compacted_without_a_snapshot_stops_the_member():
 
 
 @pytest.mark.parametrize("window", [0, 64])
-def test_append_from_a_compacted_index_becomes_a_snapshot(window):
+def test_leader_sends_a_snapshot_instead_of_compacted_entries(window):
     member = start_lone_member((1, 1, 1), commit=3)
     make_leader(member)
     ack(member, 2, index=1)
@@ -857,7 +857,7 @@ def test_unapplied_committed_entries_are_delivered_again():
     assert raft.applied_index == 6
 
 
-def test_invalid_driver_reports_violate_invariants():
+def test_reporting_an_unrequested_persist_or_apply_violates_an_invariant():
     member = start_lone_member((1, 1))
     with pytest.raises(InvariantViolated, match="not the one in progress"):
         member.raft.persisted(Persist(None, (), None, ()))

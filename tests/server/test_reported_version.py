@@ -30,7 +30,7 @@ def test_the_default_version_satisfies_the_kubeadm_preflight_check():
     assert KUBEADM_MINIMUM <= version < (3, 6)
 
 
-def test_the_option_changes_the_version_in_every_api():
+def test_reported_version_option_changes_the_version_in_every_api():
     config = attrs.evolve(CONFIG, reported_etcd_version="3.6.5")
     version, status, metrics = responses(config, VERSION, STATUS, METRICS)
     assert json.loads(version) == {"etcdserver": "3.6.5", "etcdcluster": "3.6.0"}

@@ -64,7 +64,7 @@ KEPT = "/data/proxy/"
         ),
     ],
 )
-def test_existing_data_decides_the_role_before_the_proxy_option(
+def test_existing_data_decides_member_or_proxy_role_regardless_of_the_proxy_option(
     paths, config, role, note
 ):
     found, output = determine_role(disk_with(*paths), config)
@@ -126,7 +126,7 @@ def daemon(config, disk, *, member=FakeMemberService, proxy=FakeProxyService):
 @pytest.mark.parametrize(
     ("config", "kind"), [(CONFIG, FakeMemberService), (PROXY, FakeProxyService)]
 )
-def test_role_is_not_chosen_before_startup(config, kind):
+def test_member_or_proxy_role_is_not_chosen_before_startup(config, kind):
     instance, process = daemon(config, disk_with())
     assert instance.inner is None
     assert process.output == []
@@ -139,7 +139,7 @@ def test_role_is_not_chosen_before_startup(config, kind):
     assert inner.given["source"] == "s"
 
 
-def test_role_override_is_passed_on_as_a_warning():
+def test_warning_is_issued_when_existing_proxy_data_overrides_the_configured_role():
     instance, _ = daemon(CONFIG, disk_with(KEPT))
     instance.startService()
     assert type(instance.inner) is FakeProxyService

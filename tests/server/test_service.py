@@ -887,7 +887,7 @@ def test_member_that_lost_its_data_does_not_bootstrap_again(harness, monkeypatch
     assert not harness.disk.exists("/data/member/identity")
 
 
-def test_empty_directory_gets_a_new_id_at_each_start(harness):
+def test_empty_data_directory_gets_a_new_directory_id_at_each_start(harness):
     """The directory may come from an image of a machine on which kvd once ran."""
     ids = []
     for _ in range(2):

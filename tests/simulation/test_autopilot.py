@@ -163,7 +163,7 @@ SCENARIOS = {
 
 
 @pytest.mark.parametrize("bug", BUGS, ids=lambda bug: SCENARIOS[bug][0].__name__)
-def test_autopilot_is_safe_when(bug, waiting):
+def test_autopilot_is_safe_in_each_hazardous_scenario(bug, waiting):
     SCENARIOS[bug][0](waiting)
 
 
@@ -181,7 +181,7 @@ def test_autopilot_heals_a_corrupt_wal_in_a_separate_directory(waiting):
     one_wal_is_corrupt(waiting, "/wal")
 
 
-def test_a_slow_survey_does_not_make_a_deposed_leader_pass_for_a_quorum():
+def test_slow_peer_query_does_not_mistake_a_deposed_leader_for_a_healthy_quorum():
     cluster = running_cluster()
     corrupt, cut_off = (m for m in cluster.machines[:3] if m is not cluster.leader())
     cluster.partition([cut_off])
@@ -191,7 +191,7 @@ def test_a_slow_survey_does_not_make_a_deposed_leader_pass_for_a_quorum():
     assert not corrupt.disk.copies()
 
 
-def test_corrupt_data_is_not_set_aside_for_a_different_cluster(waiting):
+def test_corrupt_data_is_not_moved_aside_to_join_a_different_cluster(waiting):
     earlier = running_cluster(seed=1).machines[0]
     earlier.corrupt_wal()
     cluster = running_cluster(seed=2)
@@ -218,7 +218,7 @@ def test_a_host_at_a_stale_address_does_not_stand_in_for_an_initial_member(waiti
     assert "initial-cluster does not list m4" in waiting()
 
 
-def test_autopilot_sets_aside_the_volume_of_a_replaced_member_when_it_returns():
+def test_autopilot_moves_aside_the_old_data_of_a_replaced_member_that_returns():
     cluster = running_cluster(uses_dns=True)
     machine = cluster.machines[1]
     old_volume = lose_disk(machine)
@@ -257,7 +257,7 @@ def test_autopilot_keeps_initial_members_beyond_the_cluster_size_as_standbys():
     assert cluster.voters() == ["m1", "m2", "m3"]
 
 
-def test_autopilot_gives_the_vote_of_a_dead_member_to_a_standby():
+def test_autopilot_promotes_a_standby_to_replace_a_dead_voter():
     cluster = running_cluster()
     cluster.start(4)
     assert cluster.settle()

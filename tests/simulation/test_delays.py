@@ -24,12 +24,12 @@ def first_problem():
     return "no seed failed"
 
 
-def test_ordinary_seeds_find_renewals_that_wait_for_apply(monkeypatch):
+def test_random_simulation_finds_lease_renewals_that_wait_for_apply(monkeypatch):
     monkeypatch.setattr(Node, "confirm_leadership", Node.read_index)
     assert re.search("slow disks: a keep-alive", first_problem())
 
 
-def test_ordinary_seeds_find_a_lease_clock_that_stops_while_apply_lags(monkeypatch):
+def test_random_simulation_finds_a_lease_clock_that_stops_while_apply_lags(monkeypatch):
     tick = LeaseClock._tick
 
     def stop_while_lagging(self):
@@ -41,7 +41,7 @@ def test_ordinary_seeds_find_a_lease_clock_that_stops_while_apply_lags(monkeypat
     assert "an abandoned lease does not expire" in first_problem()
 
 
-def test_ordinary_seeds_find_writes_lost_after_a_pause(monkeypatch):
+def test_random_simulation_finds_writes_lost_after_a_process_pause(monkeypatch):
     monkeypatch.setattr(LeaderContact, "check", lambda _self, now: True)
     assert "a write that queued failed" in first_problem()
 

@@ -9,7 +9,7 @@ from kvd.store.v2.permissions import Permissions
 from .world import World
 
 
-def test_ttl_expires_only_through_the_log_by_the_leader():
+def test_keys_expire_only_through_raft_entries_proposed_by_the_leader():
     world = World(3)
     leader = world.lead()
     world.put(leader, "/t", "v", ttl=2)
@@ -163,7 +163,7 @@ def test_watch_order_is_kept_across_leader_and_member_changes():
     assert got == events[start : start + 60]
 
 
-def test_enable_auth_keeps_members_identical():
+def test_enabling_auth_leaves_all_members_with_identical_state():
     """A05: with writes in flight, an isolated member, snapshots and a full crash."""
     world = World(3, snapshot_count=10, catchup_entries=0)
     leader = world.lead()

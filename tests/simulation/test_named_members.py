@@ -88,7 +88,7 @@ def test_removed_member_learns_of_removal():
         world.settle()
 
 
-def test_snapshot_carries_membership():
+def test_snapshot_includes_the_cluster_membership():
     world = World(3, snapshot_count=8, catchup_entries=0, promote_learners=False)
     leader = world.lead()
     slow = world.others(leader)[0].member_id
@@ -117,7 +117,7 @@ def test_snapshot_carries_membership():
     assert configurations(world) == {before}
 
 
-def test_config_changes_replayed_at_restart():
+def test_config_changes_are_replayed_at_restart():
     world = World(3, promote_learners=False)
     world.lead()
     add_learner(world, 4)

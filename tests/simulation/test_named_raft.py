@@ -11,7 +11,7 @@ from tests.simulator.member import Factories
 from .world import World
 
 
-def test_noop_on_election_commits_previous_terms():
+def test_new_leaders_noop_entry_commits_entries_of_previous_terms():
     leader_dies_before_it_commits()
 
 
@@ -41,7 +41,7 @@ def elections(world, times, before_each=lambda leader: None):
         world.cluster.power_cut(leader.machine)
 
 
-def test_term_and_vote_fsynced_before_vote_reply():
+def test_term_and_vote_are_fsynced_before_the_vote_response():
     world = World(3, election_ticks=3)
     votes = {}
 
@@ -68,7 +68,7 @@ def test_term_and_vote_fsynced_before_vote_reply():
     assert len(votes) >= 10
 
 
-def test_term_and_vote_survive_restart_of_all():
+def test_term_and_vote_survive_a_restart_of_all_members():
     world = World(3)
     terms = []
     for number in range(8):
@@ -83,7 +83,7 @@ def test_term_and_vote_survive_restart_of_all():
     assert world.actions("/k") == ["set"] * 8
 
 
-def test_append_fsynced_before_ack():
+def test_appended_entries_are_fsynced_before_they_are_acknowledged():
     world = World(3)
     seen = []
 
@@ -125,7 +125,7 @@ def _only_in(network):
 
 @pytest.mark.parametrize("cut", [_ring, _bridge, _only_in, _only_out])
 @pytest.mark.parametrize("first", [1, 2, 4])
-def test_partial_connectivity_elects_and_keeps_leader(cut, first):
+def test_partially_connected_cluster_elects_and_keeps_a_leader(cut, first):
     partial_connectivity(cut, first)
 
 
@@ -148,7 +148,7 @@ def partial_connectivity(cut, first):
     world.put(leader, "/k", "kept")
 
 
-def test_read_waits_for_apply():
+def test_linearizable_read_waits_until_its_read_index_is_applied():
     world = World(3)
     leader = world.lead()
     follower = world.others(leader)[0]
@@ -202,7 +202,7 @@ def test_read_stays_linearizable_when_leader_is_paused_at_any_step():
     assert "int" in outcomes
 
 
-def test_forwarded_write_never_proposed_twice():
+def test_forwarded_write_is_never_proposed_twice():
     world = World(3)
     leader = world.lead()
     for one in (1, 2, 3):
@@ -259,7 +259,7 @@ def test_lost_proposal_is_reported_as_unknown_outcome():
 
 
 @pytest.mark.parametrize("seconds", [0.001, 0.2])
-def test_slow_follower_after_compaction_gets_snapshot(seconds):
+def test_follower_behind_the_compacted_log_receives_a_snapshot(seconds):
     """With slow links, the next snapshot is taken while this one is in transit."""
     world = World(3, snapshot_count=10, catchup_entries=0)
     leader = world.lead()

@@ -14,7 +14,7 @@ from kvd.store.v2.commands import Op
 from .world import World
 
 
-def test_single_node_write_survives_crash_before_save():
+def test_acknowledged_write_on_a_single_member_survives_a_crash():
     single_node()
 
 

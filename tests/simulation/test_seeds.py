@@ -40,7 +40,7 @@ def test_the_same_seed_gives_the_same_trace(seed):
     assert reports[0] == reports[1]
 
 
-def test_different_seeds_are_different_simulations():
+def test_different_seeds_produce_different_simulations():
     plans = {plan_of(seed) for seed in range(20)}
     assert len(plans) == 20
     assert {plan.members for plan in map(plan_of, range(60))} == {1, 2, 3, 4, 5}
@@ -93,7 +93,7 @@ def test_parallel_run_gives_the_same_reports_as_serial_run():
     assert alone == together
 
 
-def test_tally_reports_fault_kinds_that_are_too_rare():
+def test_summary_reports_fault_kinds_that_occurred_too_rarely():
     tally = Tally()
     counts = simulator.Counter(dict.fromkeys(COUNTED, 1))
     for seed in range(100):

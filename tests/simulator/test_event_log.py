@@ -26,7 +26,7 @@ def do(v2, op, path, value="", **fields):
     v2.publish()
 
 
-def test_members_that_publish_identical_events_pass(chronicle):
+def test_members_that_publish_identical_events_pass_the_check(chronicle):
     one, two = member(chronicle, "one"), member(chronicle, "two")
     for v2 in (one, two):
         do(v2, Op.SET, "/k", "a")

@@ -161,7 +161,7 @@ class TestRecovery:
         log.done()
         return log
 
-    def test_complete_recovery_passes(self, log):
+    def test_recovery_of_all_saved_state_passes_the_durability_check(self, log):
         log.recovered(HardState(2, 3, 1), None, [entry(1, 1), entry(2, 2)])
         assert log.last == 2
 
@@ -189,7 +189,9 @@ class TestRecovery:
         assert log.term(2) == 3
         assert log.last == 2
 
-    def test_own_snapshot_covers_earlier_entries(self, log):
+    def test_recovered_local_snapshot_counts_as_holding_the_entries_before_it(
+        self, log
+    ):
         log.recovered(HardState(2, 3, 1), SnapshotMeta(1, 1, VOTERS), [entry(2, 2)])
         assert log.holds(1, 1)
         assert log.holds(2, 2)
@@ -240,7 +242,7 @@ def test_forced_cluster_must_keep_the_survivors_committed_entries(invariants):
     assert branch.check_apply(2, entry(3, 9), 2, 0)
 
 
-def test_unknown_disk_is_adopted_at_first_recovery():
+def test_checker_takes_the_first_recovery_of_an_unknown_disk_as_its_baseline():
     log = DurableLog(known=False)
     log.recovered(HardState(term=3, commit=2), None, [entry(1, 1), entry(2, 3)])
     assert log.term(2) == 3

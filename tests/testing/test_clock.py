@@ -74,7 +74,7 @@ def test_a_monotonic_clock_keeps_its_reading_when_its_rate_changes(timeline):
     assert clock.seconds() == 15
 
 
-def test_a_wall_clock_steps_and_the_monotonic_one_does_not(timeline):
+def test_wall_clock_can_jump_without_affecting_the_monotonic_clock(timeline):
     clock = DriftingClock(timeline, epoch_ns=10**18)
     timeline.run(1)
     clock.step_wall(-120)

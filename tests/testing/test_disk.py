@@ -50,7 +50,7 @@ def test_written_data_is_readable_before_fsync(disk):
         disk.create("/nowhere/b")
 
 
-def test_synced_bytes_under_a_synced_name_survive_every_power_cut():
+def test_fsynced_data_in_an_fsynced_directory_survives_every_power_loss():
     for seed in range(50):
         disk = fresh(seed)
         file = disk.create("/d/a")
@@ -62,7 +62,7 @@ def test_synced_bytes_under_a_synced_name_survive_every_power_cut():
         assert content(disk, "/d/a").startswith(b"kept")
 
 
-def test_unsynced_bytes_are_kept_up_to_any_byte_or_as_zeros():
+def test_power_loss_keeps_any_prefix_of_unsynced_bytes_possibly_padded_with_zeros():
     ends = set()
     zeros = 0
     for seed in range(400):
@@ -145,7 +145,7 @@ def test_trim_frees_unused_preallocated_space(disk):
     assert disk.used == 3
 
 
-def test_a_power_cut_leaves_a_part_of_an_allocation():
+def test_power_loss_during_preallocation_may_leave_any_part_of_it():
     sizes = set()
     for seed in range(100):
         disk = fresh(seed)

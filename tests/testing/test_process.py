@@ -198,7 +198,7 @@ assert not hasattr(kvd.testing, "Nothing")
 """
 
 
-def test_the_package_imports_only_what_is_used():
+def test_testing_package_imports_its_dependencies_only_when_they_are_used():
     subprocess.run([sys.executable, "-c", NEEDED], timeout=LIMIT_SECONDS, check=True)
 
 

@@ -37,7 +37,7 @@ def test_jobs_run_in_order_in_later_iterations(world):
     assert results == [0, 1, 2]
 
 
-def test_a_sync_makes_a_job_slow(world):
+def test_simulated_fsync_latency_delays_the_job_result(world):
     world.disk.sync_seconds = 1.0
     results = []
     world.disk.make_directory("/d")
@@ -60,7 +60,7 @@ def test_job_error_fails_its_deferred(world):
     assert isinstance(results[0], StorageError)
 
 
-def test_a_crash_in_a_job_ends_the_machine_and_nothing_is_reported(world):
+def test_simulated_crash_in_a_job_stops_the_machine_without_delivering_a_result(world):
     def job():
         raise SimulatedCrash
 

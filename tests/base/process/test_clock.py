@@ -58,7 +58,9 @@ def test_setting_wall_clock_back_stops_timers_on_a_default_reactor(reactor):
 
 
 @pytest.mark.parametrize("start", [50.0, 2_000_000.0])
-def test_existing_timers_keep_their_remaining_delay(reactor, start):
+def test_existing_timers_keep_their_delay_after_switching_to_the_monotonic_clock(
+    reactor, start
+):
     wall, monotonic = ManualClock(1_000_000.0), ManualClock(start)
     reactor.seconds = wall
     fired = []

@@ -24,7 +24,7 @@ def test_each_collection_is_measured_by_generation():
     assert [second.total for second in pauses.seconds] == [0.5, 0.0, 0.25]
 
 
-def test_begin_registers_one_collector_callback():
+def test_gc_pause_measurement_registers_exactly_one_gc_callback():
     pauses = GcPauses()
     before = list(gc.callbacks)
     pauses.begin()

@@ -168,7 +168,7 @@ def test_sighup_reopens_logs_and_runs_registered_callbacks():
 
 
 @pytest.mark.usefixtures("restore_process")
-def test_second_prepare_as_proxy_only_raises_descriptor_limit():
+def test_preparing_the_process_again_as_a_proxy_only_raises_the_descriptor_limit():
     reactor = FakeReactor()
     soft = []
     limits = ResourceLimits(
@@ -303,7 +303,7 @@ def test_log_level_can_be_changed_at_runtime():
     assert [event["log_format"] for event in seen] == ["2"]
 
 
-def test_embedded_log_level_changes_only_through_the_callback():
+def test_embedded_member_changes_log_level_only_through_the_application_callback():
     assert not Embedded(lambda status: None).set_log_level("debug")
     levels = []
     assert Embedded(lambda status: None, levels.append).set_log_level("debug")

@@ -42,7 +42,7 @@ def test_startup_imports_no_heavy_library():
     assert loaded_after(START) == []
 
 
-def test_late_modules_cover_everything_that_requests_import():
+def test_deferred_imports_include_every_module_that_request_handlers_need():
     served = (
         "import kvd.net.http.bridge, kvd.server.http_api, "
         "kvd.frontend.metrics.collector"
@@ -81,7 +81,9 @@ def test_late_modules_are_imported_once_and_in_order():
 @pytest.mark.parametrize(
     ("begin", "expected"), [("start", ["a"]), ("wait", ["a", "b"])]
 )
-def test_stop_skips_remaining_imports_unless_a_request_waits(begin, expected):
+def test_stop_skips_the_remaining_deferred_imports_unless_a_request_waits_for_them(
+    begin, expected
+):
     loaded = []
 
     def load(module):
@@ -155,7 +157,9 @@ def test_waiter_can_be_canceled_while_others_are_resuming():
         ("/", 404),
     ],
 )
-def test_klein_routes_wait_for_late_imports_and_keys_do_not(target, status):
+def test_klein_routes_wait_for_deferred_imports_but_v2_key_requests_do_not(
+    target, status
+):
     imports = FakeImports()
     port = UiPort(imports=imports)
     client = port.connect().send(f"GET {target} HTTP/1.1\r\nHost: h\r\n\r\n")

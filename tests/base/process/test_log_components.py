@@ -45,7 +45,9 @@ def test_each_component_is_an_existing_package(package):
 
 @each_name
 @pytest.mark.parametrize("spelling", ["{}", "kvd.{}", "kvd.{}.module"])
-def test_component_name_from_version_1_0_selects_only_that_component(name, spelling):
+def test_log_component_name_from_kvd_1_0_enables_debug_logs_for_that_component_only(
+    name, spelling
+):
     (line,) = debug_lines(spelling.format(name))
     assert line.endswith(f" debug {name}: message")
 

@@ -18,7 +18,7 @@ def member(tmp_path):
     worker.finish(persistence.close())
 
 
-def test_a_member_is_backed_up(member):
+def test_backup_command_backs_up_a_member(member):
     result = run(
         f"backup --data-dir {member}/d --backup-dir={member}/b "
         f"--backup-wal-dir {member}/log --with-v3"
@@ -32,7 +32,7 @@ def test_a_member_is_backed_up(member):
     assert sorted(os.listdir(member)) == ["b", "d", "log"]
 
 
-def test_keep_limits_the_number_of_timestamped_backups(member):
+def test_keep_flag_limits_the_number_of_timestamped_backups(member):
     for _ in range(2):
         result = run(f"backup --data-dir {member}/d --backup-dir {member}/b --keep 1")
         if result.status:  # two backups in one second get the same name

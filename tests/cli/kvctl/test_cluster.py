@@ -136,7 +136,7 @@ def test_deadline_stops_endpoint_failover(transport):
     assert transport.sent == [A]
 
 
-def test_deadline_is_per_request_none_for_long_polls_or_shared(
+def test_request_gets_the_default_deadline_unless_it_long_polls_or_sets_its_own(
     transport,
 ):
     client = cluster(transport, A)

@@ -105,7 +105,7 @@ def names(command):
     return [item.name for item in command.subcommands]
 
 
-def test_every_command_and_flag_of_the_table_is_a_candidate():
+def test_every_kvctl_command_and_flag_is_offered_for_completion():
     waiting = [(PROGRAM, ())]
     while waiting:
         command, words = waiting.pop()

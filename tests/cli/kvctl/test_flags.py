@@ -114,7 +114,7 @@ def test_invalid_flag_reports_go_style_error(line, problem):
         ("/a - -o", "-o /a -"),
     ],
 )
-def test_a_commands_flags_are_moved_before_its_arguments(line, moved):
+def test_flags_of_a_command_are_reordered_before_its_positional_arguments(line, moved):
     assert move_flags_to_front(FLAGS, line.split()) == moved.split()
 
 

@@ -112,7 +112,7 @@ def test_invalid_client_url_is_reported_without_a_request():
     )
 
 
-def test_health_without_a_list_of_members_fails():
+def test_health_command_fails_if_the_member_list_is_unavailable():
     result = run("cluster-health", REFUSED)
     assert result.status == 4
     assert result.out == "cluster may be unhealthy: failed to list members\n"
@@ -135,7 +135,7 @@ def interrupted_after(rounds, pauses):
     return pause
 
 
-def test_forever_repeats_check_until_interrupted():
+def test_forever_flag_repeats_the_health_check_until_interrupted():
     pauses = []
     context = make_context(
         "cluster-health -f", TWO, HEALTHY, UNHEALTHY, UNHEALTHY, UNHEALTHY
@@ -149,7 +149,7 @@ def test_forever_repeats_check_until_interrupted():
     assert rest == ""
 
 
-def test_ctrl_c_exits_zero_only_with_forever():
+def test_ctrl_c_exits_with_zero_only_with_the_forever_flag():
     with pytest.raises(KeyboardInterrupt):
         run("cluster-health", KeyboardInterrupt())
     assert run("cluster-health --forever", KeyboardInterrupt()).status == 0

@@ -7,7 +7,7 @@ from kvd.cli.kvctl.member_list import parse_members
 from kvd.frontend.checks.member import Member
 
 
-def test_unstarted_member_is_displayed_by_id():
+def test_unstarted_member_is_displayed_by_its_member_id():
     listed = {"id": "a1", "name": "", "peerURLs": ["http://p"], "clientURLs": []}
     (found,) = parse_members({"members": [listed]})
     assert found == Member("a1", peer_urls=("http://p",))

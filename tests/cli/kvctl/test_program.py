@@ -165,7 +165,7 @@ def test_help_lists_all_commands_and_global_flags(kvctl):
         assert f"\n  --{flag.name}" in shown
 
 
-def test_usage_error_prints_help_and_goes_to_both_streams(kvctl):
+def test_usage_error_is_printed_to_stderr_and_with_the_help_text_to_stdout(kvctl):
     result = kvctl("ls", "--x")
     problem = "flag provided but not defined: -x"
     assert result.status == 1

@@ -61,7 +61,7 @@ def test_role_add_fails_only_if_role_exists_or_server_rejects_it(found):
     assert (result.status, result.out, result.err) == (1, "", "No\n")
 
 
-def test_a_role_is_removed():
+def test_role_remove_deletes_the_role():
     assert run("role remove r", b"").out == "Role r removed\n"
     assert run("role remove r", GONE).err == "auth: Role r does not exist.\n"
 

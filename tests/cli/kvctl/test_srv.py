@@ -44,7 +44,7 @@ def lookup_urls(records, domain="d.example", service=""):
     return client_urls(domain, service, records)
 
 
-def test_endpoints_with_tls_come_first(records):
+def test_discovered_https_endpoints_are_listed_before_http_endpoints(records):
     records.records = {
         "_etcd-client._tcp.d.example": [("m1.example.", 2379)],
         "_etcd-client-ssl._tcp.d.example": [("m2.example.", 2380)],

@@ -120,7 +120,7 @@ def test_live_table_refreshes_until_interrupted():
 
 
 @pytest.mark.parametrize("interval", ["0", "50ms", "-1s"])
-def test_an_interval_has_a_lower_bound(interval):
+def test_refresh_interval_below_the_minimum_is_rejected(interval):
     result = run_kvctl("top", "--interval", interval)
     assert (result.status, result.err) == (1, "--interval must be at least 0.1s\n")
 
@@ -141,7 +141,7 @@ def cells(row):
     return dict(zip(NAMES, row.cells, strict=True))
 
 
-def test_kvd_member_fills_every_column():
+def test_row_of_a_kvd_member_has_a_value_in_every_column():
     before = {"am1": healthy_observation(metrics={GETS: 10, PUTS: 1}, at=5.0)}
     metrics = {
         GETS: 40,
@@ -222,7 +222,7 @@ def test_unstarted_member_is_shown_by_id():
     assert row.cells[:2] == ("beef", "unstarted")
 
 
-def test_rows_are_in_the_order_of_names():
+def test_table_rows_are_sorted_by_member_name():
     found = build_rows(
         [
             healthy_observation("m3"),

@@ -39,7 +39,7 @@ def test_expired_deadline_fails_before_sending_but_logs_request():
         (b'{"a":"\xc3\xa9\xff"}', ' -d "{\\"a\\":\\"é\\xff\\"}"'),
     ],
 )
-def test_a_request_is_shown_as_curls_command_line(body, shown):
+def test_debug_output_shows_the_request_as_a_curl_command(body, shown):
     request = Request("PUT", "/v2/keys/a", body)
     line = f"cURL Command: curl -X PUT http://m1:1/v2/keys/a{shown}"
     assert curl_command(parse_endpoint("http://m1:1/"), request) == line

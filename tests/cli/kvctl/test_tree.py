@@ -66,7 +66,7 @@ def test_deep_tree_is_drawn_without_recursion():
         ({}, ASCII),
     ],
 )
-def test_the_locale_decides_the_style(environ, style):
+def test_locale_selects_ascii_or_unicode_tree_drawing(environ, style):
     assert style_for_locale(environ) is style
 
 

@@ -32,7 +32,7 @@ def test_user_list_prints_only_names():
         ([{"role": "r", "permissions": {}}, {"role": "s"}], "  r s"),
     ],
 )
-def test_a_user_is_shown_with_roles(roles, shown):
+def test_user_get_shows_the_user_with_its_roles(roles, shown):
     result = run("user get ann", {"user": "ann", "roles": roles})
     assert result.out == f"User: ann\nRoles: {shown}\n"
     assert result.sent == [("GET", "/v2/auth/users/ann", "")]
@@ -97,7 +97,7 @@ def test_empty_password_is_validated_by_the_server(line, stdin):
 
 
 @pytest.mark.parametrize("found", [ANN, NO_ROLE])
-def test_a_password_is_changed(found):
+def test_user_passwd_changes_the_password(found):
     result = run("user passwd ann", found, ANN, stdin=b"new\n")
     assert (result.status, result.out) == (0, "New password: \nPassword updated\n")
     assert [method for method, _, _ in result.sent] == ["GET", "PUT"]
@@ -137,7 +137,7 @@ def test_roles_flag_is_not_split_on_commas(verb):
     assert (result.status, result.out, result.err) == (1, "", "No\n")
 
 
-def test_a_user_is_removed():
+def test_user_remove_deletes_the_user():
     result = run("user remove 'a b/../c?'", b"")
     assert result.out == "User a b/../c? removed\n"
     assert result.sent == [("DELETE", "/v2/auth/users/c%3F", "")]
@@ -184,7 +184,7 @@ def test_auth_enable_and_disable_send_the_expected_request(line, method, message
     "line",
     ["user list", "user get ann", "user add a:b", "role list", "auth enable"],
 )
-def test_a_401_without_a_username_has_a_hint(line):
+def test_status_401_without_a_username_prints_a_hint(line):
     result = run(line, (401, {"message": "Insufficient credentials"}))
     assert (result.status, "--username" in result.hint) == (1, True)
     assert run(line, (404, {"message": "none"})).hint == ""

@@ -188,7 +188,7 @@ def test_application_file_is_found_after_chdir(application, monkeypatch):
     assert list(program.make())
 
 
-def test_a_plugin_is_made_with_its_options():
+def test_wrapped_twistd_plugin_is_created_with_its_own_options():
     program = parse_options(
         "--", "portforward", "--port=tcp:0", "--dest_port=7"
     ).program

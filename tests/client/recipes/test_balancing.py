@@ -138,7 +138,7 @@ def test_all_instances_are_used_when_all_are_ejected(clock):
     assert service.picks(4) == "abab"
 
 
-def test_a_tried_instance_is_not_tried_again(clock):
+def test_request_is_not_retried_on_an_instance_that_it_already_tried(clock):
     service = Service(clock, RoundRobin(), *"ab")
     tried = [service.load("a")]
     assert [service.pick(tried), service.pick(tried)] == ["b", "b"]

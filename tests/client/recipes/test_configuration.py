@@ -202,7 +202,9 @@ def test_changes_missed_with_lost_history_are_applied_together(cluster, client):
     assert len(reported) == 1, "an invalid value is reported only once"
 
 
-def test_config_keeps_its_values_and_ages_during_an_outage(cluster, client):
+def test_config_keeps_its_values_during_an_outage_and_reports_their_growing_age(
+    cluster, client
+):
     config = ConfigWatcher(client, "/config/web")
     config.start()
     respond_with_listing(cluster, node("a", "1", 7))

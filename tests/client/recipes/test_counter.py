@@ -69,7 +69,7 @@ def test_addition_returns_the_new_value(cluster, counter):
     assert result(adding) == 3
 
 
-def test_only_the_latest_operations_are_remembered(cluster, counter):
+def test_counter_key_stores_only_the_most_recent_operation_ids(cluster, counter):
     adding = counter.add()
     respond_to_read(cluster, "5 9 a b c")
     accept_swap(cluster, "6 10 b c u1", 7)
@@ -151,7 +151,9 @@ def test_addition_that_certainly_failed_is_retried(cluster, counter):
     assert result(adding) == 4
 
 
-def test_after_too_many_other_additions_the_outcome_is_unknown(cluster, counter):
+def test_outcome_is_unknown_if_later_additions_evicted_the_operation_id(
+    cluster, counter
+):
     adding = counter.add()
     respond_to_read(cluster, "1 1 a")
     cluster.last.drop_connection()
@@ -203,7 +205,7 @@ def test_empty_or_whitespace_operation_id_is_rejected(cluster, counter, name):
     assert not cluster.requests
 
 
-def test_addition_that_is_never_sent_raises_no_response(cluster, counter):
+def test_addition_that_is_never_sent_raises_no_response_error(cluster, counter):
     adding = counter.add()
     respond_to_read(cluster, "1 1 a")
     for _ in range(26):
@@ -266,7 +268,7 @@ def test_non_numeric_value_raises_and_is_not_overwritten(cluster, counter, value
     assert len(cluster.requests) == 1
 
 
-def test_a_missing_permission_is_reported(cluster, counter):
+def test_permission_denied_error_is_raised_to_the_caller(cluster, counter):
     adding = counter.add()
     respond_to_read(cluster, "1")
     cluster.last.reply_with(401, error_body(110))

@@ -191,7 +191,7 @@ def test_client_reenters_if_its_key_is_lost_while_waiting(cluster, barrier, seen
     assert is_pending(entering)
 
 
-def test_a_canceled_wait_removes_its_key(cluster, barrier):
+def test_canceling_a_wait_deletes_the_waiters_key(cluster, barrier):
     entering = barrier.enter()
     accept_creation(cluster, 7)
     respond_with_listing(cluster, participant_node(7, "u1"))

@@ -79,7 +79,7 @@ def respond_to_owner_check(cluster, node):
     cluster.last.reply_with(200, {"action": "get", "node": node})
 
 
-def test_oldest_key_holds_the_lock_with_its_index_as_token(cluster, lock):
+def test_oldest_key_holds_the_lock_and_its_index_is_the_fencing_token(cluster, lock):
     held = acquired(cluster, lock, 7)
     assert held.is_held
     assert held.token == 7
@@ -318,7 +318,7 @@ def test_key_lost_while_waiting_is_recreated(cluster, lock):
     assert result(acquiring).token == 9
 
 
-def test_a_release_is_repeated_until_its_outcome_is_known(cluster, lock):
+def test_lock_release_is_retried_until_its_outcome_is_known(cluster, lock):
     held = acquired(cluster, lock)
     lost = held.when_lost()
     released = held.release()
@@ -345,7 +345,7 @@ def test_release_continues_after_its_deferred_is_canceled(cluster, lock):
     assert not cluster.clock.getDelayedCalls()
 
 
-def test_a_release_is_retried_until_the_key_has_expired(cluster, lock):
+def test_lock_release_is_retried_until_the_lock_key_has_expired(cluster, lock):
     released = acquired(cluster, lock).release()
     start = cluster.clock.seconds()
     while cluster.clock.getDelayedCalls():
@@ -409,7 +409,7 @@ def test_cleanup_after_cancel_stops_retrying_after_one_ttl(cluster, lock):
     assert cluster.clock.seconds() > TTL - 1
 
 
-def test_canceled_when_lost_deferreds_are_not_retained(cluster, lock):
+def test_deferreds_from_when_lost_are_not_retained_after_being_canceled(cluster, lock):
     held = acquired(cluster, lock)
     first, second = held.when_lost(), held.when_lost()
     first.addCallback(lambda _: second.cancel())
@@ -426,7 +426,7 @@ def test_canceled_when_lost_deferreds_are_not_retained(cluster, lock):
     assert second.called
 
 
-def test_a_canceled_wait_removes_its_key(cluster, lock):
+def test_canceling_a_wait_deletes_the_waiters_key(cluster, lock):
     acquiring = lock.acquire()
     accept_creation(cluster, 7)
     respond_with_listing(cluster, key(5), key(7, "u1"))
@@ -448,7 +448,7 @@ def test_acquire_canceled_during_key_creation_finds_and_deletes_the_key(cluster,
     cluster.last.reply_with(200, event("compareAndDelete"))
 
 
-def test_a_missing_permission_is_reported(cluster, lock):
+def test_permission_denied_error_is_raised_to_the_caller(cluster, lock):
     acquiring = lock.acquire()
     cluster.last.reply_with(401, error_body(110))
     cluster.last.reply_with(401, error_body(110))

@@ -148,7 +148,9 @@ def test_put_is_recognized_even_if_its_item_has_already_failed(cluster, queue):
     assert result(putting) == "08"
 
 
-def test_put_that_cannot_be_found_raises_outcome_unknown(cluster, queue):
+def test_put_whose_item_is_not_found_after_a_lost_response_raises_outcome_unknown(
+    cluster, queue
+):
     putting = queue.put("sweep")
     cluster.last.drop_connection()
     respond_with_listing(cluster, items=[file("items/07", "0 0 other sweep", 7)])
@@ -157,7 +159,9 @@ def test_put_that_cannot_be_found_raises_outcome_unknown(cluster, queue):
     assert len(cluster.requests) == 2, "the item is not put again"
 
 
-def test_put_lookup_is_retried_for_retry_seconds(cluster, make):
+def test_lookup_of_a_possibly_written_item_is_retried_for_the_configured_time(
+    cluster, make
+):
     putting = make(retry_seconds=1).put("sweep")
     cluster.last.drop_connection()
     for _ in range(6):
@@ -168,7 +172,7 @@ def test_put_lookup_is_retried_for_retry_seconds(cluster, make):
         result(putting)
 
 
-def test_put_that_reaches_no_member_raises_no_response(cluster, queue):
+def test_put_that_reaches_no_member_raises_no_response_error(cluster, queue):
     putting = queue.put("sweep")
     cluster.last.refuse()
     with pytest.raises(NoResponse):
@@ -212,7 +216,7 @@ def test_invalid_queue_limits_are_rejected(make, options):
 # -- Taking items ----------------------------------------------------------------------
 
 
-def test_the_oldest_item_is_claimed_and_the_attempt_counted(cluster, queue):
+def test_take_claims_the_oldest_item_and_increments_its_attempt_count(cluster, queue):
     queue = queue.take()
     items = [
         file("items/09", "0 0 p mop", 9),
@@ -295,7 +299,7 @@ def test_take_uses_current_listing_after_history_is_lost(cluster, queue):
     assert is_pending(queue)
 
 
-def test_plain_text_in_the_directory_is_an_item(cluster, queue):
+def test_plain_text_key_in_the_queue_directory_is_treated_as_an_item(cluster, queue):
     queue = queue.take()
     respond_with_listing(cluster, items=[file("items/07", "sweep the floor", 7)])
     accept_claim(cluster, "07", 51)
@@ -412,7 +416,7 @@ def test_take_canceled_during_its_claim_releases_the_claim(cluster, queue):
     assert not cluster.clock.getDelayedCalls()
 
 
-def test_a_missing_permission_is_reported(cluster, queue):
+def test_permission_denied_error_is_raised_to_the_caller(cluster, queue):
     queue = queue.take()
     respond_with_listing(cluster, items=[file("items/07", "0 0 p sweep", 7)])
     cluster.last.reply_with(401, error_body(110))
@@ -433,7 +437,7 @@ def test_closing_the_client_fails_a_pending_take(cluster, make):
 # -- Claimed items ---------------------------------------------------------------------
 
 
-def test_done_deletes_the_item_and_then_its_claim(cluster, queue):
+def test_marking_an_item_done_deletes_the_item_and_then_its_claim(cluster, queue):
     claim = take_item(cluster, queue)
     lost = claim.when_lost()
     finishing = claim.done()
@@ -449,7 +453,7 @@ def test_done_deletes_the_item_and_then_its_claim(cluster, queue):
     assert not cluster.clock.getDelayedCalls()
 
 
-def test_done_is_tried_until_its_outcome_is_known(cluster, queue):
+def test_marking_an_item_done_is_retried_until_the_outcome_is_known(cluster, queue):
     finishing = take_item(cluster, queue).done()
     cluster.last.drop_connection()
     cluster.clock.advance(0.2)
@@ -461,7 +465,9 @@ def test_done_is_tried_until_its_outcome_is_known(cluster, queue):
     assert result(finishing) is None
 
 
-def test_done_after_a_lost_claim_reports_the_other_claim(cluster, queue):
+def test_marking_an_item_done_after_losing_the_claim_reports_the_other_claim(
+    cluster, queue
+):
     claim = take_item(cluster, queue)
     lost = claim.when_lost()
     finishing = claim.done()
@@ -472,7 +478,9 @@ def test_done_after_a_lost_claim_reports_the_other_claim(cluster, queue):
         result(finishing)
 
 
-def test_done_is_tried_once_after_the_claim_has_expired(cluster, queue):
+def test_marking_an_item_done_is_tried_only_once_after_the_claim_has_expired(
+    cluster, queue
+):
     claim = take_item(cluster, queue)
     cluster.clock.advance(27)
     assert not claim.is_held
@@ -483,7 +491,9 @@ def test_done_is_tried_once_after_the_claim_has_expired(cluster, queue):
         result(finishing)
 
 
-def test_done_outcome_stays_unknown_when_its_retry_cannot_be_sent(cluster, queue):
+def test_outcome_of_marking_done_stays_unknown_when_the_retry_cannot_be_sent(
+    cluster, queue
+):
     claim = take_item(cluster, queue)
     done = claim.done()
     cluster.last.drop_connection()
@@ -497,7 +507,7 @@ def test_done_outcome_stays_unknown_when_its_retry_cannot_be_sent(cluster, queue
         result(done)
 
 
-def test_done_is_not_retried_after_a_malformed_response(cluster, queue):
+def test_marking_an_item_done_is_not_retried_after_a_malformed_response(cluster, queue):
     claim = take_item(cluster, queue)
     finishing = claim.done()
     cluster.last.reply_with(200, b"hello")
@@ -532,7 +542,9 @@ def test_release_deletes_the_claim_key(cluster, queue):
 # -- too many attempts -----------------------------------------------------------------
 
 
-def test_item_out_of_attempts_is_set_aside_without_counting_another(cluster, make):
+def test_item_out_of_attempts_is_dead_lettered_without_counting_another_attempt(
+    cluster, make
+):
     queue = make(attempts_max=2).take()
     respond_with_listing(cluster, items=[file("items/07", "2 40 p poison", 7, 41)])
     accept_claim(cluster, "07", 51)
@@ -549,7 +561,9 @@ def test_item_out_of_attempts_is_set_aside_without_counting_another(cluster, mak
     assert is_pending(queue)
 
 
-def test_an_item_half_set_aside_by_a_dead_worker_is_removed(cluster, make):
+def test_take_finishes_dead_lettering_an_item_that_a_crashed_worker_left_behind(
+    cluster, make
+):
     make(attempts_max=1).take()
     respond_with_listing(cluster, items=[file("items/07", "2 40 p poison", 7, 41)])
     accept_claim(cluster, "07", 51)
@@ -559,7 +573,7 @@ def test_an_item_half_set_aside_by_a_dead_worker_is_removed(cluster, make):
 
 
 @pytest.mark.parametrize("how", ["overtaken", "lost", "seen by another"])
-def test_a_worker_that_cannot_set_an_item_aside_leaves_it_to_the_next(
+def test_worker_that_cannot_dead_letter_an_item_leaves_it_to_the_next_worker(
     cluster, make, how
 ):
     queue = make(attempts_max=1).take()
@@ -598,7 +612,9 @@ def test_malformed_response_fails_take(cluster, make):
         result(queue)
 
 
-def test_a_token_from_another_cluster_blocks_no_claim(cluster, queue):
+def test_claim_token_imported_from_another_cluster_does_not_block_a_new_claim(
+    cluster, queue
+):
     """Imported items may name claims that do not exist here yet."""
     queue = queue.take()
     respond_with_listing(cluster, items=[file("items/07", "2 9000 p sweep", 7)])

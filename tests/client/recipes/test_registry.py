@@ -113,7 +113,9 @@ def test_a_restarted_instance_replaces_its_old_key(cluster, registry):
     assert result(registering).is_registered
 
 
-def test_a_registration_replaces_only_the_value_that_it_has_read(cluster, registry):
+def test_registration_overwrites_an_existing_key_only_by_compare_and_swap(
+    cluster, registry
+):
     """A value that was written meanwhile is read first."""
     registering = registry.register("web", "w1", "10.0.0.1:80")
     respond_to_read(cluster, value("older"), index=7)
@@ -169,7 +171,9 @@ def test_registration_retries_through_failures(cluster, registry):
     assert result(registering).is_registered
 
 
-def test_a_registration_after_a_long_outage_is_kept(cluster, registry):
+def test_registration_that_succeeds_after_a_long_outage_is_not_considered_lost(
+    cluster, registry
+):
     registering = registry.register("web", "w1", "10.0.0.1:80")
     respond_to_read(cluster)
     for _ in range(300):
@@ -333,7 +337,7 @@ def test_invalid_service_name_id_or_address_is_rejected(registry, wrong):
 # Listing
 
 
-def test_instance_list_is_loaded_when_start_fires(cluster, registry):
+def test_instance_list_is_loaded_by_the_time_start_completes(cluster, registry):
     instances = registry.instances("web")
     assert (instances.now, instances.age_seconds) == ((), float("inf"))
     started = instances.start()

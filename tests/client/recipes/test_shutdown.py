@@ -91,7 +91,7 @@ def test_all_recipes_together_stop_within_one_deadline(cluster, client, cut_off)
     assert seconds_for(cluster, stop()) == pytest.approx(DEADLINE, abs=0.1)
 
 
-def test_a_lock_canceled_before_its_key_is_known_stops_in_time(
+def test_lock_canceled_during_key_creation_cleans_up_within_the_shutdown_deadline(
     cluster, client, cut_off
 ):
     cut_off()
@@ -119,7 +119,9 @@ def test_a_release_completes_after_its_deadline_if_the_cluster_returns(cluster, 
 
 
 @pytest.mark.parametrize("is_leader", [True, False])
-def test_when_leader_stops_within_one_deadline(cluster, client, cut_off, is_leader):
+def test_when_leader_service_stops_within_one_shutdown_deadline(
+    cluster, client, cut_off, is_leader
+):
     if not is_leader:
         cluster.result_of(Election(client, "/election").campaign("other"))
     service = WhenLeader(

@@ -136,7 +136,7 @@ def test_publish_outcome_is_unknown_when_message_is_not_found(cluster, topic):
         result(publishing)
 
 
-def test_publish_trims_oldest_messages_before_it_fires(cluster, client):
+def test_publish_trims_the_oldest_messages_before_it_completes(cluster, client):
     topic = topic_with_retain_max(client, 3)
     publishing = topic.publish("one")
     assert "ttl" not in parse_qs(cluster.last.body.decode())
@@ -150,7 +150,9 @@ def test_publish_trims_oldest_messages_before_it_fires(cluster, client):
     assert result(publishing) == 9
 
 
-def test_trimming_runs_after_each_tenth_of_retain_max(cluster, client):
+def test_topic_is_trimmed_each_time_a_tenth_of_the_retention_limit_is_published(
+    cluster, client
+):
     topic = topic_with_retain_max(client, 40)
     offset = 100
 
@@ -295,7 +297,7 @@ def test_possibly_expired_messages_are_reported_as_missed(cluster, topic):
         node(45, ttl=15),  # with clock skew, a newer message may have expired
     ],
 )
-def test_unreliable_surviving_message_does_not_suppress_missed_notice(
+def test_missed_messages_are_reported_if_a_surviving_older_one_proves_nothing(
     cluster, topic, seen
 ):
     subscription = topic.subscribe(after=45)
@@ -306,7 +308,9 @@ def test_unreliable_surviving_message_does_not_suppress_missed_notice(
     assert result(item) == Missed(45, 77)
 
 
-def test_no_missed_notice_while_last_message_is_far_from_expiry(cluster, topic):
+def test_no_messages_are_reported_missed_while_the_last_one_is_far_from_expiry(
+    cluster, topic
+):
     subscription = topic.subscribe(after=45)
     item = subscription.next()
     cluster.last.reply_with(400, error_body(401, index=2000))
@@ -315,7 +319,7 @@ def test_no_missed_notice_while_last_message_is_far_from_expiry(cluster, topic):
     assert result(item) == Message(77, "m77")
 
 
-def test_no_missed_notice_within_the_retention_time(cluster, topic):
+def test_no_messages_are_reported_missed_within_the_retention_time(cluster, topic):
     subscription = subscribed(cluster, topic)
     cluster.clock.advance(89)
     item = subscription.next()
@@ -328,7 +332,9 @@ def test_no_missed_notice_within_the_retention_time(cluster, topic):
     assert result(item) == Missed(40, 77)
 
 
-def test_no_missed_notice_if_probes_showed_subscription_was_current(cluster, topic):
+def test_no_messages_are_reported_missed_if_probes_showed_the_subscription_current(
+    cluster, topic
+):
     subscription = subscribed(cluster, topic)
     item = subscription.next()
     cluster.last.send_headers(200)
@@ -344,7 +350,7 @@ def test_no_missed_notice_if_probes_showed_subscription_was_current(cluster, top
     assert result(item) == Message(77, "m77")
 
 
-def test_event_buffered_during_suspension_does_not_suppress_missed_notice(
+def test_missed_messages_are_reported_despite_an_event_buffered_during_a_pause(
     cluster, topic
 ):
     """An event that arrived during a pause says nothing about later messages."""
@@ -361,7 +367,9 @@ def test_event_buffered_during_suspension_does_not_suppress_missed_notice(
     assert result(item) == Missed(43, 77)
 
 
-def test_no_missed_notice_if_fewer_than_retain_max_messages_remain(cluster, client):
+def test_no_messages_are_reported_missed_while_the_topic_is_below_its_size_limit(
+    cluster, client
+):
     topic = topic_with_retain_max(client, 3)
     subscription = topic.subscribe(after=45)
     item = subscription.next()
@@ -422,7 +430,7 @@ def test_subscription_closed_during_start_stops_retrying(cluster, topic, after):
         result(subscription.start())
 
 
-def test_canceled_next_loses_no_message(cluster, topic):
+def test_canceling_a_pending_next_call_loses_no_message(cluster, topic):
     subscription = subscribed(cluster, topic)
     item = subscription.next()
     with pytest.raises(RuntimeError):
@@ -436,7 +444,7 @@ def test_canceled_next_loses_no_message(cluster, topic):
     assert result(item) == Message(43, "m43")
 
 
-def test_a_missing_permission_is_reported(cluster, topic):
+def test_permission_denied_error_is_raised_to_the_caller(cluster, topic):
     for subscription in (topic.subscribe(), topic.subscribe(after=0)):
         item = subscription.next()
         cluster.last.reply_with(401, error_body(110))
@@ -535,7 +543,7 @@ def test_initial_position_is_found_after_a_lost_response(cluster, topic):
     assert result(started) == 40
 
 
-def test_done_saves_the_position_despite_failures(cluster, topic):
+def test_marking_a_message_done_saves_the_position_despite_failures(cluster, topic):
     subscription = topic.durable("bill")
     subscription.start()
     position(cluster, "40")

@@ -228,7 +228,9 @@ def test_rejection_after_a_lost_response_gives_unknown_outcome(gateway):
         result(txn)
 
 
-def test_listing_has_the_requested_revision(gateway):
+def test_range_result_reports_the_requested_revision_instead_of_the_current_one(
+    gateway,
+):
     """A watch after the header's revision would miss the changes in between."""
     read = gateway.client().range("/k", revision=5)
     gateway.respond(70, kvs=[kv("/k")])
@@ -317,7 +319,7 @@ def test_endpoint_sync_skips_learners(gateway):
     ]
 
 
-def test_compact_and_call_send_the_expected_requests(gateway):
+def test_compact_and_generic_rpc_methods_send_the_expected_requests(gateway):
     client = gateway.client()
     compacted = client.compact(5)
     assert (gateway.methods, gateway.message) == (["kv/compaction"], {"revision": 5})

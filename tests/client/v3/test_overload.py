@@ -44,7 +44,7 @@ def test_write_rejected_by_overload_is_retried_with_growing_delays(gateway, text
     assert (result(written), set(gateway.endpoints)) == (9, {A})
 
 
-def test_retry_after_header_sets_the_least_delay(gateway):
+def test_retry_after_header_sets_the_minimum_retry_delay(gateway):
     gateway.client().put("k", "v")
     response = FakeResponse(429, {"Retry-After": 2})
     gateway.last.outcome.callback(response)
@@ -53,7 +53,7 @@ def test_retry_after_header_sets_the_least_delay(gateway):
 
 
 @pytest.mark.parametrize("error", [rpc_errors.NO_SPACE, rpc_errors.ACCOUNTS_FULL])
-def test_lasting_errors_with_status_429_are_not_retried(gateway, error):
+def test_permanent_errors_with_status_429_are_not_retried(gateway, error):
     written = gateway.client().put("k", "v")
     reject(gateway, error.text)
     with pytest.raises(RequestRejected) as caught:
@@ -61,7 +61,7 @@ def test_lasting_errors_with_status_429_are_not_retried(gateway, error):
     assert not isinstance(caught.value, Overloaded)
 
 
-def test_lasting_overload_fails_over_and_then_raises_overloaded(gateway):
+def test_persistent_overload_fails_over_and_then_raises_overloaded(gateway):
     written = gateway.client(A, B).put("k", "v")
     reject_until(gateway, lambda: not is_pending(written))
     with pytest.raises(Overloaded, match="too many requests") as caught:

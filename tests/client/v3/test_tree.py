@@ -38,7 +38,7 @@ def acquired(gateway, *endpoints):
     return result(acquiring), own
 
 
-def test_a_lock_is_a_key_with_a_lease_of_its_own(gateway):
+def test_each_v3_lock_key_gets_its_own_lease(gateway):
     held, own = acquired(gateway)
     assert (held.token, held.is_held) == (7, True)
     released = held.release()

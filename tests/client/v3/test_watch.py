@@ -179,7 +179,7 @@ def test_progress_notification_advances_an_idle_watch(gateway):
     assert created(gateway)["start_revision"] == 901
 
 
-def test_watch_delivers_relisted_after_a_compaction(gateway):
+def test_watch_delivers_a_fresh_listing_after_a_compaction(gateway):
     watch = gateway.client().watch(KEYS, after=4)
     change = watch.next()
     response = open_stream(gateway, 2000)
@@ -439,7 +439,7 @@ def test_closing_the_client_closes_its_watches(gateway):
     assert not gateway.clock.getDelayedCalls()
 
 
-def test_watches_max_limits_open_watches(gateway):
+def test_number_of_open_watches_is_limited(gateway):
     client = gateway.client(limits=Limits(watches_max=1))
     client.watch(KEYS, after=4).next()
     with pytest.raises(LimitExceeded):

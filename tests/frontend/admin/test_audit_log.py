@@ -204,7 +204,9 @@ def requests_in(records):
 
 
 @pytest.mark.parametrize("result", ["refused", "failed", "unknown"])
-def test_a_flood_of_errors_is_summarized_and_displaces_no_change(lines, result):
+def test_flood_of_failed_requests_is_summarized_and_drops_no_write_records(
+    lines, result
+):
     reject(lines, 5000, result=result)
     write(lines, "change")
     reject(lines, 1, "::3", result)
@@ -224,7 +226,7 @@ def test_a_flood_of_errors_is_summarized_and_displaces_no_change(lines, result):
     assert written(lines) == ["x" * 900]
 
 
-def test_errors_from_many_addresses_share_a_limit(lines):
+def test_audit_records_for_failed_requests_from_many_addresses_share_one_limit(lines):
     for number in range(5000):
         reject(lines, 1, f"::{number}")
     lines.clock.advance(SUMMARY_SECONDS)
@@ -233,7 +235,7 @@ def test_errors_from_many_addresses_share_a_limit(lines):
     assert requests_in(records) == 5000
 
 
-def test_errors_are_only_counted_while_the_disk_hangs(lines):
+def test_failed_requests_are_counted_instead_of_buffered_while_the_disk_hangs(lines):
     lines.worker.hangs = True
     for _ in range(10):
         for number in range(50):
@@ -248,7 +250,7 @@ def test_errors_are_only_counted_while_the_disk_hangs(lines):
     assert len(lines.text) < 1.1 * ERROR_BYTES_MAX
 
 
-def test_a_burst_of_changes_is_written_without_the_usual_delay(tmp_path):
+def test_burst_of_audit_records_is_written_without_the_usual_flush_delay(tmp_path):
     lines = AuditLines(tmp_path, waiting_bytes_max=2 << 20)
     for _ in range(40):
         for _ in range(100):
@@ -262,7 +264,7 @@ def write_large_change(lines, count, size=1):
     lines.log.write_remaining(facts, size, "ann", "::1")
 
 
-def test_a_change_larger_than_the_buffer_is_complete_and_displaces_no_other(lines):
+def test_write_record_larger_than_the_buffer_is_logged_without_dropping_others(lines):
     write_large_change(lines, 50)
     write(lines, "other")
     lines.clock.pump([WRITE_SECONDS] * 50)
@@ -271,7 +273,7 @@ def test_a_change_larger_than_the_buffer_is_complete_and_displaces_no_other(line
     assert found == [str(number) for number in range(50)]
 
 
-def test_a_large_change_is_written_over_several_reactor_iterations(tmp_path):
+def test_large_audit_record_is_written_over_several_reactor_iterations(tmp_path):
     lines, made = AuditLines(tmp_path), []
 
     def slow_lines():
@@ -286,7 +288,7 @@ def test_a_large_change_is_written_over_several_reactor_iterations(tmp_path):
     assert len(lines.take()) == 100
 
 
-def test_large_changes_take_bounded_memory_while_the_disk_hangs(lines, log_lines):
+def test_large_audit_records_take_bounded_memory_while_the_disk_hangs(lines, log_lines):
     lines.worker.hangs = True
     for _ in range(3):
         write_large_change(lines, 50, size=100 << 20)
@@ -294,7 +296,7 @@ def test_large_changes_take_bounded_memory_while_the_disk_hangs(lines, log_lines
     assert len(log_lines) == 1
 
 
-def test_closing_writes_the_summaries_and_the_rest_of_large_changes(lines):
+def test_close_writes_pending_error_summaries_and_the_rest_of_large_records(lines):
     reject(lines, 100)
     write_large_change(lines, 50)
     Deferred.fromCoroutine(lines.log.close())

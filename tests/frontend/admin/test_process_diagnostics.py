@@ -20,7 +20,7 @@ def host(busyness=None, **others):
     )
 
 
-def test_a_disk_is_stuck_when_one_job_takes_too_long():
+def test_disk_is_reported_stuck_when_one_disk_operation_takes_too_long():
     now = [0.0]
     busyness = WorkerLoad(lambda: now[0])
     notified = host(busyness)

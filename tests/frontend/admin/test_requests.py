@@ -23,7 +23,7 @@ LOG = "/config/local/log"
 
 
 @pytest.mark.parametrize("method", ["GET", "POST", "PUT", "DELETE", "PATCH"])
-def test_metrics_are_text_for_any_method(port, method):
+def test_metrics_endpoint_returns_text_format_for_every_http_method(port, method):
     response = port.request(method, "/metrics")
     assert response.status == 200
     assert response["Content-Type"] == "text/plain; version=0.0.4; charset=utf-8"
@@ -65,14 +65,14 @@ REQUESTS = [
 
 
 @pytest.mark.parametrize(("request_", "received", "failed", "succeeded"), REQUESTS)
-def test_a_keys_request_is_counted_as_etcd_does(
+def test_v2_keys_request_is_counted_in_metrics_as_in_etcd(
     port, request_, received, failed, succeeded
 ):
     port.request(*request_)
     assert counted(port) == (received, failed, succeeded)
 
 
-def test_watch_is_counted_only_when_it_is_rejected(make_port):
+def test_watch_is_counted_in_request_metrics_only_when_it_is_rejected(make_port):
     port = make_port(event_history=1)
     for _ in range(3):
         port.request("PUT", "/v2/keys/a", "value=1")
@@ -195,13 +195,13 @@ def test_each_probe_check_has_its_own_url(port):
     assert port.request("GET", "/readyz/x").status == 404
 
 
-def test_a_learner_is_not_ready(port):
+def test_learner_fails_the_readiness_probe(port):
     learners = Configuration(frozenset(), frozenset({port.member.member_id}))
     port.member.raft = attrs.evolve(port.member.raft, configuration=learners)
     assert port.request("GET", "/readyz/non_learner").status == 503
 
 
-def test_a_standby_learner_is_ready_with_autopilot(make_port):
+def test_standby_learner_passes_the_readiness_probe_with_autopilot(make_port):
     port = make_port(autopilot=True)
     learners = Configuration(frozenset(), frozenset({port.member.member_id}))
     port.member.raft = attrs.evolve(port.member.raft, configuration=learners)
@@ -226,14 +226,16 @@ def test_a_standby_learner_is_ready_with_autopilot(make_port):
         ),
     ],
 )
-def test_readyz_fails_if_unpublished_or_out_of_disk_space(port, name, value, line):
+def test_readyz_fails_if_member_has_not_published_its_urls_or_is_out_of_disk_space(
+    port, name, value, line
+):
     setattr(port.member, name, value)
     response = port.request("GET", "/readyz")
     assert response.status == 503
     assert line in response.body.decode().split("\n")
 
 
-def test_readyz_waits_for_a_quorum_as_long_as_a_request_may(port, read):
+def test_readyz_waits_for_a_quorum_up_to_the_request_timeout(port, read):
     client = port.connect().send("GET /readyz HTTP/1.1\r\nHost: k\r\n\r\n")
     port.clock.advance(6)
     assert not client.output
@@ -242,7 +244,7 @@ def test_readyz_waits_for_a_quorum_as_long_as_a_request_may(port, read):
     assert response.status == 200
 
 
-def test_readiness_says_why_a_read_failed(port, read, logged_failures):
+def test_readyz_reports_why_its_linearizable_read_failed(port, read, logged_failures):
     client = port.connect().send("GET /readyz HTTP/1.1\r\nHost: k\r\n\r\n")
     port.member.fail(Unavailable(UnavailableReason.STOPPED, may_take_effect=False))
     assert (

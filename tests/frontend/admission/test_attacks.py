@@ -11,7 +11,9 @@ from tests.frontend.admission.member import EVERYTHING, KIB, MIB
 HOLDS = pb.Compare(**EVERYTHING, target="VERSION", result="GREATER")
 
 
-def test_large_request_is_released_while_its_small_response_is_unread(start_member):
+def test_memory_of_a_large_request_is_released_while_its_small_response_is_unread(
+    start_member,
+):
     """A5."""
     member = start_member(client_memory_bytes=8 * MIB)
     attacker = member.connect("shared", window=0)
@@ -29,7 +31,7 @@ def test_large_request_is_released_while_its_small_response_is_unread(start_memb
 
 @pytest.mark.parametrize("serializable", [False, True])
 @pytest.mark.parametrize("method", ["Range", "Txn"])
-def test_requests_that_arrive_together_do_not_all_retain_responses(
+def test_burst_of_requests_cannot_buffer_responses_beyond_the_backlog_limit(
     start_member, method, serializable
 ):
     """A6: the backlog is checked when a request runs, not when its headers arrive."""
@@ -94,7 +96,7 @@ def test_write_does_not_wait_behind_a_flood_of_range_compares(start_member, keys
     assert {call.status for call in flood} == {0}
 
 
-def test_stalled_response_is_reset_while_its_connection_progresses(start_member):
+def test_stalled_response_is_reset_even_if_another_stream_makes_progress(start_member):
     member = start_member(body_timeout=3000)
     member.call("Put", pb.PutRequest(key=b"a", value=bytes(MIB)))
     client = member.connect("client")
@@ -110,7 +112,7 @@ def test_stalled_response_is_reset_while_its_connection_progresses(start_member)
     assert member.ledger.used_bytes == 0
 
 
-def test_stalled_request_ends_while_its_connection_progresses(start_member):
+def test_stalled_request_times_out_even_if_other_streams_make_progress(start_member):
     member = start_member(client_memory_bytes=4 * MIB)
     client = member.connect("client")
     put = pb.PutRequest(key=b"a", value=bytes(MIB))
@@ -129,7 +131,9 @@ def test_stalled_request_ends_while_its_connection_progresses(start_member):
 
 @pytest.mark.parametrize("ending", ["lost", "canceled", "timed out", "shed", "drained"])
 @pytest.mark.parametrize("iterations", [1, 3, 30])
-def test_all_memory_is_released_however_calls_end(start_member, ending, iterations):
+def test_all_reserved_memory_is_released_no_matter_how_requests_end(
+    start_member, ending, iterations
+):
     member = start_member(client_memory_bytes=4 * MIB, body_timeout=1000)
     member.fill(1100, bytes(100))
     client = member.connect("client")

@@ -80,7 +80,7 @@ def test_large_gateway_request_is_denied_and_audited_without_being_parsed(audite
     assert (line["what"], line["result"]) == ("KV/Put", "refused")
 
 
-def test_large_request_with_a_token_that_is_not_applied_yet_is_served_once(audited):
+def test_large_request_is_served_once_if_its_token_reaches_this_member_late(audited):
     """The token was issued by another member, and this one is behind."""
     tokens, member = audited.api.tokens, audited.port.member
     find = tokens.find
@@ -96,7 +96,9 @@ def test_large_request_with_a_token_that_is_not_applied_yet_is_served_once(audit
     assert (line["user"], line["result"]) == ("root", "ok")
 
 
-def test_grpc_connection_moves_to_its_user_with_its_memory(audited):
+def test_memory_of_a_grpc_connection_is_charged_to_its_user_after_authentication(
+    audited,
+):
     port = audited.port
     client = GrpcClient(port, "10.0.0.1")
     client.send(client.open(PUT), b"\0\0\1\0\0" + bytes(30_000))  # incomplete
@@ -109,7 +111,7 @@ def test_grpc_connection_moves_to_its_user_with_its_memory(audited):
     assert root.reserved_bytes == port.admission.ledger.used_bytes >= 30_000
 
 
-def test_gateway_connection_moves_to_its_user(audited):
+def test_gateway_connection_is_accounted_to_its_user_after_authentication(audited):
     audited.fetch("kv/range", {"key": "YQ=="})
     assert "user root" in names_with_flows(audited.port)
 
@@ -117,7 +119,7 @@ def test_gateway_connection_moves_to_its_user(audited):
 @pytest.mark.parametrize(
     ("password", "principal"), [("pw", "user ann"), ("no", "unauthenticated 10.0.0.1")]
 )
-def test_v2_connection_moves_to_its_user_only_with_the_right_password(
+def test_v2_connection_is_accounted_to_its_user_only_with_the_right_password(
     password, principal
 ):
     port = Port()

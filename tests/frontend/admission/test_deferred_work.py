@@ -30,7 +30,9 @@ def put_v2(member, key, size):
     client.lose()
 
 
-def test_backlog_of_a_stalled_v2_watch_is_charged_over_http2(start_member):
+def test_backlog_of_a_stalled_http2_v2_watch_counts_against_the_memory_budget(
+    start_member,
+):
     member = start_member()
     client = send_gets(member, "attacker", ["/v2/keys/a?wait=true&stream=true"])
     member.settle()
@@ -44,7 +46,7 @@ def test_backlog_of_a_stalled_v2_watch_is_charged_over_http2(start_member):
     assert member.ledger.used_bytes < 100 * KIB
 
 
-def test_backlog_of_a_stalled_v2_watch_is_shed_over_http2(start_member):
+def test_stalled_http2_v2_watch_is_dropped_under_memory_pressure(start_member):
     member = start_member(client_memory_bytes=4 * MIB)
     client = send_gets(member, "attacker", ["/v2/keys/a?wait=true&stream=true"])
     member.settle()
@@ -67,7 +69,7 @@ def sign_in_together(port, count):
     return clients
 
 
-def test_requests_that_share_a_password_check_resume_in_their_own_flows():
+def test_requests_sharing_a_password_check_are_each_scheduled_for_their_own_client():
     port = Port()
     enable_auth(port)
     scheduler, flows = port.admission.scheduler, []

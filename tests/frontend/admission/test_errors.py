@@ -53,7 +53,7 @@ def assert_exhausted(call):
     assert "client-memory-bytes" in call.fields["grpc-message"]
 
 
-def test_largest_consumer_gets_resource_exhausted_and_the_newcomer_is_served(
+def test_largest_memory_consumer_gets_resource_exhausted_and_a_new_client_is_served(
     start_member,
 ):
     member = start_member(client_memory_bytes=2 * MIB)
@@ -90,7 +90,9 @@ def test_shed_watch_gets_resource_exhausted(member):
     assert member.components.v3_api.watches.watcher_count == 0
 
 
-def test_shed_response_is_reset_as_exhausted_only_for_a_read(member):
+def test_shed_response_resets_with_enhance_your_calm_for_reads_but_not_for_writes(
+    member,
+):
     member.call("Put", LARGE_PUT)
     client = member.connect("client", window=0)
     read = client.start("Range", pb.RangeRequest(key=b"a"))

@@ -77,7 +77,7 @@ def test_many_clients_that_get_a_large_value_at_once_are_not_shed(
     assert all(value in call.data for call in calls)
 
 
-def test_gateway_renders_a_value_that_is_sent_in_pieces(start_member):
+def test_gateway_renders_a_large_value_that_is_sent_in_chunks(start_member):
     member = start_member()
     values = [b"a", Random(0).randbytes(300 * KIB), b"b", bytes(40 * KIB)]
     for number, value in enumerate(values):
@@ -90,7 +90,7 @@ def test_gateway_renders_a_value_that_is_sent_in_pieces(start_member):
     assert [b64decode(kv["value"]) for kv in kvs] == values
 
 
-def test_as_many_watchers_as_watchers_max_allows_are_not_shed(start_member):
+def test_maximum_number_of_watchers_fits_in_the_memory_budget(start_member):
     count = Config().watchers_max // SCALE
     member = start_member(client_memory_bytes=BUDGET, watchers_max=count)
     client = member.connect("", keeps_data=False)  # A local client may use them all.
@@ -105,7 +105,9 @@ def test_as_many_watchers_as_watchers_max_allows_are_not_shed(start_member):
     assert not member.admission.events
 
 
-def test_request_with_a_large_body_does_not_wait_for_its_own_memory(start_member):
+def test_large_request_does_not_deadlock_on_the_memory_held_by_its_own_body(
+    start_member,
+):
     """Its body stays reserved while it asks for the memory of its result."""
     member = start_member(client_memory_bytes=4 * MIB)
     member.fill(1100)

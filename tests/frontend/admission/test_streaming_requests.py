@@ -58,7 +58,9 @@ def test_large_gateway_stream_request_is_not_parsed_in_one_step(start_member, pa
     assert b"too many values" in response.body
 
 
-def test_request_of_an_unread_range_stream_is_charged(start_member):
+def test_request_of_an_unread_range_stream_counts_against_the_memory_budget(
+    start_member,
+):
     member = start_member(client_memory_bytes=8 * MIB)
     member.fill(200, bytes(4 * KIB))
     attacker = member.connect("attacker", window=0)
@@ -71,7 +73,9 @@ def test_request_of_an_unread_range_stream_is_charged(start_member):
     assert member.ledger.used_bytes >= used_bytes + MIB
 
 
-def test_watch_request_is_charged_while_the_service_is_busy(start_member):
+def test_watch_request_counts_against_the_memory_budget_while_the_service_is_busy(
+    start_member,
+):
     member = start_member()
     token = member.enable_auth()
     client = member.connect("client", token=token)
@@ -90,7 +94,9 @@ def test_watch_request_is_charged_while_the_service_is_busy(start_member):
     assert member.ledger.used_bytes < 64 * KIB
 
 
-def test_request_of_a_gateway_stream_is_charged_until_it_is_shed(start_member):
+def test_gateway_stream_request_counts_against_the_memory_budget_until_it_is_shed(
+    start_member,
+):
     member = start_member()
     name = b"n" * 100 * KIB
     member.call("Put", pb.PutRequest(key=name + b"/1"))

@@ -26,7 +26,9 @@ def observed(state, lag):
         (None, 0, [Level.WARNING]),
     ],
 )
-def test_backup_check_rates_lag_and_missing_configuration(leader, follower, levels):
+def test_backup_check_grades_archive_lag_and_missing_backup_configuration(
+    leader, follower, levels
+):
     members = [observed("leader", leader), observed("follower", follower)]
     assert [finding.level for finding in check_backup(members)] == levels
 

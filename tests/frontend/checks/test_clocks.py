@@ -28,13 +28,13 @@ def samples(offset, times=(100.0, 100.3, 100.6, 100.9), trip=0.01):
     st.lists(st.floats(1e5, 1e5 + 60), min_size=1, max_size=8),
     st.floats(0, 2),
 )
-def test_the_true_offset_is_within_the_range(offset, times, trip):
+def test_estimated_clock_offset_range_contains_the_true_offset(offset, times, trip):
     found = clock_offset(samples(offset, times, trip))
     assert found is not None
     assert found.least - 1e-6 <= offset <= found.most + 1e-6
 
 
-def test_more_samples_narrow_the_range():
+def test_more_clock_samples_narrow_the_estimated_offset_range():
     once, often = clock_offset(samples(0.0, [100.5])), clock_offset(samples(0.0))
     assert once.most - once.least > 1
     assert often.most - often.least < 0.4
@@ -72,7 +72,7 @@ def test_skew_is_reported_between_members_and_against_the_local_clock():
     assert levels(m1=samples(10.0), m2=samples(8.0)) == [Level.WARNING, Level.PROBLEM]
 
 
-def test_one_member_is_compared_with_this_machine():
+def test_clock_of_a_single_member_is_compared_with_the_local_clock():
     assert levels(m1=samples(0.0)) == [Level.OK]
 
 

@@ -31,7 +31,7 @@ def advance_clock(clock: Clock, seconds: float) -> None:
 @given(
     st.lists(st.tuples(st.floats(0, 3), st.floats(0, 9000), st.booleans()), max_size=20)
 )
-def test_each_call_expires_at_its_deadline_unless_removed(calls):
+def test_each_call_expires_at_its_deadline_unless_the_deadline_is_removed(calls):
     clock = Clock()
     deadlines = Deadlines(clock)
     made = []
@@ -80,7 +80,7 @@ def test_many_overdue_calls_expire_in_batches(monkeypatch):
     assert all(item.expired_at is not None for item in calls)
 
 
-def test_a_call_may_be_removed_by_another_that_expires():
+def test_expiring_call_may_remove_the_deadline_of_another_call():
     clock = Clock()
     deadlines = Deadlines(clock)
 

@@ -72,7 +72,7 @@ def test_streams_send_frames_round_robin():
     assert {len(item.content) for item in data[:9]} == {16_384}
 
 
-def test_a_blocked_transport_gets_nothing_more():
+def test_no_more_response_data_is_written_while_the_transport_is_blocked():
     port = GrpcPort()
     port.range_result = ChunkedMessage(LONG, iter([b"x" * 65_536] * (LONG // 65_536)))
     client = client_with_large_windows(port)

@@ -69,7 +69,7 @@ def requests_per_iteration(port):
 
 
 @pytest.mark.parametrize("completion", COMPLETIONS)
-def test_requests_count_toward_the_budget_when_they_complete(completion):
+def test_requests_count_toward_the_per_iteration_budget_once_fully_received(completion):
     port = GrpcPort()
     port.cost_seconds = lambda: len(port.requests) * QUANTUM_SECONDS / 63.5
     prepare_requests(port, completion)()
@@ -94,7 +94,9 @@ def test_cheap_requests_in_one_write_are_served_at_once():
 
 
 @pytest.mark.parametrize("completion", COMPLETIONS)
-def test_a_connection_with_expensive_requests_yields_by_time(completion):
+def test_connection_with_expensive_requests_yields_when_its_time_slice_is_used_up(
+    completion,
+):
     port = SlowPort()
     prepare_requests(port, completion)()
     counts = [len(port.requests), *requests_per_iteration(port)]
@@ -102,7 +104,7 @@ def test_a_connection_with_expensive_requests_yields_by_time(completion):
     assert sum(counts) == len(STREAM_IDS)
 
 
-def test_connections_that_yielded_share_one_time_limit():
+def test_connections_that_yielded_share_one_time_slice_per_reactor_iteration():
     port = SlowPort()
     for complete in [
         prepare_requests(port, "empty data", range(1, 21, 2)) for _ in range(20)
@@ -112,7 +114,7 @@ def test_connections_that_yielded_share_one_time_limit():
     assert len(port.requests) == 200
 
 
-def test_messages_of_streaming_calls_yield_by_time():
+def test_streaming_messages_yield_to_the_reactor_when_the_time_slice_is_used_up():
     port = GrpcPort()
     client = RawClient(port)
     client.send(open_stream_frames(1, WATCH, b""))
@@ -129,7 +131,7 @@ def test_messages_of_streaming_calls_yield_by_time():
     assert len(watch.requests) == 100
 
 
-def test_held_requests_start_within_the_quantum():
+def test_requests_held_back_by_a_response_backlog_resume_within_the_time_slice():
     port = SlowPort()
     port.range_result = bytes(40 << 20)
     client = RawClient(port)

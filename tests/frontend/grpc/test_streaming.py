@@ -80,7 +80,7 @@ def test_messages_from_one_iteration_share_data_frames(client, port):
     ]
 
 
-def test_a_busy_service_gets_one_request_at_a_time(client, port):
+def test_busy_streaming_service_receives_one_request_at_a_time(client, port):
     stream = client.open(WATCH)
     (watch,) = port.watches
     watch.busy = first = Deferred()
@@ -115,7 +115,7 @@ def test_server_streaming_call_without_a_request_is_rejected(client, port):
     assert grpc_status(client.answers[stream]) == (13, MISSING_REQUEST.text)
 
 
-def test_a_canceled_call_is_stopped(client, port):
+def test_canceling_a_streaming_call_stops_its_handler(client, port):
     stream = client.open(WATCH)
     client.h2.reset_stream(stream, 8)
     client.iterate()
@@ -139,7 +139,7 @@ def test_streaming_call_can_fail_on_open_or_later(client, port):
     assert grpc_status(client.answers[stream]) == (14, NO_LEADER.text)
 
 
-def test_a_client_that_reads_slowly_blocks_its_service(port):
+def test_slow_reading_client_applies_backpressure_to_the_streaming_service(port):
     client = port.client(consumes=False)
     stream = client.open(WATCH)
     (watch,) = port.watches
@@ -242,7 +242,7 @@ def test_chunked_response_keeps_its_order_among_other_responses(client, port):
     assert grpc_status(response) == (0, "")
 
 
-def test_a_deadline_ends_a_streaming_call_too(client, port):
+def test_streaming_call_fails_when_its_deadline_expires(client, port):
     stream = client.open(WATCH, ("grpc-timeout", "1S"))
     port.clock.advance(1.2)
     client.iterate()

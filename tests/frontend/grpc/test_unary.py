@@ -40,7 +40,7 @@ def test_small_response_is_sent_in_one_write(client):
 
 
 @pytest.mark.parametrize("size", [1, 3, 5, 6])
-def test_a_message_may_span_frames(client, port, size):
+def test_request_message_may_span_several_http2_frames(client, port, size):
     body = framed(pb.PutRequest(key=b"abc").SerializeToString())
     stream = client.open(PUT)
     for at in range(0, len(body), size):
@@ -164,7 +164,7 @@ def test_lost_connection_cancels_the_pending_response(client, port):
     assert not port.site.connections
 
 
-def test_a_deadline_ends_the_call(client, port):
+def test_unary_call_fails_when_its_deadline_expires(client, port):
     canceled = []
     port.put_result = Deferred(canceled.append)
     response = client.call(PUT, pb.PutRequest(), ("grpc-timeout", "500m"))
@@ -282,7 +282,7 @@ def test_service_exception_returns_status_internal(client, port, logged_failures
     logged_failures.clear()
 
 
-def test_response_listener_never_raises_into_the_member(
+def test_error_while_sending_a_response_is_logged_instead_of_propagated(
     client, port, logged_failures, monkeypatch
 ):
     pending = port.put_result = PendingResponse()

@@ -75,7 +75,7 @@ def test_histogram_buckets_are_cumulative():
     )
 
 
-def test_an_undescribed_metric_is_a_bug():
+def test_exporting_a_metric_without_a_description_is_an_error():
     with pytest.raises(InvariantViolated, match="metrics without a description"):
         page(Sample("e", 1))
     with pytest.raises(ValueError, match="argument"):

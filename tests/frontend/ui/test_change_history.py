@@ -235,7 +235,7 @@ def test_history_of_many_small_directories_stays_within_the_byte_limit():
     assert memory.since("v2", "/1/a") is not None
 
 
-def test_history_does_not_depend_on_when_the_feed_is_drained():
+def test_recorded_history_does_not_depend_on_when_pending_changes_are_processed():
     def run(take):
         stores = Stores(bytes_max=50_000)
         for number in range(500):
@@ -314,7 +314,7 @@ def test_huge_revision_is_recorded_partly_and_the_rest_counted_as_missed(
     assert (past.index, past.missed) == (5, 1)
 
 
-def test_large_revisions_are_drained_over_several_reactor_iterations(stores):
+def test_large_revisions_are_recorded_over_several_reactor_iterations(stores):
     for directory in b"abcde":
         for number in range(900):
             stores.put(b"%c/%d" % (directory, number))
@@ -349,7 +349,9 @@ def test_listener_receives_changes_ten_times_a_second(stores, monkeypatch):
     assert not stores.clock.getDelayedCalls()
 
 
-def test_listener_error_is_logged_and_draining_continues(stores, logged_failures):
+def test_listener_error_is_logged_and_changes_are_still_recorded(
+    stores, logged_failures
+):
     memory = stores.memory
     memory.start()
     memory.set_listener(lambda *_: 1 / 0)

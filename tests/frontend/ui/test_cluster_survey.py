@@ -40,14 +40,14 @@ class Surveys:
         return self.world.result(looking)
 
 
-def test_long_sample_windows_are_fetched_in_chunks():
+def test_long_ranges_of_metric_samples_are_fetched_from_peers_in_chunks():
     responses = Surveys().poll_members(SampleWindow(1, 0, CHUNK_SAMPLES_MAX + 50))
     for member_id in (1, 2, 3):
         syncs = responses[member_id].samples.column(SampledMetric.SYNC_MS)
         assert list(syncs) == [member_id] * (CHUNK_SAMPLES_MAX + 50)
 
 
-def test_peer_report_waits_for_the_deferred_metrics_imports():
+def test_status_report_for_a_peer_waits_for_the_deferred_metrics_imports():
     imports = FakeImports()
     surveys = Surveys(imports)
     looking = Deferred.fromCoroutine(surveys.surveys[1].poll_members(SampleWindow()))
@@ -57,7 +57,7 @@ def test_peer_report_waits_for_the_deferred_metrics_imports():
     assert all(item.report for item in surveys.world.result(looking).values())
 
 
-def test_concurrent_polls_share_one_survey():
+def test_concurrent_polls_share_one_round_of_peer_queries():
     surveys = Surveys()
     window = SampleWindow(1, 0, 10)
     first, second = (
@@ -91,7 +91,7 @@ def test_canceled_poll_releases_the_survey_lock():
         {"step_seconds": 1, "first": 0, "count": CHUNK_SAMPLES_MAX + 1},
     ],
 )
-def test_invalid_sample_request_fails_with_peer_error(request_body):
+def test_invalid_request_for_metric_samples_fails_with_peer_error(request_body):
     surveys = Surveys()
     body = (
         request_body
@@ -102,7 +102,7 @@ def test_invalid_sample_request_fails_with_peer_error(request_body):
     assert isinstance(surveys.world.result(response), PeerError)
 
 
-def test_malformed_peer_report_is_treated_as_declined():
+def test_malformed_peer_status_report_is_treated_as_a_declined_request():
     surveys = Surveys()
     surveys.world[2].node.register_peer_rpc(REPORT, lambda _: succeed(b"?"))
     responses = surveys.poll_members(SampleWindow())

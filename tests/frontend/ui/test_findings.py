@@ -7,7 +7,7 @@ from kvd.store.membership.members import MemberRecord
 from tests.frontend.ui.reports import report
 
 
-def test_expiring_certificate_in_a_member_report_produces_a_finding():
+def test_expiring_certificate_of_a_member_produces_a_health_finding():
     expiring = {("kvd_certificate_days_left", (("file", "peer.pem"),)): 12.0}
     cluster = SimpleNamespace(
         records=[MemberRecord(item, f"m{item}", (), ()) for item in (1, 2, 3)],

@@ -7,7 +7,7 @@ from kvd.frontend.ui.index_times import PAIRS_MAX, IndexTimes
 MINUTE = 60_000
 
 
-def test_index_time_is_accurate_to_a_minute_or_3_percent_of_its_age():
+def test_estimated_time_of_an_index_is_accurate_to_a_minute_or_3_percent_of_its_age():
     table = IndexTimes()
     minutes = 400 * 24 * 60
     for minute in range(minutes):
@@ -20,7 +20,7 @@ def test_index_time_is_accurate_to_a_minute_or_3_percent_of_its_age():
         assert 0 <= minute * MINUTE - found <= max(MINUTE, (now - found) * 3 // 100)
 
 
-def test_index_times_stay_correct_across_idle_hours():
+def test_estimated_times_of_indexes_stay_correct_across_idle_hours():
     table = IndexTimes()
     table.add(5, 0)
     table.add(9, 300 * MINUTE)

@@ -87,7 +87,9 @@ def test_lease_list_shows_only_what_the_viewer_may_read(users):  # noqa: F811
     assert users.request_api("leases", root="v3").status == 401
 
 
-def test_lease_list_is_charged_while_it_is_collected(page, monkeypatch):
+def test_lease_list_counts_against_the_memory_budget_while_it_is_built(
+    page, monkeypatch
+):
     ledger, used = page.admission.ledger, []
     monkeypatch.setattr(leases, "_lock_name", lambda *_: used.append(ledger.used_bytes))
     grant(page, 1, "a")

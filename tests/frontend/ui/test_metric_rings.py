@@ -36,7 +36,7 @@ def test_seconds_without_a_sample_read_as_unknown():
     assert found == [None, 0.5, 1.5, None, 3.5, None]
 
 
-def test_coarse_ring_averages_writes_and_keeps_the_maximum_of_other_metrics():
+def test_low_resolution_buffer_averages_writes_and_keeps_the_max_of_other_metrics():
     rings = MetricRings()
     for second in range(15):
         rings.add(NOON + second, sample(writes=second, sync_ms=15 - second))
@@ -46,7 +46,7 @@ def test_coarse_ring_averages_writes_and_keeps_the_maximum_of_other_metrics():
     assert syncs == [15, 5]
 
 
-def test_coarse_ring_keeps_the_id_of_the_slowest_follower():
+def test_low_resolution_buffer_keeps_the_id_of_the_slowest_follower():
     rings = MetricRings()
     for behind, member in ((5, 1), (9, 2), (3, 3)):
         rings.add(NOON + behind, sample(behind=behind, behind_member=member))

@@ -122,7 +122,7 @@ def test_forbidden_path_error_lists_the_readable_patterns(guarded):
         }
 
 
-def test_a_guest_is_asked_to_sign_in(guarded):
+def test_unauthenticated_user_is_prompted_to_sign_in(guarded):
     assert names(guarded.api("children")) == ["one"]
     response = guarded.request_api("key", path="/web/a")
     assert response.status == 401
@@ -355,7 +355,7 @@ def test_web_ui_requests_do_not_change_v2_store_stats(guarded):
     assert guarded.v2.stats.values() == before
 
 
-def test_visible_names_agree_with_per_path_visibility():
+def test_names_visible_in_a_listing_match_the_permission_check_for_each_path():
     sight = ReadableTree(
         Permissions((*PATTERNS, "/web/b*", "/web/b", "/web*x", "/x/*/y"), None)
     )

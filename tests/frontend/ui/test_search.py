@@ -52,7 +52,9 @@ def test_search_can_be_restricted_to_a_subtree(tree):
     assert search(tree, for_="web", below="/x/y")[0] == []
 
 
-def test_unread_search_response_is_charged_for_its_frozen_tree(page):
+def test_unread_search_response_counts_its_tree_snapshot_against_the_memory_budget(
+    page,
+):
     for number in range(3000):
         page.put_now(f"/{number}", "v")
     client = page.connect()

@@ -145,7 +145,7 @@ def test_pipelined_requests_are_spread_over_reactor_iterations(page):
 
 
 @pytest.mark.parametrize("query", ["path=/big", f"path=/{'a' * 500_000}"])
-def test_unread_large_response_is_charged_to_its_client(page, query):
+def test_unread_large_response_counts_against_its_clients_memory_budget(page, query):
     """This keeps thousands of large responses from piling up in memory."""
     page.put("/big", "x" * 500_000)
     client = page.connect()

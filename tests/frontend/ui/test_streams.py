@@ -163,7 +163,7 @@ def test_high_change_rate_is_folded_into_few_messages(live):
     assert len(last) - len(folds) == 5
 
 
-def test_scattered_changes_fold_into_one_growing_summary(live):
+def test_changes_in_many_directories_are_folded_into_one_growing_summary(live):
     tab = Tab(live, "below=/")
     tab.read()
     for tick in range(3):

@@ -107,7 +107,7 @@ def test_write_is_audited_as_unknown_when_client_disconnects(port, lines, has_us
     ],
 )
 @pytest.mark.parametrize("interruption", ["disconnect", "timeout"])
-def test_a_change_is_recorded_when_it_is_applied_without_a_client(
+def test_write_is_audited_when_applied_after_its_client_disconnected_or_timed_out(
     port, lines, method, path, body, interruption
 ):
     port.request("PUT", "/v2/keys/a", "value=1")
@@ -138,7 +138,9 @@ def test_discovery_and_cross_origin_writes_are_audited(tmp_path):
     assert foreign == line("PUT /v2/keys/a", "failed", status="403")
 
 
-def test_expired_keys_are_audited_only_by_the_responsible_member(port, lines):
+def test_expired_keys_are_audited_only_by_the_member_that_proposed_the_expiry(
+    port, lines
+):
     audit, ours = Audit(lines.log), []
     audit.on_expired(port.v2, lambda time_ns: time_ns == NOW_NS and bool(ours))
     for key in ("a", "b"):

@@ -110,7 +110,7 @@ def test_removing_accounts_and_toggling_auth_return_an_empty_body(port):
         assert response["Content-Type"] == "application/json"
 
 
-def test_a_role_is_put_changed_listed_and_removed(port):
+def test_role_can_be_created_updated_listed_and_removed(port):
     grant = {"kv": {"read": ["/b"]}}
     posted = {"role": "r", "permissions": {"kv": {"read": ["/a"]}}, "grant": {}}
     kv = '{"kv":{"read":["/a"],"write":null}}'
@@ -133,7 +133,7 @@ def test_a_role_is_put_changed_listed_and_removed(port):
     assert b'"revoke":' in request_as(port, "PUT", f"{ROLES}/e", body=both).body
 
 
-def test_a_user_shows_all_of_its_roles(port):
+def test_user_response_lists_all_roles_of_the_user(port):
     apply_auth_change(port, PutRole("r"))
     apply_auth_change(port, PutUser("ann", HASH, roles=("r", "root")))
     assert request_as(port, "GET", f"{USERS}/ann").body.count(b'"permissions"') == 2
@@ -393,7 +393,7 @@ def test_watch_checks_read_permission_only_when_it_starts(port):
     assert client.end == "open"  # later changes do not end it
 
 
-def test_members_are_changed_by_root_only_and_read_by_all_users(port):
+def test_only_root_may_change_members_but_all_users_may_list_them(port):
     enable_auth(port)
     assert request_as(port, "GET", "/v2/members").status == 200
     for user in ("", "ann", "root:wrong"):
@@ -488,7 +488,7 @@ def test_password_cache_evicts_the_least_recently_used_entry(make_port):
     assert port.threads.ran == 4
 
 
-def test_credential_cache_dropped_on_change(port):
+def test_cached_credentials_are_dropped_when_their_user_changes(port):
     """A password that was checked is checked again after its user has changed."""
     enable_auth(port)
     again = (
@@ -548,7 +548,7 @@ def test_authenticated_connection_may_switch_users(port):
         assert client.output.startswith(b"HTTP/1.1 " + status)
 
 
-def test_a_password_that_is_changed_while_it_is_checked_is_checked_again(port):
+def test_password_changed_during_its_bcrypt_check_is_verified_again(port):
     enable_auth(port)
     field = basic_auth_header("ann")
     get = f"GET /v2/keys/a HTTP/1.1\r\nHost: k\r\n{field}\r\n\r\n"

@@ -14,7 +14,7 @@ INDEXES = "createdIndex=5&modifiedIndex=7"
 
 
 @pytest.mark.parametrize("value", ["1", "x" * 200_000], ids=["short", "long"])
-def test_a_key_is_stored_with_its_indexes(port, value):
+def test_imported_key_keeps_its_created_and_modified_indexes(port, value):
     form = f"{INDEXES}&ttl=60&value={value}"
     assert port.request("PUT", "/v2/import/a/b", form).status == 200
     node = json.loads(port.request("GET", "/v2/keys/a/b").body)["node"]
@@ -43,7 +43,9 @@ def test_an_invalid_import_is_rejected(port, method, key, form, status):
     ("reason", "status"),
     [(UnavailableReason.FEATURE_LEVEL, 404), (UnavailableReason.DISK_FULL, 500)],
 )
-def test_only_a_low_feature_level_looks_like_a_missing_endpoint(port, reason, status):
+def test_import_returns_404_only_if_the_cluster_feature_level_is_too_low(
+    port, reason, status
+):
     port.member.rejection = Unavailable(reason, may_take_effect=False)
     assert port.request("PUT", "/v2/import/a", INDEXES).status == status
 

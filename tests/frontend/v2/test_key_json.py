@@ -157,7 +157,7 @@ def test_large_value_renders_correctly_at_any_chunk_boundary(part, before):
         ("\x00?\udcff", '"\\u0000?\\ufffd"'),
     ],
 )
-def test_a_string_is_escaped_as_by_go(text, shown):
+def test_json_strings_are_escaped_like_go(text, shown):
     assert key_json.encode(key_json.quoted(text)).decode() == shown
 
 
@@ -205,7 +205,7 @@ def test_a_local_time_is_shown_with_its_offset(offset_seconds, shown):
         (2**63, 9223372037),
     ],
 )
-def test_the_ttl_is_rounded_up_and_bounded(left_ns, ttl):
+def test_reported_ttl_is_rounded_up_and_capped(left_ns, ttl):
     assert key_json.ttl_seconds(NOW + left_ns, now_ns=NOW) == ttl
 
 

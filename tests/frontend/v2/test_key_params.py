@@ -97,7 +97,7 @@ def test_numbers_are_parsed_as_strictly_as_in_go(port):
         assert validation_error(port, "PUT", "", f"ttl={text}") is None, text
 
 
-def test_lenient_number_parser_would_be_detected(port, monkeypatch):
+def test_suite_detects_a_lenient_number_parser(port, monkeypatch):
     """A mutation test: Python's ``int`` accepts numbers that Go rejects."""
     from kvd.frontend.v2 import key_params
 
@@ -148,7 +148,9 @@ FORMS = [
 
 
 @pytest.mark.parametrize(("query", "form", "stored"), FORMS)
-def test_a_value_is_read_from_form_and_query(port, query, form, stored):
+def test_value_parameter_is_read_from_the_form_body_or_the_query_string(
+    port, query, form, stored
+):
     response = port.request("PUT", f"/v2/keys/a?{query}", form)
     assert json.loads(response.body)["node"]["value"] == stored
 

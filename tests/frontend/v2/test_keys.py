@@ -56,7 +56,7 @@ def test_method_and_parameters_choose_the_operation(port, method, query, op):
     assert proposed_command(port, method, f"/v2/keys/a?{query}").op is op
 
 
-def test_a_command_carries_every_field(port):
+def test_proposed_command_includes_every_request_parameter(port):
     command = proposed_command(
         port,
         "PUT",
@@ -167,7 +167,7 @@ def test_quorum_get_waits_for_a_read_index(port, read):
     assert [a.status for a in read(client.output)] == [200, 404]
 
 
-def test_a_local_get_needs_no_other_member(port):
+def test_non_quorum_get_is_served_without_contacting_other_members(port):
     port.request("GET", "/v2/keys/a")
     assert not port.member.reads
     assert not port.member.proposals
@@ -242,7 +242,7 @@ def test_request_with_unknown_outcome_returns_500(port, read, reason, target):
     assert client.end == "open"
 
 
-def test_4xx_status_for_a_lost_proposal_would_be_detected(port, monkeypatch):
+def test_suite_detects_a_4xx_status_for_a_lost_proposal(port, monkeypatch):
     """A mutation test: the frontend reports a lost proposal as the client's mistake."""
     from kvd.frontend.v2 import key_responses
 
@@ -282,7 +282,7 @@ def test_unsupported_http_method_returns_405(port, method):
     assert response.body == b"Method Not Allowed\n"
 
 
-def test_a_value_of_nine_megabytes_works(port):
+def test_nine_megabyte_value_is_accepted(port):
     value = "x" * (9 << 20)
     assert port.request("PUT", "/v2/keys/a", f"value={value}").status == 201
     response = port.request("GET", "/v2/keys/a")

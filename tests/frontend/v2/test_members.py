@@ -200,7 +200,7 @@ def test_removed_member_id_is_not_reused(send_json, warnings):
     assert "cannot be reused" in line
 
 
-def test_a_members_peer_urls_are_changed(port, send_json, warnings):
+def test_put_updates_the_peer_urls_of_a_member(port, send_json, warnings):
     body = '{"peerURLs":["http://a:1","http://b:2"]}'
     assert send_json("PUT", "/v2/members/a1", body) == (204, "")
     assert send_json("PUT", "/v2/members/a1", body) == (
@@ -226,7 +226,7 @@ def test_a_members_peer_urls_are_changed(port, send_json, warnings):
     assert f"change the peer URLs of member {result['id']} to http://b:1" in warnings[0]
 
 
-def test_the_last_voter_and_unknown_members_are_not_removed(send_json, warnings):
+def test_removing_the_last_voter_or_an_unknown_member_is_rejected(send_json, warnings):
     assert send_json("DELETE", "/v2/members/7", kind=None, body="") == (
         404,
         "No such member: 7",

@@ -95,7 +95,7 @@ def test_in_flight_write_by_v3_root_is_denied_once_v2_auth_is_enabled(v3_auth_po
     assert json.loads(response.body)["errorCode"] == 110
 
 
-def test_root_users_come_from_v2_once_v2_auth_is_enabled(port):
+def test_root_password_comes_from_v2_accounts_once_v2_auth_is_enabled(port):
     enable_auth(port)
     assert port.site.roots.password_hash("root") == HASH
     assert port.site.roots.password_hash("ann") == ""

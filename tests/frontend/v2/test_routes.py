@@ -110,7 +110,9 @@ def test_unknown_paths_are_404_for_any_method(port, method, target):
         ("/health", "GET", ["HEAD", "PUT", "CONNECT"]),
     ],
 )
-def test_other_methods_are_405_with_the_allowed_ones(port, target, allow, methods):
+def test_unsupported_methods_return_405_with_an_allow_header(
+    port, target, allow, methods
+):
     for method in methods:
         response = port.request(method, target)
         assert response.status == 405
@@ -202,7 +204,9 @@ def test_disconnect_cancels_a_pending_health_check(port):
     assert not port.clock.getDelayedCalls()
 
 
-def test_a_bug_in_health_is_logged(port, read, logged_failures):
+def test_unexpected_exception_in_the_health_endpoint_is_logged(
+    port, read, logged_failures
+):
     failing: Deferred = Deferred()
     port.member.read_index = lambda: failing
     client = port.connect().send("GET /health HTTP/1.1\r\nHost: k\r\n\r\n")
@@ -222,7 +226,7 @@ def test_cluster_version_follows_the_feature_level(port):
     assert f'"etcdcluster":"{minor}.0"'.encode() in port.request("GET", "/version").body
 
 
-def test_cluster_version_is_not_decided_before_it_is_set(port):
+def test_cluster_version_is_reported_as_not_decided_until_it_is_set(port):
     port.cluster.version = ""
     assert port.request("GET", "/version").body == (
         b'{"etcdserver":"%b","etcdcluster":"not_decided"}' % SERVER_VERSION.encode()

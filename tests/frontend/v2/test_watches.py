@@ -66,7 +66,7 @@ def test_long_poll_ends_after_one_event_and_keeps_the_connection(port, read):
     assert client.send("GET /version HTTP/1.1\r\nHost: k\r\n\r\n").output
 
 
-def test_a_stream_stays_open_with_a_chunk_for_each_event(port):
+def test_streaming_watch_stays_open_and_sends_one_chunk_per_event(port):
     client = port.connect().send(watch("stream=true&recursive=true", path="/"))
     assert client.output
     for value in ("1", "2"):
@@ -161,7 +161,7 @@ def test_half_close_ends_the_watch(port):
     assert late.end == "closed"
 
 
-def test_a_pipelined_request_waits_for_the_watch(port, read):
+def test_request_pipelined_behind_a_watch_waits_until_the_watch_completes(port, read):
     client = port.connect().send(watch() + "GET /version HTTP/1.1\r\nHost: k\r\n\r\n")
     assert len(read(client.output)) == 1
     port.request("PUT", "/v2/keys/a", "value=1")

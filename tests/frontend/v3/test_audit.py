@@ -332,7 +332,7 @@ NEVER = {"key": base64("absent"), "target": "VERSION", "version": 7}
     ],
 )
 @pytest.mark.parametrize("interruption", ["disconnect", "timeout"])
-def test_a_change_is_recorded_when_it_is_applied_without_a_client(
+def test_write_is_audited_when_applied_after_its_client_disconnected_or_timed_out(
     audited, path, request_, fields, interruption
 ):
     audited.fetch("lease/grant", {"ID": 5, "TTL": 60})
@@ -373,7 +373,9 @@ def test_a_write_whose_response_exceeds_the_limit_is_recorded_as_applied(
         ("lease/revoke", {"ID": 5}),
     ],
 )
-def test_long_keys_do_not_hide_the_other_keys_of_a_change(audited, path, request_):
+def test_long_keys_do_not_crowd_other_keys_out_of_an_audit_record(
+    audited, path, request_
+):
     audited.fetch("lease/grant", {"ID": 5, "TTL": 60})
     keys = [f"{number:02}" + "x" * 900 for number in range(30)] + ["target"]
     audited.fetch(

@@ -162,7 +162,7 @@ def test_empty_password_is_a_valid_password(no_auth):
     assert no_auth.call("Authenticate", request).token
 
 
-def test_a_password_that_is_changed_during_its_check_is_checked_again(cluster):
+def test_password_changed_during_its_bcrypt_check_is_verified_again(cluster):
     changes = ["ann"] * 3
 
     def change():
@@ -507,7 +507,7 @@ def test_certificate_stays_valid_after_a_password_change(cluster):
     assert not outlet.responses[1].canceled
 
 
-def test_a_stream_outlives_its_token(cluster):
+def test_open_stream_keeps_working_after_its_token_expires(cluster):
     cluster.become("ann")
     outlet, stream = open_watch(cluster)
     stream.received(watch(cluster, b"/w/1"))
@@ -528,7 +528,7 @@ def test_range_stream_is_denied_if_permission_is_revoked_before_the_read(cluster
     assert outlet.ended == [rpc_errors.PERMISSION_DENIED]
 
 
-def test_stream_accepts_a_token_that_this_member_applies_late(cluster):
+def test_watch_stream_accepts_a_token_whose_log_entry_this_member_applies_late(cluster):
     cluster.caller = Caller(metadata={"token": b"abc.51"})
     outlet, stream = open_watch(cluster)
     stream.received(watch(cluster, b"/w/1"))

@@ -86,7 +86,7 @@ def availability():
     return availability
 
 
-def test_hasleader_calls_succeed_while_there_is_a_leader(availability):
+def test_require_leader_calls_succeed_while_there_is_a_leader(availability):
     assert availability.rpcs[UNARY].unary(REQUIRES_LEADER, b"a") == b"aa"
     outlet = Outlet()
     stream = availability.rpcs[STREAM].open(REQUIRES_LEADER, outlet)
@@ -103,7 +103,7 @@ def test_hasleader_calls_succeed_while_there_is_a_leader(availability):
     assert not availability._streams
 
 
-def test_only_hasleader_calls_are_rejected_without_a_leader(availability):
+def test_only_require_leader_calls_are_rejected_without_a_leader(availability):
     availability._member.changed(0)
     for call in (
         lambda caller: availability.rpcs[UNARY].unary(caller, b"a"),
@@ -116,7 +116,9 @@ def test_only_hasleader_calls_are_rejected_without_a_leader(availability):
         call(Caller())
 
 
-def test_a_stream_ends_after_three_election_timeouts_without_a_leader(availability):
+def test_require_leader_stream_closes_after_three_election_timeouts_without_leader(
+    availability,
+):
     outlets = [Outlet(), Outlet(), Outlet()]
     stopped = availability.rpcs[STREAM].open(REQUIRES_LEADER, outlets[0])
     availability.rpcs[STREAM].open(REQUIRES_LEADER, outlets[1])

@@ -16,7 +16,7 @@ from kvd.frontend.v3.calls import parse_grpc_timeout
         (b"7n", 7e-9),
     ],
 )
-def test_a_timeout_is_up_to_eight_digits_and_a_unit(value, seconds):
+def test_grpc_timeout_header_is_parsed_as_up_to_eight_digits_and_a_unit(value, seconds):
     assert parse_grpc_timeout(value) == pytest.approx(seconds)
 
 

@@ -147,7 +147,7 @@ def test_gateway_converts_json_request_and_response(port, service, prefix):
     assert request == pb.RangeRequest(key=b"a")
 
 
-def test_an_empty_body_is_an_empty_message(port, service):
+def test_empty_request_body_is_parsed_as_an_empty_protobuf_message(port, service):
     assert call(port, "/v3/kv/range", "").body == b"{}"
     assert service.calls[0][1] == pb.RangeRequest()
 
@@ -292,7 +292,7 @@ def test_client_certificate_does_not_authenticate_gateway_calls(port, service):
         ("Grpc-Metadata-Connection: kvd-client-certificate", ()),
     ],
 )
-def test_connection_option_makes_the_certificate_authenticate_gateway_calls(
+def test_gateway_accepts_certificate_authentication_if_the_connection_enables_it(
     port, service, header, names
 ):
     port.site.identify = lambda client, _: Client(client.address, ("root",))
@@ -318,7 +318,7 @@ def test_grpc_metadata_is_read_from_http_headers(port, service):
 
 
 @pytest.mark.parametrize("translates_errors", [False, True])
-def test_a_deadline_ends_a_call(port, service, translates_errors):
+def test_unary_call_fails_when_its_deadline_expires(port, service, translates_errors):
     waiting = service.wait()
     if translates_errors:  # the service translates the cancellation itself
         waiting.addErrback(raise_as_rpc_error)
@@ -445,7 +445,7 @@ def split_chunks(rest):
     return found
 
 
-def test_each_response_of_a_stream_is_a_line_and_a_chunk(port, streams):
+def test_each_stream_response_is_one_json_line_in_its_own_http_chunk(port, streams):
     client = port.connect().send(post("/v3/watch", CREATE))
     (stream,) = streams.opened
     assert stream.events_seen == [
@@ -564,7 +564,7 @@ def test_stream_error_after_a_response_is_sent_as_the_last_line(port, streams):
     assert chunks(client.output)[1:] == [ERROR, b""]
 
 
-def test_a_deadline_ends_a_stream(port, streams):
+def test_streaming_call_fails_when_its_deadline_expires(port, streams):
     client = port.connect().send(post("/v3/watch", CREATE, "Grpc-Timeout: 1S\r\n"))
     (stream,) = streams.opened
     stream.outlet.send(keep_alive_response(7))
@@ -573,7 +573,7 @@ def test_a_deadline_ends_a_stream(port, streams):
     assert b'"grpc_code":4,"http_code":504' in chunks(client.output)[1]
 
 
-def test_a_long_response_is_still_one_chunk(port, streams):
+def test_large_stream_response_is_sent_as_a_single_http_chunk(port, streams):
     client = port.connect().send(post("/v3/watch", CREATE))
     (stream,) = streams.opened
     events = [pb.Event(kv=pb.KeyValue(key=b"a", value=b"x" * 50_000))] * 20
@@ -612,7 +612,7 @@ def test_very_large_stream_response_is_chunked_with_backpressure(
     assert client.protocol.is_idle
 
 
-def test_a_client_that_does_not_read_blocks_its_stream_only(port, streams):
+def test_client_that_does_not_read_blocks_only_its_own_stream(port, streams):
     client = port.connect().send(post("/v3/watch", CREATE))
     (stream,) = streams.opened
     client.wire.capacity = 10

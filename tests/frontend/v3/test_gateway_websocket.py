@@ -196,14 +196,14 @@ def test_websocket_client_that_does_not_read_gets_no_more_pongs(port):
     assert len(socket.read()) == 99
 
 
-def test_incomplete_websocket_message_is_charged_and_times_out(port):
+def test_incomplete_websocket_message_counts_against_memory_budget_and_times_out(port):
     socket = Socket(port).send(events.TextMessage("x" * 9999, message_finished=False))
     assert port.admission.ledger.used_bytes == 9999
     port.clock.pump([1] * (port.site.settings.body_timeout // 1000 + 2))
     assert (socket.wire.end, port.admission.ledger.used_bytes) == ("aborted", 0)
 
 
-def test_websocket_frames_are_processed_within_the_quantum(port):
+def test_websocket_frame_processing_yields_when_the_time_slice_is_used_up(port):
     socket = Socket(port)
     ticks = itertools.count()
     port.cost_seconds = lambda: next(ticks) / 1000
@@ -212,7 +212,7 @@ def test_websocket_frames_are_processed_within_the_quantum(port):
     assert len(socket.read()) == 100
 
 
-def test_websocket_without_its_own_connection_is_not_implemented(port):
+def test_websocket_upgrade_without_a_dedicated_connection_returns_not_implemented(port):
     class Sink:
         def write_response(self, response, _cors):
             self.status = response.status

@@ -6,7 +6,7 @@ from kvd.frontend.v3.headers import Headers
 from kvd.store.mvcc import messages as pb
 
 
-def test_a_response_has_the_header_of_its_revision_and_term():
+def test_response_header_carries_the_current_revision_and_raft_term():
     member = SimpleNamespace(member_id=2**64 - 1, cluster_id=2**63, term=2**40)
     headers = Headers(member)
     granted = pb.LeaseGrantResponse(ID=7, TTL=60)

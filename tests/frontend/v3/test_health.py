@@ -5,7 +5,7 @@ from kvd.frontend.v3.health import Health
 from kvd.store.mvcc.messages import HealthListRequest
 
 
-def test_health_list_encodes_a_map_with_the_serving_member():
+def test_grpc_health_list_reports_the_overall_status_as_serving():
     rpc = service_rpcs("grpc.health.v1.Health", Health())["/grpc.health.v1.Health/List"]
     # statuses { key: "" value { status: SERVING } }
     assert rpc.unary(Caller(), HealthListRequest()) == b"\x0a\x04\x12\x02\x08\x01"

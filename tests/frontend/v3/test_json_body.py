@@ -161,7 +161,7 @@ VALUE = bytes(range(256)) * 4096
     ],
     ids=["usual", "for URLs", "PHP", ".NET", "MIME"],
 )
-def test_a_long_value_is_read_in_steps(written):
+def test_long_json_value_is_parsed_incrementally(written):
     data = b'{"key":"YQ==","value":"%b","lease":"7"}' % written
     assert len(data) > LONG_BYTES
     body, _ = run(extract_long_strings(data))

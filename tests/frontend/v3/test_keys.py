@@ -363,7 +363,7 @@ def test_internal_error_is_not_translated_to_an_rpc_error(harness):
     assert failures[0].check(ZeroDivisionError)
 
 
-def test_a_long_list_of_keys_is_not_copied_before_it_is_sent(harness):
+def test_large_range_result_is_not_copied_before_it_is_sent(harness):
     for number in range(3000):
         put(harness, b"%0200d" % number, b"value")
     request = pb.RangeRequest(**EVERYTHING, serializable=True, keys_only=True)
@@ -430,7 +430,7 @@ def test_other_writes_run_between_expensive_transactions(harness, send_expensive
     assert all(response.called for response in responses)
 
 
-def test_expensive_transaction_keeps_its_log_budget_after_cancellation(
+def test_canceled_expensive_transaction_still_counts_against_the_raft_log_budget(
     harness, send_expensive_txn
 ):
     for _ in range(9):

@@ -66,7 +66,7 @@ def test_lease_expires_soon_after_its_ttl_and_never_before():
     assert 7 not in member.machine.leases
 
 
-def test_expiry_and_checkpoints_need_no_user():
+def test_lease_expiry_and_checkpoints_need_no_authenticated_user():
     """
     The leader marks these requests as internal, so they work with authentication
     enabled.
@@ -204,7 +204,7 @@ def test_paused_leader_confirms_leadership_before_renewing_or_revoking():
     assert member.requests("lease_revoke") == []
 
 
-def test_a_renewal_that_arrived_in_time_survives_a_slow_confirmation():
+def test_timely_renewal_succeeds_even_if_confirming_leadership_is_slow():
     member = start_member()
     member.grant(7, 2)
     member.run(1.9)
@@ -362,7 +362,7 @@ def change_leader(prepare=lambda old: None, *, transfer=True, terms=1):
     return old, new
 
 
-def test_a_transfer_extends_a_lease_by_one_election_timeout_only():
+def test_leadership_transfer_extends_a_lease_by_only_one_election_timeout():
     _, new = change_leader()
     new.run(20.9)
     assert 7 in new.machine.leases
@@ -402,7 +402,7 @@ def test_a_renewal_is_not_undone_by_a_late_deadline_from_the_former_leader():
     assert remaining_ttl(new, 7) in {58, 59}
 
 
-def test_a_former_leader_frees_its_deadlines_eventually():
+def test_former_leader_eventually_frees_its_lease_deadlines():
     old, _ = change_leader()
     old.run(RETAIN_SECONDS + 1)
     assert old.times._final is None

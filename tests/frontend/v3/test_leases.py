@@ -207,7 +207,7 @@ def test_keep_alives_in_one_iteration_are_batched(service):
     assert requested == [IDS_MAX, 500]
 
 
-def test_the_revision_in_the_header_is_from_before_the_renewal(service):
+def test_keep_alive_response_header_has_the_revision_from_before_the_renewal(service):
     service.grant(60, 7)
     stream, outlet = service.open()
     stream.received(keep_alive_request(7))
@@ -291,7 +291,7 @@ def test_internal_error_is_logged_and_ends_the_keep_alive_stream(
     logged_failures.clear()
 
 
-def test_a_stopped_stream_sends_nothing_more(service):
+def test_stopped_keep_alive_stream_sends_no_more_responses(service):
     service.grant(60, 7)
     stream, outlet = service.open()
     stream.received(keep_alive_request(7))
@@ -429,7 +429,9 @@ def test_keep_alive_is_served_in_the_same_reactor_iteration(service):
     assert outlet.ttls == [(7, 0)]
 
 
-def test_renewal_queued_by_a_result_waits_for_the_next_iteration(service):
+def test_renewal_requested_from_a_renewal_callback_waits_for_the_next_iteration(
+    service,
+):
     numbers = LeaseRequestBatcher(service.context, "lease-renew")
     responses = []
 
@@ -459,7 +461,7 @@ def test_busy_renewal_queue_limits_each_stream_to_one_keep_alive(service, monkey
 
 
 @pytest.mark.parametrize("data", [b"1234567", bytes(8 * (IDS_MAX + 1))])
-def test_malformed_number_list_raises_peer_error(data):
+def test_malformed_list_of_lease_numbers_from_a_peer_raises_peer_error(data):
     with pytest.raises(PeerError):
         decode_numbers(data)
 

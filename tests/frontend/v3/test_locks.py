@@ -100,7 +100,7 @@ def calls():
 # -- locks -----------------------------------------------------------------------------
 
 
-def test_a_lock_belongs_to_the_oldest_key(calls):
+def test_lock_is_held_by_the_client_with_the_oldest_key(calls):
     first = calls.lock(7)
     assert first.result.key == b"a/7"
     assert first.result.header.revision == 2
@@ -186,7 +186,7 @@ def test_lock_fails_if_its_watch_fails(calls, end):
     assert list(calls.store.records) == [b"a/7"]
 
 
-def test_lock_makes_its_internal_calls_as_the_client(calls):
+def test_lock_service_makes_its_internal_calls_with_the_clients_credentials(calls):
     calls.lock(7)
     calls.lock(8)
     assert set(calls.store.callers) == {CALLER}
@@ -215,7 +215,7 @@ def test_campaign_returns_once_the_candidate_is_leader(calls):
     assert calls.fetch("Leader", name=b"e").result.kv.value == b"2"
 
 
-def test_a_second_campaign_changes_the_value(calls):
+def test_second_campaign_by_the_same_candidate_updates_the_leader_value(calls):
     calls.campaign(7)
     assert calls.campaign(7, b"2").result.leader.rev == 2
     assert calls.store.records[b"e/7"].value == b"2"
@@ -271,7 +271,7 @@ def test_blocked_observer_applies_backpressure_to_its_watch(calls):
     observer.requests.stop()
 
 
-def test_observers_share_a_long_value(calls):
+def test_election_observers_share_one_copy_of_a_large_leader_value(calls):
     sent = []
     for _ in range(2):
         calls.observe().send = sent.append
@@ -296,7 +296,7 @@ def test_observe_call_ends_with_the_underlying_error(calls, logged_failures):
     logged_failures.clear()
 
 
-def test_lock_canceled_while_joining_makes_no_further_calls(calls):
+def test_lock_canceled_while_creating_its_key_makes_no_further_calls(calls):
     calls.store.slow = True
     joining = calls.lock(7)
     assert isinstance(joining.calling, Deferred)

@@ -58,7 +58,9 @@ def harness():
     gc.enable()
 
 
-def test_a_large_response_waits_until_others_are_sent(harness):
+def test_large_response_waits_for_memory_until_the_clients_earlier_ones_are_sent(
+    harness,
+):
     for name in ("a1", "a2", "a3", "b1"):
         harness.request(name)
     harness.run()

@@ -180,7 +180,7 @@ def test_move_leader_requires_the_leader_and_a_voter_as_target(harness):
     assert move(0x1F) == rpc_errors.NOT_LEADER
 
 
-def test_a_downgrade_is_never_possible(harness):
+def test_downgrade_request_is_always_rejected(harness):
     responses = [
         harness.call("Downgrade", pb.DowngradeRequest(action=action, version="3.4"))
         for action in range(4)

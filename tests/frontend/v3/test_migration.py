@@ -29,7 +29,7 @@ def test_an_invalid_import_is_rejected(member):
     assert import_key(member, version=0)["message"] == BAD_REVISIONS.text
 
 
-def test_an_import_counts_against_the_quota(member):
+def test_imported_keys_count_against_the_backend_quota(member):
     member.api.quota.bytes_max = 2000
     for _ in range(10):  # neither reservations nor replaced values add up
         assert "header" in import_key(member)
@@ -37,7 +37,7 @@ def test_an_import_counts_against_the_quota(member):
     assert response["message"] == rpc_errors.NO_SPACE.text
 
 
-def test_a_user_who_may_write_all_keys_may_not_import(member):
+def test_write_permission_for_all_keys_is_not_enough_to_import(member):
     everything = {"permType": "READWRITE", "key": "AA==", "range_end": "AA=="}
     member.fetch("auth/role/add", {"name": "ann"})
     member.fetch("auth/role/grant", {"name": "ann", "perm": everything})

@@ -81,7 +81,9 @@ def store(monkeypatch):
     gc.enable()
 
 
-def test_a_waiting_transaction_is_aborted_before_the_quota_is_reached(store):
+def test_queued_read_pinning_compacted_history_is_aborted_before_quota_is_reached(
+    store,
+):
     queued = store.hold_steps()
     outcome = store.start("Txn", pb.TxnRequest(success=[READ]))
     store.overwrite_and_compact(5)
@@ -93,7 +95,7 @@ def test_a_waiting_transaction_is_aborted_before_the_quota_is_reached(store):
     assert not store.clock.getDelayedCalls()
 
 
-def test_a_waiting_transaction_has_a_grace_period_while_there_is_space(store):
+def test_queued_read_pinning_compacted_history_gets_a_grace_period_within_quota(store):
     queued = store.hold_steps()
     outcome = store.start("Txn", pb.TxnRequest(success=[READ]))
     store.clock.pump([GRACE_SECONDS] * 3)  # nothing is compacted yet

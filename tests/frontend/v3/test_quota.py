@@ -153,7 +153,7 @@ def test_concurrent_ignore_value_puts_cannot_exceed_the_quota(method):
     assert all(responses)
 
 
-def test_queued_exclusive_puts_time_out_together():
+def test_queued_ignore_value_puts_time_out_together_instead_of_one_by_one():
     """
     Without a quorum, the last put must not wait for the timeouts of all earlier ones.
     """
@@ -167,7 +167,7 @@ def test_queued_exclusive_puts_time_out_together():
     assert responses == [[], [rpc_errors.TIMEOUT], [rpc_errors.TIMEOUT]]
 
 
-def test_exceeding_the_quota_by_reservations_raises_no_alarm():
+def test_quota_exceeded_only_by_in_flight_puts_raises_no_alarm():
     harness = make_harness(3000)
     responses = [harness.start("Put", PUT) for _ in range(30)]
     assert [rpc_errors.NO_SPACE] in responses

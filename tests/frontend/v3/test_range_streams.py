@@ -134,7 +134,7 @@ def test_future_revision_fails_the_range_stream(harness):
     assert (outlet.chunks, outlet.ends) == ([], [rpc_errors.FUTURE_REV])
 
 
-def test_a_canceled_call_sends_nothing_more(harness):
+def test_canceled_range_stream_sends_no_more_chunks(harness):
     outlet = Outlet()
     stream(harness, outlet).stop()
     run(harness)

@@ -80,7 +80,7 @@ def longest_step_lines(harness):
     ids=["limit", "count", "empty", "missing key", "nested", "nested keys"],
 )
 @pytest.mark.parametrize("writes", [False, True])
-def test_the_ranges_of_a_transaction_are_evaluated_in_steps(harness, txn, writes):
+def test_ranges_of_a_transaction_are_evaluated_incrementally(harness, txn, writes):
     if writes:
         write = pb.RequestOp(request_put=pb.PutRequest(key=b"x"))
         txn = pb.TxnRequest(success=txn.success, failure=[write])

@@ -714,7 +714,7 @@ def test_stopping_the_watch_service_cancels_its_timers(harness):
     assert not harness.clock.getDelayedCalls()
 
 
-def test_a_long_revision_is_not_copied_for_each_watcher(harness):
+def test_large_revision_is_not_copied_for_each_watcher(harness):
     """Each of 20 slow watchers receives 3,000 deletions."""
     for number in range(3000):
         harness.put(b"%0100d" % number)
@@ -769,7 +769,9 @@ def test_progress_requests_for_many_watchers_share_one_response(harness, checks)
     assert len(checks) == 11
 
 
-def test_progress_waits_for_a_confirmed_watcher_that_falls_behind(harness, checks):
+def test_progress_response_waits_for_a_watcher_that_falls_behind_after_its_check(
+    harness, checks
+):
     for _ in range(6):
         harness.watch()
     harness.clock.advance(PROGRESS_SECONDS)
@@ -792,7 +794,9 @@ def test_progress_waits_for_a_confirmed_watcher_that_falls_behind(harness, check
     assert progress == (-1, "progress 2")
 
 
-def test_progress_check_polls_only_the_future_revision_watcher(harness, checks):
+def test_pending_progress_request_rechecks_only_the_watcher_of_a_future_revision(
+    harness, checks
+):
     for revision in (0, 0, 0, 0, 9):
         harness.watch(start_revision=revision)
     harness.clock.advance(PROGRESS_SECONDS)

@@ -17,7 +17,7 @@ def request(member, flow, label, size):
     return reservation
 
 
-def test_principal_waits_once_it_has_more_than_is_left_for_others(member):
+def test_client_waits_for_memory_once_it_holds_more_than_remains_for_others(member):
     flow = member.flow("10.0.0.1")
     granted = [request(member, flow, number, MIB) for number in range(100)]
     assert member.ledger.used_bytes == BUDGET // 2
@@ -27,14 +27,14 @@ def test_principal_waits_once_it_has_more_than_is_left_for_others(member):
     assert flow.principal.throttled == 68
 
 
-def test_other_principal_does_not_wait_behind_a_heavy_one(member):
+def test_other_clients_do_not_wait_for_memory_behind_a_heavy_client(member):
     for _ in range(100):
         request(member, member.flow("10.0.0.1"), "heavy", MIB)
     request(member, member.flow("10.0.0.2"), "other", MIB)
     assert member.ran[-1] == "other"
 
 
-def test_small_request_never_waits(member):
+def test_small_request_never_waits_for_memory(member):
     flow = member.flow("10.0.0.1")
     for _ in range(100):
         request(member, flow, "large", MIB)
@@ -42,7 +42,7 @@ def test_small_request_never_waits(member):
     assert member.ran[-1] == "small"
 
 
-def test_connections_of_one_principal_take_turns_for_memory(member):
+def test_connections_of_one_client_are_granted_memory_round_robin(member):
     busy = member.flow("10.0.0.1")
     granted = [request(member, busy, "busy", MIB) for _ in range(100)]
     request(member, member.flow("10.0.0.1"), "other", MIB)
@@ -52,7 +52,7 @@ def test_connections_of_one_principal_take_turns_for_memory(member):
     assert "other" in member.ran
 
 
-def test_released_request_is_not_told_that_it_was_granted(member):
+def test_memory_request_released_while_waiting_never_gets_its_grant_callback(member):
     flow = member.flow("10.0.0.1")
     first = request(member, flow, "first", BUDGET // 2)
     second = request(member, flow, "second", MIB)
@@ -63,7 +63,7 @@ def test_released_request_is_not_told_that_it_was_granted(member):
     assert member.ledger.used_bytes == 0
 
 
-def test_largest_principal_is_shed_instead_of_the_newcomer(member):
+def test_client_holding_the_most_memory_is_shed_instead_of_a_new_client(member):
     for _ in range(60):
         member.reserve(member.flow("10.0.0.1"), "hoarder", MIB)
     member.reserve(member.flow("10.0.0.2"), "newcomer", 10 * MIB)
@@ -97,7 +97,7 @@ def test_reservation_without_a_cancel_function_is_never_shed(member):
     assert not member.clock.getDelayedCalls()
 
 
-def test_shedding_spares_a_light_principal_while_the_heavy_one_cannot_be_shed(member):
+def test_light_client_is_not_shed_when_the_heavy_client_cannot_be_shed(member):
     member.ledger.reserve(member.flow("10.0.0.1"), None).resize(BUDGET)
     member.reserve(member.flow("10.0.0.2"), "light", MIB)
     member.iterate(3)
@@ -115,7 +115,7 @@ def test_stalled_stream_is_canceled_while_another_on_its_connection_progresses(m
     assert member.canceled == [("stalled", False)]
 
 
-def test_a_byte_now_and_then_is_not_progress(member):
+def test_client_that_trickles_single_bytes_is_canceled_as_stalled(member):
     trickle = member.reserve(member.flow("10.0.0.1"), "trickle", MIB)
     trickle.await_client()
     for _ in range(int(PROGRESS_SECONDS) + 2):
@@ -134,7 +134,9 @@ def test_progress_deadline_is_short_while_requests_wait_for_memory(member):
 
 
 @pytest.mark.parametrize("is_scarce", [False, True])
-def test_throttled_principal_does_not_shorten_the_deadline_of_others(member, is_scarce):
+def test_throttled_client_does_not_shorten_the_progress_deadline_of_others(
+    member, is_scarce
+):
     member.reserve(member.flow("10.0.0.2"), "other", MIB).await_client()
     flow = member.flow("10.0.0.1")
     member.reserve(flow, "own", MIB).await_client()
@@ -146,7 +148,7 @@ def test_throttled_principal_does_not_shorten_the_deadline_of_others(member, is_
     assert ("other", False) in member.canceled
 
 
-def test_stream_that_waits_for_the_member_has_no_deadline(member):
+def test_stream_waiting_on_the_server_has_no_progress_deadline(member):
     reservation = member.reserve(member.flow("10.0.0.1"), "complete", MIB)
     reservation.await_client()
     reservation.stop_awaiting()
@@ -191,7 +193,7 @@ def test_random_operations_leave_no_memory_and_no_waiting_request(member, seed):
     assert not any(flow.is_full or flow.backlog_bytes for flow in flows)
 
 
-def test_requests_stay_bounded_when_their_flow_authenticates_while_they_wait(member):
+def test_memory_limit_holds_when_a_connection_authenticates_while_requests_wait(member):
     flow = member.flow("10.0.0.1", needs_user=True)
     reservations = [request(member, flow, number, MIB) for number in range(100)]
     member.control.identify(flow, "app")
@@ -199,7 +201,7 @@ def test_requests_stay_bounded_when_their_flow_authenticates_while_they_wait(mem
     assert member.ledger.used_bytes == BUDGET // 2
 
 
-def test_response_does_not_wait_for_the_bodies_of_its_principal(member):
+def test_response_does_not_wait_for_memory_behind_its_clients_request_bodies(member):
     flow = member.flow("10.0.0.1")
     for _ in range(100):
         request(member, flow, "body", MIB)

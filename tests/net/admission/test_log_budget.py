@@ -12,13 +12,13 @@ def acquire(member, flow, tickets, count=1, least_seconds=0.0):
     return [deferred.addCallback(tickets.append) for deferred in waiting]
 
 
-def test_several_cheap_entries_are_in_the_log_together(member):
+def test_several_cheap_entries_may_be_in_flight_in_the_raft_log_together(member):
     tickets = []
     acquire(member, member.flow("10.0.0.1"), tickets, 100)
     assert 8 < len(tickets) <= 16
 
 
-def test_entry_longer_than_the_budget_is_admitted_alone(member):
+def test_entry_costlier_than_the_whole_apply_time_budget_is_admitted_alone(member):
     tickets = []
     acquire(member, member.flow("10.0.0.1"), tickets, 3, least_seconds=10 * LOG_SECONDS)
     assert len(tickets) == 1
@@ -27,7 +27,7 @@ def test_entry_longer_than_the_budget_is_admitted_alone(member):
     assert len(tickets) == 1
 
 
-def test_measured_apply_time_shrinks_the_number_of_entries_in_the_log(member):
+def test_slow_measured_apply_time_reduces_the_number_of_entries_in_flight(member):
     flow, tickets = member.flow("10.0.0.1"), []
     acquire(member, flow, tickets, 100)
     flow.apply_seconds = LOG_SECONDS
@@ -37,7 +37,7 @@ def test_measured_apply_time_shrinks_the_number_of_entries_in_the_log(member):
     assert len(tickets) == 1
 
 
-def test_principals_take_turns_in_the_log(member):
+def test_clients_are_admitted_to_the_raft_log_round_robin(member):
     heavy, light, tickets = member.flow("10.0.0.1"), member.flow("10.0.0.2"), []
     acquire(member, heavy, tickets, 100, LOG_SECONDS)
     acquire(member, light, tickets, 1, LOG_SECONDS)
@@ -47,7 +47,7 @@ def test_principals_take_turns_in_the_log(member):
     assert [ticket.flow for ticket in tickets] == [light]
 
 
-def test_canceled_request_passes_its_turn_on(member):
+def test_canceled_request_lets_the_next_waiting_request_into_the_raft_log(member):
     flow, tickets = member.flow("10.0.0.1"), []
     _, second, _ = acquire(member, flow, tickets, 3, LOG_SECONDS)
     tickets.pop().release()

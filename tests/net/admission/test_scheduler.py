@@ -18,7 +18,7 @@ def test_uncontended_request_runs_at_once_without_a_timer(member):
     assert not member.clock.getDelayedCalls()
 
 
-def test_requests_are_queued_once_the_quantum_is_used_up(member):
+def test_requests_are_queued_once_the_time_slice_is_used_up(member):
     flow = member.flow("10.0.0.1")
     member.scheduler.start(flow, member.task("long", QUANTUM_SECONDS))
     member.scheduler.start(flow, member.task("next"))
@@ -27,26 +27,26 @@ def test_requests_are_queued_once_the_quantum_is_used_up(member):
     assert member.ran == ["long", "next"]
 
 
-def test_polling_again_starts_a_new_quantum(member):
+def test_next_reactor_poll_starts_a_new_time_slice(member):
     flow = member.flow("10.0.0.1")
     member.scheduler.start(flow, member.task("long", QUANTUM_SECONDS))
     member.after_reading.read(lambda: member.scheduler.start(flow, member.task("next")))
     assert member.ran == ["long", "next"]
 
 
-def test_one_iteration_runs_queued_tasks_for_one_quantum(member):
+def test_one_reactor_iteration_runs_queued_tasks_for_one_time_slice(member):
     member.queue(member.flow("10.0.0.1"), "a", 100, QUANTUM_SECONDS / 4)
     member.iterate()
     assert len(member.ran) == 4
 
 
-def test_quantum_ends_even_if_the_cost_clock_stands_still(member):
+def test_time_slice_ends_even_if_tasks_report_no_cpu_cost(member):
     member.queue(member.flow("10.0.0.1"), "a", 10_000, 0)
     member.iterate()
     assert 0 < len(member.ran) < 1000
 
 
-def test_principals_share_cpu_time_equally_whatever_their_task_size(member):
+def test_clients_share_cpu_time_equally_regardless_of_task_size(member):
     member.queue(member.flow("10.0.0.1"), "expensive", 100, 0.01)
     member.queue(member.flow("10.0.0.2"), "cheap", 1000, 0.001)
     member.iterate(100)
@@ -54,7 +54,7 @@ def test_principals_share_cpu_time_equally_whatever_their_task_size(member):
     assert ratio == pytest.approx(10, rel=0.1)
 
 
-def test_more_connections_do_not_get_a_principal_more_cpu_time(member):
+def test_more_connections_do_not_give_a_client_more_cpu_time(member):
     for _ in range(50):
         member.queue(member.flow("10.0.0.1"), "many", 20)
     member.queue(member.flow("10.0.0.2"), "one", 1000)
@@ -62,7 +62,7 @@ def test_more_connections_do_not_get_a_principal_more_cpu_time(member):
     assert member.ran.count("one") == pytest.approx(member.ran.count("many"), abs=2)
 
 
-def test_addresses_in_one_ipv6_prefix_are_one_principal(member):
+def test_addresses_in_one_ipv6_prefix_are_scheduled_as_one_client(member):
     first, second = member.flow("2001:db8::1"), member.flow("2001:db8::2%eth0")
     assert first.principal is second.principal
     assert member.flow("2001:db8:0:1::1").principal is not first.principal
@@ -122,7 +122,7 @@ def test_apply_time_counts_against_the_proposers_share(member):
     assert set(member.ran) == {"reader"}
 
 
-def test_queued_task_inherits_the_current_flow(member):
+def test_queued_task_is_accounted_to_the_connection_that_queued_it(member):
     flow = member.flow("10.0.0.1")
     member.scheduler.start(flow, lambda: member.scheduler.later(member.task("a", 0.5)))
     member.iterate()
@@ -139,7 +139,7 @@ def test_failing_task_is_logged_and_the_others_still_run(member, logged_failures
     logged_failures.clear()
 
 
-def test_has_time_is_false_after_the_quantum_except_for_short_texts(member):
+def test_only_small_inputs_are_processed_inline_after_the_time_slice_is_used_up(member):
     responses = []
 
     def work():
@@ -153,7 +153,7 @@ def test_has_time_is_false_after_the_quantum_except_for_short_texts(member):
     assert responses == [False, True, False, True]
 
 
-def test_work_outside_any_flow_gets_one_quantum_per_iteration(member):
+def test_work_not_tied_to_a_connection_gets_one_time_slice_per_iteration(member):
     assert member.scheduler.has_time()
     member.cost += QUANTUM_SECONDS
     assert not member.scheduler.has_time()
@@ -161,7 +161,7 @@ def test_work_outside_any_flow_gets_one_quantum_per_iteration(member):
     assert member.scheduler.has_time()
 
 
-def test_full_connection_starts_no_request_until_its_backlog_shrinks(member):
+def test_connection_starts_no_request_while_its_response_backlog_is_full(member):
     flow = member.flow("10.0.0.1")
     unsent = member.reserve(flow, "unsent", BACKLOG_BYTES_MAX + 1, is_backlog=True)
     member.scheduler.start(flow, member.task("first"))
@@ -174,7 +174,7 @@ def test_full_connection_starts_no_request_until_its_backlog_shrinks(member):
     assert member.ran == ["step", "first", "second"]
 
 
-def test_backlog_is_checked_again_before_each_queued_request(member):
+def test_response_backlog_is_checked_again_before_each_queued_request_starts(member):
     flow = member.flow("10.0.0.1")
 
     def respond():
@@ -186,7 +186,7 @@ def test_backlog_is_checked_again_before_each_queued_request(member):
     assert member.ran == []
 
 
-def test_canceled_wait_leaves_nothing_in_the_flow(member):
+def test_canceled_wait_leaves_nothing_queued_for_its_connection(member):
     waiting = member.scheduler.wait()
     waiting.addErrback(lambda failure: failure.trap(CancelledError)).cancel()
     assert not member.scheduler.background.held
@@ -215,7 +215,7 @@ def test_long_generator_continues_in_later_iterations(member):
     assert results == ["done"]
 
 
-def test_exception_in_a_step_fails_the_deferred(member):
+def test_exception_in_a_scheduled_generator_fails_its_deferred(member):
     failures = []
     member.scheduler.run_later(1 / 0 for _ in range(1)).addErrback(failures.append)
     member.iterate()
@@ -236,7 +236,7 @@ def test_canceled_generator_is_freed_without_garbage_collection(member):
         gc.enable()
 
 
-def test_principals_without_connections_are_eventually_forgotten(member):
+def test_state_of_clients_without_connections_is_eventually_dropped(member):
     kept = member.flow("10.0.0.1")
     for host in range(5000):
         member.flow(f"10.1.{host >> 8}.{host & 255}").close()

@@ -113,7 +113,7 @@ def test_disconnect_cancels_the_route_and_notifies_it(example):
 
 
 @pytest.mark.parametrize("host", ["kvd", "a..b", "x" * 80])
-def test_mounted_route_gets_the_sites_own_request(example, host):
+def test_mounted_route_receives_the_request_object_of_the_host_site(example, host):
     class SiteRequest(Request):
         pass
 

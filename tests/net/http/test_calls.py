@@ -84,7 +84,9 @@ def test_response_to_one_call_can_cancel_another_call(make_port):
         assert not port.site.calls
 
 
-def test_early_calls_are_served_before_the_port_is_serving(make_port):
+def test_only_requests_allowed_during_startup_are_served_before_the_port_is_ready(
+    make_port,
+):
     port = make_port(is_open=False)
     port.site.early = (b"GET /v2/keys/?quorum",)
     early, other = Client(b"/v2/keys/?quorum=true"), Client(b"/v2/keys/")

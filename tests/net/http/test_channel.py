@@ -44,7 +44,9 @@ def test_responses_of_one_iteration_are_sent_in_one_write(port):
     assert client.wire.writes == 1
 
 
-def test_pipelined_requests_yield_when_the_quantum_is_used_up(port, read):
+def test_pipelined_requests_yield_to_the_reactor_when_the_time_slice_is_used_up(
+    port, read
+):
     client = port.connect()
     principal = port.admission.principals[0]
     port.cost_seconds = lambda: principal.requests * QUANTUM_SECONDS / 3.5
@@ -170,7 +172,7 @@ def test_body_limit_is_enforced_before_buffering(make_port, read):
     assert (response.status, response.body) == (400, too_large)
 
 
-def test_body_within_a_huge_limit_is_awaited(make_port):
+def test_request_gets_no_early_response_if_its_body_is_within_the_size_limit(make_port):
     """This control for fault H03 shows that only the limit causes an early response."""
     port = make_port(request_bytes_max=2**62)
     head = put("/a", "").replace("Length: 0", "Length: 1001")
@@ -182,7 +184,7 @@ def test_body_within_a_huge_limit_is_awaited(make_port):
 @pytest.mark.parametrize(
     ("length", "waits"), [(256 << 10, True), ((256 << 10) + 1, False)]
 )
-def test_an_unneeded_body_is_discarded_up_to_256_kib(port, read, length, waits):
+def test_unused_request_body_is_discarded_up_to_256_kib(port, read, length, waits):
     client = port.connect().send(get("/version", f"Content-Length: {length}\r\n"))
     if waits:
         assert client.output == b""
@@ -236,7 +238,9 @@ def test_header_deadline_is_absolute(port):
     assert client.end == "half"
 
 
-def test_renewing_deadline_on_each_byte_keeps_slow_client_open(port, monkeypatch):
+def test_planted_bug_renewing_the_deadline_on_each_byte_keeps_slow_client_open(
+    port, monkeypatch
+):
     """This control for fault H02 injects the bug that the previous test detects."""
     site = port.site
     kept = type(site).start_request_timeout
@@ -445,7 +449,9 @@ def test_requests_wait_until_the_member_is_ready(make_port, read):
     assert flood.end == "aborted"  # its request line never ended
 
 
-def test_early_requests_are_served_before_the_member_is_ready(make_port, read):
+def test_requests_allowed_during_startup_are_served_before_the_member_is_ready(
+    make_port, read
+):
     port = make_port(is_open=False)
     port.site.early = (b"GET /version",)
     client = port.connect().send(get("/version") * 2 + get("/v2/keys") * 2)

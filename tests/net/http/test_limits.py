@@ -272,7 +272,7 @@ def test_idle_timeout_does_not_apply_before_the_member_serves(make_port):
 # -- watchers per connection -----------------------------------------------------------
 
 
-def test_a_connection_has_one_watcher_at_a_time(port, read):
+def test_connection_holds_at_most_one_v2_watcher_at_a_time(port, read):
     """Requests pipelined behind a watch are not parsed until it ends."""
     client = port.connect().send(WATCH * 100)
     assert len(read(client.output)) == 1
@@ -333,7 +333,7 @@ def test_connection_limit_is_lower_of_option_and_descriptor_limit(
     assert b"too many connections" in port.connect().output
 
 
-def test_connections_beyond_the_503_limit_are_closed_immediately(
+def test_connections_are_closed_without_a_503_when_too_many_503s_are_pending(
     make_port,
 ):
     # Otherwise anyone who can connect could use up the process's file descriptors.

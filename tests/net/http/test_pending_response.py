@@ -33,7 +33,7 @@ def test_listener_receives_nothing_after_cancel(pending):
     assert (received, canceled) == ([], [True])
 
 
-def test_as_chainable_converts_a_pending_response_to_a_deferred(pending):
+def test_pending_response_can_be_converted_to_a_deferred(pending):
     pending, _ = pending
     deferred = as_chainable(pending)
     pending.deliver(ANSWER)

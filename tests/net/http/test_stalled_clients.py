@@ -101,7 +101,7 @@ def test_incomplete_large_headers_wait_for_memory(make_port):
     assert clients[-1].wire.reading
 
 
-def test_an_unneeded_body_is_not_kept(port, read):
+def test_unused_request_body_is_not_kept_in_memory(port, read):
     data = "GET /version HTTP/1.1\r\nHost: k\r\nContent-Length: 200000\r\n\r\n"
     client = port.connect().send(data)
     client.send("x" * 199_999)
@@ -207,7 +207,7 @@ def test_stalled_clients_of_one_long_value_share_its_memory(port, target):
     assert held < 12 * MIB  # one for each would be 120
 
 
-def test_a_connection_that_closes_does_not_wait_for_its_client_forever(make_port):
+def test_closing_connection_does_not_wait_forever_for_its_client_to_read(make_port):
     port = make_port(body_timeout=60_000)
     client = port.connect()
     client.send("GET /version HTTP/1.1\r\nHost: k\r\nConnection: close\r\n\r\n")

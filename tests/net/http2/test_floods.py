@@ -110,7 +110,7 @@ def test_concurrent_streams_are_limited(make_port):
     assert client.send(headers(203))[0].kind == frames.HEADERS
 
 
-def test_headers_of_open_streams_are_charged_to_their_connection(make_port):
+def test_headers_of_open_streams_count_against_their_connections_memory(make_port):
     port = make_port(client_memory_bytes=MIB // 4)
     client, other = RawClient(port, address="a"), RawClient(port, address="b")
     large = [*WAIT, ("a", "b" * 10_000)]

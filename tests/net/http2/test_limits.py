@@ -221,7 +221,7 @@ def test_keepalive_interval_is_at_least_one_second():
     assert [item.kind for item in client.output] == [frames.PING]
 
 
-def test_http_requests_on_one_connection_yield_when_the_quantum_is_used_up(port):
+def test_http_requests_on_one_connection_yield_when_the_time_slice_is_used_up(port):
     client = RawClient(port)
     (principal,) = port.admission.principals
     port.cost_seconds = lambda: principal.requests * QUANTUM_SECONDS / 3.5
@@ -235,7 +235,7 @@ def test_http_requests_on_one_connection_yield_when_the_quantum_is_used_up(port)
     assert client.send(headers(99))[0].kind == frames.HEADERS
 
 
-def test_messages_in_one_frame_yield_when_the_quantum_is_used_up():
+def test_messages_in_one_frame_yield_when_the_time_slice_is_used_up():
     port = GrpcPort()
     client = RawClient(port)
     watch = [*CALL[:2], (":path", WATCH), CALL[3]]
@@ -311,7 +311,7 @@ def test_drain_rejects_incomplete_requests_with_refused_stream(make_port):
     assert client.end == "closed"
 
 
-def test_large_response_chunk_counts_as_held_until_fully_sent():
+def test_large_response_chunk_counts_against_memory_until_fully_sent():
     head = parse_request_headers(
         [(b":method", b"GET"), (b":scheme", b"http"), (b":path", b"/")]
     )

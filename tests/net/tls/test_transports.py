@@ -333,7 +333,9 @@ def test_many_short_data_records_are_all_delivered(conversation):
     lengths=st.lists(st.integers(0, 700), min_size=1, max_size=5),
     cuts=st.sets(st.integers(1, 3600), max_size=12),
 )
-def test_record_boundary_is_reached_exactly_at_record_ends(lengths, cuts):
+def test_tls_record_tracker_reports_a_boundary_exactly_at_each_record_end(
+    lengths, cuts
+):
     stream, ends = b"", set()
     for length in lengths:
         stream += b"\x17\x03\x03" + length.to_bytes(2) + bytes(length)
@@ -345,7 +347,7 @@ def test_record_boundary_is_reached_exactly_at_record_ends(lengths, cuts):
         assert boundary.is_reached is (end in ends)
 
 
-def test_record_boundary_consumes_a_limited_number_per_step():
+def test_tls_record_tracker_consumes_a_limited_number_of_records_per_call():
     record = b"\x17\x03\x03\0\1x"
     boundary = RecordBoundary()
     assert boundary.take(record[:2]) == (2, 0)
@@ -356,7 +358,7 @@ def test_record_boundary_consumes_a_limited_number_per_step():
     assert boundary.take(stream[size:]) == (len(record), 1)
 
 
-def test_direct_record_layer_is_used_only_if_private_names_exist():
+def test_tls_fast_path_is_used_only_if_the_private_library_attributes_exist():
     connection = SSL.Connection(SSL.Context(SSL.TLS_METHOD))
     assert type(record_layer(connection)) is DirectRecordLayer
     assert openssl_functions(SimpleNamespace()) is None

@@ -32,7 +32,7 @@ def test_apply_returns_the_machines_result_with_the_request_id(machines):
     assert machines.applier.applied_index == 1
 
 
-def test_a_no_op_only_moves_the_applied_index(machines):
+def test_noop_entry_only_advances_the_applied_index(machines):
     assert machines.deliver(Entry(1, 1, EntryKind.NOOP, b"")) == ApplyResult(None, None)
     assert machines.applier.applied_index == 1
     assert machines.v2.index == 0
@@ -182,7 +182,7 @@ class ForgetsAppliedIndex(Applier):
         return forget
 
 
-def test_no_duplicate_or_skipped_apply_after_crash(make_machines):
+def test_no_entry_is_applied_twice_or_skipped_after_a_crash(make_machines):
     apply_is_atomic(make_machines, Applier)
     for mutant in (ApplierWithoutIndexCheck, ForgetsAppliedIndex):
         with pytest.raises((AssertionError, InvariantViolated, pytest.fail.Exception)):

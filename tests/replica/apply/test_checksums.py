@@ -62,7 +62,7 @@ def test_a_checksum_is_the_same_after_a_restore_from_a_snapshot():
     assert request_checksum(machines) == request_checksum(restored)
 
 
-def test_a_checksum_does_not_depend_on_chains_of_directories():
+def test_checksum_does_not_depend_on_path_compression_of_directories():
     machines, other = Machines(), Machines()
     path = "/".join(str(number % 7) for number in range(300))
     machines.set(f"/{path}/end", "x")
@@ -81,7 +81,7 @@ def test_a_checksum_does_not_depend_on_chains_of_directories():
     assert request_checksum(machines) == request_checksum(machines.restarted())
 
 
-def test_a_checksum_leaves_out_the_history_and_the_counters():
+def test_checksum_excludes_event_history_and_statistics_counters():
     one, other = V2(history_max=1000), V2(history_max=1)
     for machine in (one, other):
         for number in range(9):
@@ -187,7 +187,7 @@ def report_checksum(machines, member_id, request_index, checksum_value=b"c" * 16
     )
 
 
-def test_one_report_per_member_is_kept_for_the_latest_check():
+def test_one_checksum_per_member_is_kept_for_the_latest_corruption_check():
     machines = machines_with_keys()
     machines.request(NAME, CHECK_REQUEST)
     sums = machines.applier.checksums

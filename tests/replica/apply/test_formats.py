@@ -85,7 +85,7 @@ def test_snapshot_decoding_ignores_chunk_boundaries(size):
     assert read(chunks) == (7, found)
 
 
-def test_frames_are_at_most_64_kib_and_lazy():
+def test_snapshot_frames_are_at_most_64_kib_and_generated_lazily():
     made = []
 
     def chunks():
@@ -191,7 +191,7 @@ def test_membership_change_round_trips_with_its_request_id():
         untag_change(change)
 
 
-def test_requests_are_selected_by_machine_and_first_byte():
+def test_requests_can_be_filtered_by_state_machine_name_and_first_body_byte():
     def entry(index, machine, body, kind=EntryKind.NORMAL):
         data = encode_request(Request(machine, RequestId(1, index), 0, body))
         return Entry(index, 1, kind, data)

@@ -38,13 +38,13 @@ def test_bump_raises_the_revision_to_the_minimum_or_by_the_increment(
     assert (machines.v2.index, v3.revision) == (index, revision)
 
 
-def test_a_bump_is_rejected_below_its_feature_level():
+def test_revision_bump_is_rejected_below_its_required_feature_level():
     machines, _ = member(REVISION_BUMP - 1)
     outcome = machines.request(NAME, encode_bump(minimum=900, increment=1))
     assert isinstance(outcome.value, RequestError)
 
 
-def test_a_malformed_bump_changes_nothing():
+def test_malformed_revision_bump_changes_nothing():
     machines, v3 = member()
     assert isinstance(
         run_to_completion(machines.request(NAME, b"x").value.steps), RequestError

@@ -106,7 +106,9 @@ def test_incomplete_download_is_not_saved(live, store, tmp_path, dropped):
         (f"--from {__file__}", "snapshot"),
     ],
 )
-def test_restore_explains_a_mistake_and_creates_nothing(live, tmp_path, words, message):
+def test_invalid_restore_explains_the_error_and_creates_no_files(
+    live, tmp_path, words, message
+):
     arguments = [*words.split(), "--data-dir", str(tmp_path / "data")]
     status, output = capture(lambda streams: restore.main(arguments, streams))
     assert (status, list(tmp_path.iterdir())) == (1, [])

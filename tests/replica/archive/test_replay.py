@@ -69,7 +69,9 @@ DAMAGE = {
 
 
 @pytest.mark.parametrize("damage", DAMAGE)
-def test_damage_to_any_object_is_reported_with_a_point_that_works(start, store, damage):
+def test_corrupt_archive_object_is_reported_with_the_last_restorable_time(
+    start, store, damage
+):
     live = start()
     states = [checksum(live.leader)]
     for number in range(4):
@@ -127,7 +129,9 @@ RESTORED = timeline("b", (200, 300), (9000, 9050))
         (timeline("a", (90, 110), (45, 60)), LATEST, True),
     ],
 )
-def test_choice_among_successive_timelines(other, target, is_chosen):
+def test_restore_picks_the_archived_history_that_covers_the_target_point(
+    other, target, is_chosen
+):
     chosen = choose_timeline([PRODUCTION, other], target)
     assert chosen is (other if is_chosen else PRODUCTION)
 
@@ -148,7 +152,9 @@ def test_unrelated_histories_in_one_archive_are_never_chosen_silently(other, tar
 
 
 @pytest.mark.parametrize("cluster", ["a", "b"])
-def test_empty_cluster_that_overtook_a_lost_one_is_not_the_latest_state(cluster):
+def test_restore_does_not_pick_a_newer_empty_cluster_over_the_lost_clusters_history(
+    cluster,
+):
     first = timeline(cluster, (200, 300), (1, 80))
     second = timeline(cluster, (310, 400), (85, 90))
     for found in ([PRODUCTION, first], [PRODUCTION, first, second]):
@@ -177,7 +183,7 @@ def stored(store, start, end, *, cluster=1, has_base=True):
         (20, {"start": 30, "end": 200, "cluster": 2}, False),
     ],
 )
-def test_expired_timeline_is_deleted_only_after_an_intact_successor(
+def test_expired_history_is_deleted_only_if_a_newer_intact_history_exists(
     store, old_end, successor, is_deleted
 ):
     foreign = stored(store, 1, 2, cluster=3)
@@ -188,7 +194,7 @@ def test_expired_timeline_is_deleted_only_after_an_intact_successor(
 
 @pytest.mark.parametrize("suffix", [".part", ".base"])
 @pytest.mark.parametrize("damage", DAMAGE)
-def test_retention_spares_a_timeline_whose_successor_has_a_bad_base(
+def test_retention_keeps_a_history_if_the_next_one_has_a_corrupt_base_snapshot(
     store, suffix, damage
 ):
     old, new = stored(store, 10, 20), stored(store, 30, 200)

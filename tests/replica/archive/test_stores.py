@@ -21,7 +21,7 @@ def check_store_contract(store):
         store.get("a", "2")
 
 
-def test_directory_store_keeps_objects_private(tmp_path):
+def test_directory_store_makes_objects_readable_only_by_their_owner(tmp_path):
     check_store_contract(open_store(f"file://{tmp_path}/new/archive"))
     assert not any(path.stat().st_mode & 0o077 for path in tmp_path.rglob("*"))
 
@@ -49,7 +49,7 @@ def test_credentials_in_an_s3_url_are_not_logged():
     assert quote_for_log("s3://id:se/cret@bucket/a") == '"s3://...@bucket/a"'
 
 
-def test_malformed_credentials_file_is_not_quoted(tmp_path):
+def test_error_for_a_malformed_credentials_file_does_not_quote_its_contents(tmp_path):
     (tmp_path / "file").write_text("aws_secret_access_key = hunter2\n")
     environ = {"AWS_SHARED_CREDENTIALS_FILE": str(tmp_path / "file")}
     with pytest.raises(ArchiveError, match=r"not a valid AWS credentials file$"):

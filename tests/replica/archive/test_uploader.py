@@ -37,7 +37,9 @@ def test_archive_reproduces_both_apis_leases_users_expiry_and_membership(start, 
     assert (list(state.v3.leases), len(state.cluster.members())) == ([8], 4)
 
 
-def test_new_leader_continues_the_timeline_without_a_new_base(start, store):
+def test_new_leader_continues_the_archived_history_without_a_new_base_snapshot(
+    start, store
+):
     live = start(3)
     for _ in range(3):
         live.write()
@@ -68,7 +70,7 @@ def test_late_upload_of_a_deposed_leader_is_harmless(start, store, latency):
     assert checksum(store.recover()) == checksum(live.leader)
 
 
-def test_cluster_with_the_same_id_and_indexes_does_not_continue_a_timeline(
+def test_other_cluster_with_same_id_and_indexes_does_not_continue_archived_history(
     start, store
 ):
     first = start(seed=1)
@@ -88,7 +90,9 @@ def test_cluster_with_the_same_id_and_indexes_does_not_continue_a_timeline(
 
 
 @pytest.mark.parametrize("fault", ["down", "timeout"])
-def test_short_outage_is_bridged_although_the_log_is_compacted(start, store, fault):
+def test_short_archive_outage_leaves_no_gap_although_the_raft_log_is_compacted(
+    start, store, fault
+):
     live = start(snapshot_count=5)
     store.fault = fault
     live.write(10)
@@ -103,7 +107,9 @@ def test_short_outage_is_bridged_although_the_log_is_compacted(start, store, fau
     assert checksum(store.recover()) == checksum(live.leader)
 
 
-def test_long_outage_frees_the_log_and_leaves_a_reported_gap(start, store, monkeypatch):
+def test_long_archive_outage_releases_the_raft_log_and_reports_a_gap(
+    start, store, monkeypatch
+):
     monkeypatch.setattr(driver, "UNARCHIVED_BYTES_MAX", 500)
     live = start(snapshot_count=5)
     store.fault = "down"
@@ -118,7 +124,7 @@ def test_long_outage_frees_the_log_and_leaves_a_reported_gap(start, store, monke
         store.recover(Target("time_ns", during))
 
 
-def test_writes_are_archived_while_a_slow_base_is_uploaded(
+def test_writes_are_archived_while_a_slow_base_snapshot_is_uploaded(
     start, store, latency, monkeypatch
 ):
     live = start()
@@ -153,7 +159,9 @@ def test_large_uploads_are_split_and_count_only_when_complete(
     assert checksum(store.recover()) == before
 
 
-def test_base_is_not_captured_in_the_middle_of_an_entry(start, store, monkeypatch):
+def test_base_snapshot_is_not_captured_while_an_entry_is_partly_applied(
+    start, store, monkeypatch
+):
     monkeypatch.setattr(driver.Driver, "is_changing_state", True)
     live = start()
     live.advance(1)
@@ -181,7 +189,9 @@ def test_hung_archive_delays_neither_writes_nor_shutdown(start, latency):
     live.cluster.leader.stop(seconds=3)
 
 
-def test_leader_starts_over_if_its_timeline_is_deleted(start, store, monkeypatch):
+def test_leader_uploads_a_new_base_snapshot_if_its_archived_history_is_deleted(
+    start, store, monkeypatch
+):
     monkeypatch.setattr(uploader, "MAINTENANCE_SECONDS", 2)
     live = start()
     store.objects.clear()
@@ -190,7 +200,9 @@ def test_leader_starts_over_if_its_timeline_is_deleted(start, store, monkeypatch
     assert checksum(store.recover()) == checksum(live.leader)
 
 
-def test_leader_starts_over_if_a_part_of_its_base_is_deleted(start, store, monkeypatch):
+def test_leader_uploads_a_new_base_snapshot_if_part_of_the_current_one_is_deleted(
+    start, store, monkeypatch
+):
     monkeypatch.setattr(uploader, "MAINTENANCE_SECONDS", 2)
     live = start()
     store.delete(read_timelines(store)[0].name, ["00000000.part"])
@@ -199,7 +211,7 @@ def test_leader_starts_over_if_a_part_of_its_base_is_deleted(start, store, monke
     assert checksum(store.recover()) == checksum(live.leader)
 
 
-def test_forced_cluster_does_not_continue_the_timeline_of_the_original(
+def test_forced_new_cluster_does_not_continue_the_originals_archived_history(
     start, store, monkeypatch
 ):
     live = start()
@@ -219,7 +231,7 @@ def test_forced_cluster_does_not_continue_the_timeline_of_the_original(
     assert checksum(store.recover()) == checksum(live.leader)
 
 
-def test_leader_leaves_a_timeline_in_which_another_writer_is_ahead(
+def test_leader_starts_a_new_archived_history_if_another_writer_is_ahead_of_it(
     start, store, monkeypatch
 ):
     monkeypatch.setattr(uploader, "MAINTENANCE_SECONDS", 2)
@@ -233,7 +245,9 @@ def test_leader_leaves_a_timeline_in_which_another_writer_is_ahead(
     assert checksum(replay(store, own, Target())) == checksum(live.leader)
 
 
-def test_hung_base_upload_releases_its_snapshot(start, store, latency, monkeypatch):
+def test_hung_upload_of_a_base_snapshot_releases_the_snapshot(
+    start, store, latency, monkeypatch
+):
     monkeypatch.setattr(uploader, "OBJECT_BYTES", 1)
     monkeypatch.setattr(uploader, "PART_SECONDS_MAX", 2)
     live, events = start(), []
@@ -253,7 +267,7 @@ def test_hung_base_upload_releases_its_snapshot(start, store, latency, monkeypat
     assert live.leader.uploader.failures == 1
 
 
-def test_failed_bases_leave_no_parts_and_do_not_stop_retention(
+def test_failed_base_snapshot_uploads_leave_no_parts_and_do_not_stop_retention(
     start, store, monkeypatch
 ):
     monkeypatch.setattr(uploader, "MAINTENANCE_SECONDS", 1)
@@ -275,7 +289,9 @@ def test_failed_bases_leave_no_parts_and_do_not_stop_retention(
     assert len({parent for parent, name in store.objects if "part" in name}) <= 2
 
 
-def test_retention_keeps_exactly_the_timelines_of_its_period(start, store, monkeypatch):
+def test_retention_keeps_exactly_the_histories_needed_for_the_retention_period(
+    start, store, monkeypatch
+):
     monkeypatch.setattr(uploader, "MAINTENANCE_SECONDS", 1)
     monkeypatch.setattr(uploader, "HEARTBEAT_SECONDS", 1)
     live = start(backup_retention=8_000)

@@ -171,7 +171,7 @@ def test_undecodable_forwarded_request_is_rejected_on_a_low_disk():
     assert not guard.try_reserve_entry(EntryKind.NORMAL, b"")
 
 
-def test_swap_with_the_same_value_counts_as_a_refresh():
+def test_compare_and_swap_to_the_same_value_needs_only_as_much_space_as_a_refresh():
     """Clients that predate ``refresh=true`` renew their locks this way."""
 
     def swap(value, **fields):
@@ -206,7 +206,7 @@ def test_proposals_between_disk_measurements_reduce_the_free_space():
     guard.reserve("v3", put_)
 
 
-def test_snapshot_leaves_the_reserve_free_or_a_quarter_when_space_is_low():
+def test_snapshot_must_leave_the_disk_reserve_free_or_a_quarter_of_it_on_a_low_disk():
     guard = DiskSpaceGuard(FLOOR)
     guard.record_free_space(FLOOR + 10)
     assert (guard.has_space_for_snapshot(10), guard.has_space_for_snapshot(11)) == (
@@ -257,7 +257,7 @@ def test_restarted_members_serve_reads_although_all_disks_are_full(free):
         assert isinstance(world.result(one.node.read_index()), int)
 
 
-def test_new_member_with_free_space_takes_over_from_a_full_leader():
+def test_new_member_with_free_space_takes_over_from_a_leader_with_a_full_disk():
     world = World(1).start()
     world.result(put(world[1], "/a", "1"))
     set_free_space(world)
@@ -291,7 +291,7 @@ def test_below_half_the_reserve_only_membership_changes_succeed():
     )
 
 
-def test_full_leader_rejects_a_forwarded_membership_change():
+def test_leader_with_a_full_disk_rejects_a_forwarded_membership_change():
     world = World(3).start()
     leader, follower = world.leader, world.followers[0]
     leader.node.disk_space.record_free_space(0)
@@ -299,7 +299,7 @@ def test_full_leader_rejects_a_forwarded_membership_change():
     assert str(rejected) == "the leader is low on disk space"
 
 
-def test_submit_as_leader_respects_the_required_disk_space():
+def test_leader_only_proposals_also_require_free_disk_space():
     world = World(1).start()
     one = world[1]
     set_free_space(world)

@@ -44,7 +44,7 @@ def raises(one):
     return sum(b'{"level":2}' in entry.data for entry in one.disk.entries.values())
 
 
-def test_lost_feature_level_raise_is_retried_one_at_a_time():
+def test_uncommitted_feature_level_raise_is_retried_without_piling_up_proposals():
     world = releases(2, 2, 1).start()
     assert levels(world) == {1}
     leader, last = world.leader, world[3]

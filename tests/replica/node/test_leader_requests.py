@@ -155,7 +155,7 @@ def test_errback_of_a_failed_rpc_may_cancel_other_rpcs(requests, end):
     assert failures == [CancelledError, Unavailable]
 
 
-def test_submit_as_leader_never_forwards_proposals():
+def test_leader_only_proposals_are_never_forwarded():
     world = World(3).start()
     leader, follower = world.leader, world.followers[0]
     commands = [encode_command(Command(Op.SET, f"/{n}", value="x")) for n in (1, 2)]

@@ -60,7 +60,7 @@ def test_successor_choice_prefers_free_disk_space_over_log_length(worse, better)
     assert choose_successor(status_of(other(3, **worse), other(2, **better))) == 2
 
 
-def test_full_member_is_a_successor_only_if_writable_is_not_required():
+def test_member_with_a_full_disk_can_succeed_the_leader_only_if_space_is_optional():
     status = status_of(other(2, writable=False), other(5))
     assert choose_successor(status) == 2
     assert choose_successor(status, writable=True) == 0
@@ -99,7 +99,7 @@ def test_leader_stays_and_warns_once_when_all_disks_are_full(log_lines):
     assert isinstance(world.result(put(leader)), AppliedResult)
 
 
-def test_full_leader_transfers_as_soon_as_a_follower_has_space():
+def test_leader_with_a_full_disk_transfers_as_soon_as_a_follower_has_space():
     world = World(3).start()
     leader, roomy = world.leader, world.followers[0]
     for one in world.all():
@@ -150,7 +150,7 @@ def test_full_disk_does_not_redirect_a_transfer_in_progress():
     assert roomy.node.status().raft.leader == leader.member_id
 
 
-def test_reelected_full_leader_transfers_again_after_a_pause():
+def test_reelected_leader_with_a_full_disk_transfers_again_after_a_pause():
     world = World(3).start()
     leader, changes = world.leader, record_leader_changes(world)
     leader.disk.free = FULL

@@ -53,7 +53,7 @@ def test_reads_of_one_iteration_share_a_read_index_round(core, reads):
     assert (result(first), result(second)) == (5, 5)
 
 
-def test_read_waits_for_apply(core, reads):
+def test_linearizable_read_waits_until_its_read_index_is_applied(core, reads):
     """R24: a read is served only after its read index has been applied."""
     read_result = reads.wait(now=0.0)
     reads.start_round(now=0.0)
@@ -64,7 +64,7 @@ def test_read_waits_for_apply(core, reads):
     assert result(read_result) == 6
 
 
-def test_reads_beyond_the_quantum_wait_for_the_next_iteration(core):
+def test_reads_beyond_the_time_slice_wait_for_the_next_reactor_iteration(core):
     clock = Clock()
     scheduler = admission_control(clock).scheduler
     reads = LinearizableReads(core.start_round, scheduler, pending_max=3)
@@ -83,7 +83,7 @@ def test_reads_beyond_the_quantum_wait_for_the_next_iteration(core):
     assert result(second) == 5
 
 
-def test_read_index_retry_takes_new_index(core, reads):
+def test_retried_read_gets_a_new_read_index(core, reads):
     """R22: a late confirmation of the first round must not release the retried read."""
     read_result = reads.wait(now=0.0)
     reads.start_round(now=0.0)
@@ -105,7 +105,7 @@ def test_recent_read_index_round_is_not_retried(core, reads):
     assert not reads.has_queued
 
 
-def test_read_index_dropped_on_leader_change(core, reads):
+def test_pending_read_index_requests_are_dropped_on_leader_change(core, reads):
     """R23: the reads of a dropped round are retried in a new round."""
     read_result = reads.wait(now=0.0)
     reads.start_round(now=0.0)
@@ -186,7 +186,7 @@ def test_read_is_not_released_before_its_index_is_applied(core, reads):
     assert not read_result.called
 
 
-def test_stopping_fails_every_read(core, reads):
+def test_stopping_the_node_fails_every_pending_read(core, reads):
     read_result = reads.wait(now=0.0)
     reads.stop()
     assert result(read_result).value.reason is UnavailableReason.STOPPED

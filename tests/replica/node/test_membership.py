@@ -42,7 +42,7 @@ def isolate(world: World, one: FakeMember) -> None:
             }
 
 
-def test_one_removal_report_does_not_stop_a_healthy_member():
+def test_healthy_member_does_not_stop_when_one_peer_says_it_was_removed():
     # This happens when the third member is started with force-new-cluster.
     world = World(3).start()
     leader, follower = world.leader, world.followers[0]
@@ -57,7 +57,7 @@ def test_one_removal_report_does_not_stop_a_healthy_member():
     assert isinstance(world.result(put(follower, "/a", "1")), AppliedResult)
 
 
-def test_a_member_without_a_leader_needs_more_than_one_report_of_its_removal():
+def test_leaderless_member_stops_only_when_several_peers_say_it_was_removed():
     world = World(3).start()
     one, *others = world.all()
     isolate(world, one)
@@ -70,7 +70,7 @@ def test_a_member_without_a_leader_needs_more_than_one_report_of_its_removal():
     assert one.removed == ["it is gone"]
 
 
-def test_reconnecting_to_a_peer_discards_its_removal_report():
+def test_reconnecting_to_a_peer_discards_its_claim_that_this_member_was_removed():
     world = World(3).start()
     one, *others = world.all()
     isolate(world, one)
@@ -80,7 +80,7 @@ def test_reconnecting_to_a_peer_discards_its_removal_report():
     assert one.removed == []
 
 
-def test_member_without_known_voters_stops_on_one_removal_report():
+def test_member_without_known_voters_stops_when_one_peer_says_it_was_removed():
     world = World(1)
     newcomer = world.network.members[2] = FakeMember(world, 2).start()
     report_removal(newcomer, world[1])
@@ -101,7 +101,9 @@ def test_joining_member_stops_when_a_majority_reports_its_removal():
 
 
 @pytest.mark.parametrize("was_told", [True, False], ids=["joined", "started again"])
-def test_joining_member_counts_itself_as_a_voter_for_removal_reports(was_told):
+def test_joining_member_counts_itself_in_the_majority_needed_to_confirm_its_removal(
+    was_told,
+):
     # With the joining member there are three voters, so one report is not enough.
     world = World(2).start()
     newcomer = world.network.members[3] = FakeMember(world, 3)
@@ -119,7 +121,7 @@ def test_joining_member_counts_itself_as_a_voter_for_removal_reports(was_told):
     assert newcomer.removed == ["it is gone"]
 
 
-def test_joining_member_counts_listed_learners_for_removal_reports():
+def test_joining_member_counts_learners_in_the_majority_to_confirm_its_removal():
     # The learners may have been promoted. Without them, one report would be enough.
     world = World(2).start()
     newcomer = world.network.members[3] = FakeMember(world, 3)
@@ -134,7 +136,7 @@ def test_joining_member_counts_listed_learners_for_removal_reports():
     assert newcomer.removed == ["it is gone"]
 
 
-def test_joining_member_counts_itself_when_missing_from_its_member_list():
+def test_joining_member_absent_from_its_member_list_ignores_one_claim_of_removal():
     world = World(2).start()
     newcomer = world.network.members[3] = FakeMember(world, 3)
     newcomer.remotes = world.leader.cluster.members()
@@ -143,7 +145,7 @@ def test_joining_member_counts_itself_when_missing_from_its_member_list():
     assert newcomer.removed == []
 
 
-def test_learner_counts_itself_as_a_voter_for_removal_reports():
+def test_learner_counts_itself_in_the_majority_needed_to_confirm_its_removal():
     world = World(2).start()
     record = attrs.evolve(
         world.leader.cluster.members()[0],
@@ -194,7 +196,7 @@ def test_a_member_that_joined_again_with_an_empty_disk_stops():
     )
 
 
-def test_rejoined_member_with_log_entries_stops_after_repeated_reports():
+def test_member_with_a_replaced_disk_stops_when_peers_keep_reporting_its_data_loss():
     # Only the received entries reveal the directory ID that it published before.
     world = World(3, directory_id=7).start()
     one = world.followers[0]
@@ -211,7 +213,7 @@ def test_rejoined_member_with_log_entries_stops_after_repeated_reports():
     assert [str(error).partition(",")[0] for error in one.fatal] == [LOST]
 
 
-def test_member_with_a_recorded_directory_id_ignores_bootstrap_reports():
+def test_member_with_its_original_data_dir_ignores_already_bootstrapped_errors():
     world = World(3, directory_id=7).start()
     world[2].node.on_already_bootstrapped(LOST)
     assert world[2].fatal == []
@@ -266,7 +268,7 @@ def test_removal_is_acknowledged_once_the_others_have_persisted_it():
     assert isinstance(world.result(result, seconds=1.0), AppliedResult)
 
 
-def test_removed_leader_steps_down_only_when_the_removal_is_established():
+def test_removed_leader_steps_down_only_once_its_removal_is_durable_on_a_quorum():
     world = World(3).start()
     leader, followers = world.leader, world.followers
     for follower in followers:

@@ -68,7 +68,7 @@ def test_single_member_cluster_applies_a_write():
     assert world[1].node.applied_term == applied.term
 
 
-def test_three_member_cluster_starts_at_v2_index_seven():
+def test_new_three_member_cluster_starts_at_v2_index_seven():
     world = World(3).start()
     world.run(2.0)
     applied = world.result(put(world.leader, "/a", "1"))
@@ -123,7 +123,7 @@ def test_slow_entries_are_applied_over_several_reactor_iterations():
     )
 
 
-def test_large_outbox_is_forwarded_over_several_reactor_iterations():
+def test_large_proposal_queue_is_forwarded_over_several_reactor_iterations():
     """After an election, the outbox may hold up to 256 MiB of requests."""
     world = World(3).start()
     one, taken = world.followers[0], []
@@ -187,7 +187,7 @@ def test_streaming_watch_gets_every_event_of_a_write_burst():
     ]
 
 
-def test_writes_wait_a_second_for_watchers_and_no_longer():
+def test_writes_wait_at_most_one_second_for_slow_watcher_notifications():
     world = World(1).start()
     one, notified = world[1], []
 
@@ -344,7 +344,7 @@ def test_a_read_without_quorum_times_out():
     assert not error.may_take_effect
 
 
-def test_forwarded_write_never_proposed_twice():
+def test_forwarded_write_is_never_proposed_twice():
     """R26: a message that is delivered twice does not execute a request twice."""
     world = World(3).start()
     follower, leader = world.followers[0], world.leader
@@ -482,7 +482,7 @@ def test_exception_in_raft_core_is_fatal(logged_failures):
     logged_failures.clear()
 
 
-def test_an_exception_in_a_machine_is_fatal(logged_failures):
+def test_exception_in_a_state_machine_is_fatal(logged_failures):
     world = World(1).start()
 
     def boom(**_) -> None:
@@ -534,7 +534,7 @@ def test_low_disk_space_rejects_writes_but_serves_reads():
     assert isinstance(world.result(put(one, "/a", "3")), AppliedResult)
 
 
-def test_full_leader_steps_down_and_drops_forwarded_writes():
+def test_leader_with_a_full_disk_steps_down_and_drops_forwarded_writes():
     world = World(3).start()
     leader = world.leader
     leader.disk.free = 0
@@ -867,7 +867,7 @@ def test_a_follower_far_behind_gets_a_snapshot():
     assert follower.node.status().raft.configuration.voters == {1, 2, 3}
 
 
-def test_every_member_seals_its_wal_shortly_after_a_save():
+def test_every_member_marks_its_wal_tail_as_durable_shortly_after_a_save():
     world = World(3).start()
     put(world.leader, "/k", "v")
     world.run(0.5)
@@ -1307,7 +1307,7 @@ def test_status_reports_leader_readiness_and_connected_peers():
     assert len(world.leader.node.proposals) == 0
 
 
-def test_when_ready_fires_once_published():
+def test_readiness_deferred_fires_once_the_member_has_published_its_attributes():
     world = World(1)
     one = world[1].start()
     ready = one.node.when_ready()
@@ -1456,7 +1456,7 @@ def propose_with_listener(
     return one.node.propose_with_listener(listener, "v2", body)
 
 
-def test_proposal_listener_receives_the_result_unless_forgotten():
+def test_proposal_listener_receives_the_result_unless_it_was_unregistered():
     world = World(3).start()
     listener, nobody = RecordingListener(), RecordingListener()
     follower = world.followers[0]

@@ -36,7 +36,7 @@ def test_request_ids_have_the_member_id_and_an_increasing_sequence():
     assert proposals.next_id() == RequestId(7, 102)
 
 
-def test_a_request_leaves_the_outbox_once():
+def test_proposal_is_removed_from_the_send_queue_once_it_is_sent():
     proposals = make_tracker()
     for data in (b"a", b"b", b"c"):
         proposals.put(proposals.next_id(), data, now=0.0)
@@ -125,7 +125,7 @@ def test_timed_out_proposal_may_take_effect_only_if_it_was_proposed():
     assert not proposals.has_outgoing, "an expired request is never proposed"
 
 
-def test_requests_without_a_waiter_expire_from_the_outbox():
+def test_requests_without_a_waiter_expire_from_the_send_queue():
     # One request is forwarded and one is canceled. A leader could appear hours later.
     proposals = make_tracker()
     proposals.hold(Propose(7, 1, 0, ((EntryKind.NORMAL, b"held"),)), now=1.0)
@@ -151,7 +151,7 @@ def test_errback_may_cancel_another_proposal_during_expiry():
     assert len(proposals) == 0
 
 
-def test_the_outbox_is_bounded_in_bytes_however_requests_leave_it():
+def test_send_queue_stays_within_its_byte_limit_no_matter_how_requests_leave_it():
     proposals = make_tracker(bytes_max=10)
     assert proposals.has_capacity(1000), "an empty outbox accepts any size"
     ids = [proposals.next_id() for _ in range(4)]
@@ -176,7 +176,7 @@ def test_the_outbox_is_bounded_in_bytes_however_requests_leave_it():
     assert proposals.peek_batch() == [b"1"]
 
 
-def test_stopping_fails_every_waiter():
+def test_stopping_fails_every_pending_proposal():
     proposals = make_tracker()
     sent, unsent = proposals.next_id(), proposals.next_id()
     first = proposals.wait(sent, now=0.0)

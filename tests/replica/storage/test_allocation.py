@@ -110,7 +110,7 @@ def test_planted_bug_treating_any_zeros_as_the_wal_end_is_caught(monkeypatch):
         check_corruption_is_rejected()
 
 
-def test_a_corrupt_body_is_rejected_whatever_follows_it():
+def test_corrupt_record_body_fails_startup_regardless_of_the_bytes_after_it():
     machine, path, starts = preallocated_wal()
     whole = bytearray(machine.bytes_of(path))
     whole[starts[-1] - 1] ^= 1
@@ -130,7 +130,7 @@ def test_nonzero_byte_at_the_end_of_long_preallocated_space_is_detected():
     check_startup_fails(machine, path, starts[-2])
 
 
-def test_a_segment_before_the_last_has_no_unused_space():
+def test_only_the_last_wal_segment_has_unused_preallocated_space():
     machine, path, starts = preallocated_wal(segment_bytes=300)
     machine.save(None, entries(4, 4))
     assert len(machine.segments()) == 2

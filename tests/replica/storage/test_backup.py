@@ -121,7 +121,7 @@ def test_backup_with_no_entries_after_the_snapshot_has_an_empty_log():
     assert (done.last_index, done.last_term) == (10, 2)
 
 
-def test_member_backup_and_backup_of_the_backup_have_one_checksum():
+def test_member_its_backup_and_a_backup_of_that_backup_have_the_same_checksum():
     machine = with_log()
     machine.write_snapshot(meta_at(4, 2), b"what was there at 4")
     first, _ = back_up_machine(machine)
@@ -485,7 +485,7 @@ def backup_crash_points(wal):
 
 
 @pytest.mark.parametrize("wal", ["", "/backup-log"])
-def test_a_power_cut_leaves_a_whole_backup_or_an_unfinished_one(wal):
+def test_power_failure_leaves_a_complete_backup_or_one_marked_as_unfinished(wal):
     start, total = backup_crash_points(wal)
     for cut_at in range(total + 1):
         machine = start()
@@ -597,7 +597,7 @@ def test_backup_that_fails_verification_is_discarded(monkeypatch):
     assert leftovers(machine) == []
 
 
-def test_a_snapshot_that_became_shorter_is_not_copied():
+def test_snapshot_truncated_during_the_backup_is_not_copied():
     machine = with_log()
     machine.write_snapshot(meta_at(4, 2), b"what was there at 4")
     steps = read_contents(machine.disk, machine.settings, pause=lambda _: None)

@@ -152,7 +152,9 @@ def with_last_record_at(start, save):
 
 
 @pytest.mark.parametrize("before_boundary", [0, 3, 20, 32, 50, 60, 68, 200])
-def test_corruption_of_an_unsealed_vote_is_rejected(before_boundary):
+def test_corrupt_vote_in_the_last_wal_record_is_not_mistaken_for_a_torn_write(
+    before_boundary,
+):
     """A vote ends in zeros, which may be all that it has in its last sector."""
     start = SECTOR - before_boundary
     machine, path, end = with_last_record_at(start, (state(7, vote=7), []))
@@ -163,7 +165,7 @@ def test_corruption_of_an_unsealed_vote_is_rejected(before_boundary):
             other.recover()
 
 
-def test_several_corrupt_bytes_in_an_unsealed_record_are_rejected():
+def test_corrupt_bytes_in_the_last_wal_record_are_not_mistaken_for_a_torn_write():
     machine, path, end = with_last_record_at(500, (None, [entry(2, data=b"v" * 600)]))
     for at in range(500, end - 8, 5):
         other = clone(machine)
@@ -174,7 +176,9 @@ def test_several_corrupt_bytes_in_an_unsealed_record_are_rejected():
 
 @pytest.mark.parametrize("before_boundary", [1, 3, 12, 22, 31, 32, 33, 60, SECTOR])
 @pytest.mark.parametrize("value", [b"v" * 1100, b"v" + bytes(1100) + b"\1"])
-def test_a_write_that_lost_any_sectors_is_truncated(before_boundary, value):
+def test_last_wal_record_is_truncated_if_any_of_its_sectors_were_not_written(
+    before_boundary, value
+):
     start = 2 * SECTOR - before_boundary
     machine, path, end = with_last_record_at(start, (None, [entry(2, data=value)]))
     sectors = range(SECTOR, end, SECTOR)
@@ -191,7 +195,9 @@ def test_a_write_that_lost_any_sectors_is_truncated(before_boundary, value):
 
 @pytest.mark.parametrize("end", ["crash when idle", "clean stop", "restart"])
 @pytest.mark.parametrize("fill", [b"", b"\0", b"\xee"])
-def test_torn_looking_record_before_the_tail_seal_is_rejected(end, fill):
+def test_record_that_looks_torn_but_was_marked_durable_is_rejected_as_corrupt(
+    end, fill
+):
     machine = member(LAST_SAVES["entry"], segment_bytes=1 << 20)
     (path,) = machine.segments()
     starts = offsets(machine.bytes_of(path))
@@ -205,7 +211,7 @@ def test_torn_looking_record_before_the_tail_seal_is_rejected(end, fill):
                 read(other)
 
 
-def test_a_bit_flip_after_the_last_save_does_not_block_a_start():
+def test_bit_flip_after_the_last_saved_record_does_not_prevent_startup():
     for end in ENDS.values():
         machine, path, size = with_last_record_at(400, (state(2), []))
         end(machine)
@@ -240,7 +246,7 @@ def with_snapshot(index, *, last):
 
 
 @pytest.mark.parametrize("last", [3, 5])
-def test_no_bit_flip_in_a_record_that_a_snapshot_covers_blocks_a_start(last):
+def test_bit_flip_in_a_record_covered_by_a_snapshot_does_not_prevent_startup(last):
     machine, path, starts = with_snapshot(3, last=last)
     expected = started(clone(machine))
     for at in range(SEGMENT_HEADER_BYTES, starts[4]):
@@ -255,7 +261,7 @@ def test_no_bit_flip_in_a_record_that_a_snapshot_covers_blocks_a_start(last):
         assert other.reopen().recovered.entries == entries(4, last + 1, term=4)
 
 
-def test_zeros_over_all_covered_records_do_not_block_a_start():
+def test_zeroing_all_records_covered_by_a_snapshot_does_not_prevent_startup():
     machine, path, starts = with_snapshot(3, last=5)
     expected = started(clone(machine))
     machine.bytes_of(path)[starts[0] : starts[4]] = bytes(starts[4] - starts[0])
@@ -263,7 +269,7 @@ def test_zeros_over_all_covered_records_do_not_block_a_start():
 
 
 @pytest.mark.parametrize("index", [4, 5])
-def test_a_corrupt_record_after_the_snapshot_blocks_a_start(index):
+def test_corrupt_record_after_the_snapshot_prevents_startup(index):
     machine, path, starts = with_snapshot(3, last=5)
     corrupt_value(machine, index)
     with pytest.raises(CorruptionError) as caught:
@@ -271,7 +277,7 @@ def test_a_corrupt_record_after_the_snapshot_blocks_a_start(index):
     assert (caught.value.path, caught.value.offset) == (path, starts[index])
 
 
-def test_a_covered_record_with_the_only_copy_of_a_vote_blocks_a_start():
+def test_corrupt_pre_snapshot_record_with_the_only_copy_of_a_vote_prevents_startup():
     """kvd 1.0 did not restate the hard state after a snapshot."""
     machine = StorageFixture().open()
     machine.save(state(4, vote=9), entries(1, 1, term=4))
@@ -284,7 +290,7 @@ def test_a_covered_record_with_the_only_copy_of_a_vote_blocks_a_start():
 
 
 @pytest.mark.parametrize("segment_bytes", [1, 1 << 20])
-def test_a_corrupt_record_that_replaced_entries_blocks_a_start(segment_bytes):
+def test_corrupt_record_that_overwrote_earlier_entries_prevents_startup(segment_bytes):
     machine = StorageFixture(segment_bytes=segment_bytes).open()
     machine.save(state(1), entries(1, 3))
     machine.save(state(2), entries(3, 3, term=2))
@@ -295,7 +301,9 @@ def test_a_corrupt_record_that_replaced_entries_blocks_a_start(segment_bytes):
 
 
 @pytest.mark.parametrize("is_adopted", [False, True])
-def test_a_received_snapshot_covers_records_once_it_has_reset_the_log(is_adopted):
+def test_received_snapshot_makes_corrupt_records_harmless_only_once_it_is_installed(
+    is_adopted,
+):
     machine = StorageFixture().open()
     for index in (1, 2, 3):
         machine.save(state(), entries(index, index))
@@ -312,7 +320,7 @@ def test_a_received_snapshot_covers_records_once_it_has_reset_the_log(is_adopted
             machine.reopen()
 
 
-def test_no_bit_flip_in_an_older_snapshot_blocks_a_start():
+def test_bit_flip_in_an_older_snapshot_does_not_prevent_startup():
     machine = member(LAST_SAVES["entry"])
     expected = started(clone(machine))
     older = min(path for path in files(machine) if path.endswith(".snap"))
@@ -326,7 +334,7 @@ def seals(machine):
     return [name for name in machine.disk.list(WAL) if ".seal" in name]
 
 
-def test_sealing_is_one_rename_and_only_after_a_save():
+def test_marking_the_wal_tail_durable_takes_one_rename_and_only_follows_a_save():
     machine = member(LAST_SAVES["entry"])
     machine.disk.calls.clear()
     seal(machine)
@@ -336,21 +344,21 @@ def test_sealing_is_one_rename_and_only_after_a_save():
     assert name.endswith(".tmp"), "kvd 1.0 rejects other unknown names"
 
 
-def test_sealing_does_not_queue_behind_a_save():
+def test_marking_the_wal_tail_durable_does_not_queue_behind_a_save():
     machine = member(LAST_SAVES["entry"])
     machine.persistence.save(state(3), (), None)
     assert machine.persistence.seal_tail().called
     assert len(machine.worker.jobs) == 1
 
 
-def test_a_seal_that_was_removed_is_created_again():
+def test_deleted_wal_tail_marker_is_created_again():
     machine = member(LAST_SAVES["entry"])
     machine.disk.remove(f"{WAL}/{seals(machine)[0]}")
     seal(machine)
     assert len(seals(machine)) == 1
 
 
-def test_sealing_survives_a_full_disk_but_no_other_error():
+def test_marking_the_wal_tail_durable_tolerates_a_full_disk_but_no_other_error():
     machine = member(LAST_SAVES["entry"])
     machine.disk.failing["rename"] = OSError(errno.ENOSPC, "No space left on device")
     seal(machine)
@@ -359,7 +367,7 @@ def test_sealing_survives_a_full_disk_but_no_other_error():
         seal(machine)
 
 
-def test_flipped_bit_locates_exactly_the_single_bit_errors():
+def test_crc_error_location_finds_exactly_the_single_bit_errors():
     data = seeded(1).randbytes(100)
     for bit in range(8 * len(data)):
         changed = bytearray(data)

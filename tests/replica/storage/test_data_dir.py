@@ -121,7 +121,7 @@ def test_identity_file_round_trips(member, cluster):
     assert decode_identity(encode_identity(identity, old)) == (identity, old)
 
 
-def test_backup_marker_stays_until_the_directory_is_claimed():
+def test_backup_marker_stays_until_a_member_starts_on_the_directory():
     machine = StorageFixture().open()
     machine.save(state(), entries(1, 1))
     machine.close()

@@ -419,7 +419,7 @@ def test_lock_works_on_a_file_system_without_directory_locks(disk, path, monkeyp
     RealDisk().lock(path).release()
 
 
-def test_a_lock_names_its_holder_and_keeps_others_out(disk, path):
+def test_directory_lock_names_its_holder_and_excludes_other_processes(disk, path):
     lock = disk.lock(path)
     assert disk.read(path, 0, 64) == b"%d\n" % os.getpid()
     with pytest.raises(BlockingIOError) as caught:
@@ -507,7 +507,7 @@ def test_torn_write_in_a_real_wal_file_is_truncated(tmp_path):
     worker.finish(persistence.close())
 
 
-def test_a_failing_sync_of_a_real_file_stops_the_storage(tmp_path, monkeypatch):
+def test_failed_fsync_of_a_real_file_stops_the_storage(tmp_path, monkeypatch):
     persistence, _, worker = opened(tmp_path)
     worker.finish(persistence.save(state(), entries(1, 1), None))
 
@@ -526,7 +526,7 @@ def test_a_failing_sync_of_a_real_file_stops_the_storage(tmp_path, monkeypatch):
 @pytest.mark.skipif(
     not os.path.exists("/dev/full"), reason="Linux has a device that is always full"
 )
-def test_a_full_disk_is_an_error(disk):
+def test_writing_to_a_full_disk_raises_an_error(disk):
     file = disk.append_to("/dev/full")
     with pytest.raises(OSError) as caught:
         file.append(b"x")

@@ -163,7 +163,7 @@ def test_save_to_an_unopened_wal_is_rejected():
         wal.save(EMPTY_SAVE)
 
 
-def test_syncs_bytes_and_jobs_are_counted():
+def test_fsyncs_written_bytes_and_disk_jobs_are_counted():
     machine = StorageFixture()
     machine.recover()
     assert machine.persistence.log is None

@@ -278,7 +278,7 @@ def check_trim():
     assert [item.index for item in machine.recovered.entries] == [6]
 
 
-def test_log_trimmed_only_after_durable_snapshot():
+def test_wal_is_trimmed_only_after_the_snapshot_is_durable():
     check_trim()
 
 

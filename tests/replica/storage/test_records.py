@@ -160,7 +160,7 @@ def test_oversized_record_body_is_rejected(monkeypatch):
 
 
 @given(header=HEADERS)
-def test_a_segment_header_of_version_1_has_no_random_bytes(header):
+def test_version_1_segment_header_has_no_salt(header):
     data = as_version_1(encode_segment_header(header)[0])
     assert len(data) == 84
     found, crc = decode_segment_header(data + b"rest")
@@ -171,7 +171,7 @@ def test_a_segment_header_of_version_1_has_no_random_bytes(header):
         decode_segment_header(data[:83])
 
 
-def test_a_segment_header_is_not_written_without_random_bytes():
+def test_segment_header_cannot_be_written_without_a_salt():
     header = SegmentHeader(1, 2, 3, 4, 5, state(), 6, b"")
     with pytest.raises(InvariantViolated):
         encode_segment_header(header)

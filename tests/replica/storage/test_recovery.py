@@ -157,7 +157,7 @@ def test_only_segments_after_the_snapshot_are_read():
     assert machine.recovered.hard_state == state(commit=9)
 
 
-def test_whole_segments_are_kept_as_configured():
+def test_compaction_keeps_the_configured_number_of_wal_segments():
     for keep in (1, 3, 4):
         machine = with_log(9, segment_bytes=1, wals_keep=keep)
         machine.write_snapshot(meta_at(8))
@@ -294,7 +294,7 @@ def test_unknown_file_in_the_wal_directory_fails_startup(name):
     assert "unexpected file in the WAL directory" in str(startup_error(machine))
 
 
-def test_wal_directory_may_contain_lost_and_found():
+def test_wal_directory_may_contain_a_lost_and_found_directory():
     machine = StorageFixture(wal_dir="/wal")
     machine.disk.make_directory("/wal")
     machine.disk.create("/wal/lost+found")
@@ -423,7 +423,7 @@ def test_installed_snapshot_discards_the_earlier_log():
     assert indexes(machine) == []
 
 
-def test_a_vote_in_the_term_of_an_installed_snapshot_stays():
+def test_installing_a_snapshot_keeps_a_vote_cast_in_the_same_term():
     machine = with_log(6)
     machine.save(state(term=4, vote=3, commit=6))
     received(machine, meta_at(50, term=4))
@@ -554,7 +554,7 @@ def check_apply():
             assert applied in ([1, 2, 3, 4, 5, 6], [1, 2, 3, 4, 5, 6, 7])
 
 
-def test_no_duplicate_or_skipped_apply_after_crash():
+def test_no_entry_is_applied_twice_or_skipped_after_a_crash():
     check_apply()
 
 
@@ -697,7 +697,7 @@ def failing_reads(machine, name, at):
     machine.disk.read = read
 
 
-def test_read_error_is_not_end_of_log():
+def test_read_error_is_not_mistaken_for_the_end_of_the_wal():
     machine = with_log(6)
     (path,) = machine.segments()
     size = len(machine.bytes_of(path))
@@ -736,7 +736,7 @@ def test_permission_and_fsync_errors_fail_startup():
     assert machine.disk.locks == set()
 
 
-def test_a_file_that_shrinks_while_it_is_read_stops_the_start():
+def test_file_that_shrinks_while_it_is_read_fails_startup():
     machine = with_log(2)
     (path,) = machine.segments()
     real = machine.disk.read

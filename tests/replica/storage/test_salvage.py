@@ -64,7 +64,7 @@ def test_all_data_is_salvaged_or_the_loss_reported(segment_bytes, mask):
             assert other.disk.calls == []
 
 
-def test_the_backup_ends_before_the_first_lost_entry():
+def test_salvaged_backup_ends_before_the_first_lost_entry():
     machine, path, starts = with_snapshot(3, last=8)
     corrupt_value(machine, 6)
     contents = salvage(machine)
@@ -77,7 +77,7 @@ def test_the_backup_ends_before_the_first_lost_entry():
     )
 
 
-def test_a_corrected_bit_is_reported():
+def test_salvage_reports_a_corrected_bit_flip():
     machine, path, starts = with_snapshot(3, last=5)
     machine.bytes_of(path)[starts[5] - 1] ^= 16
     assert salvage(machine).notes == (
@@ -130,7 +130,7 @@ def test_missing_and_unreadable_segments_and_foreign_files_are_tolerated():
     assert indexes(salvage(machine, skip_lost=True)) == [1, 3, 5]
 
 
-def test_entries_that_a_lost_record_may_have_replaced_are_not_continued():
+def test_salvage_stops_after_entries_that_a_lost_record_may_have_overwritten():
     machine = StorageFixture().open()
     machine.save(state(1), entries(1, 3))
     machine.save(state(2), entries(3, 3, term=2))
@@ -186,7 +186,7 @@ def test_a_bad_block_loses_only_its_own_records(monkeypatch):
         salvage(machine)
 
 
-def test_errors_say_why_nothing_was_salvaged():
+def test_failed_salvage_reports_why_no_data_could_be_recovered():
     machine = StorageFixture().open()
     machine.save(state(), entries(1, 1))
     corrupt_value(machine, 1)

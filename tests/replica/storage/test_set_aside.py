@@ -25,7 +25,7 @@ def add_member(disk):
     return disk
 
 
-def test_data_is_quarantined_if_the_power_fails_while_it_is_set_aside():
+def test_data_stays_quarantined_if_power_fails_while_it_is_being_moved_aside():
     for operations in count():
         disk = add_member(SimulatedDisk(Random(operations)))
         disk.crash_after = operations
@@ -42,7 +42,7 @@ def test_data_is_quarantined_if_the_power_fails_while_it_is_set_aside():
     assert "identity" in disk.list("/data/set-aside/1")
 
 
-def test_data_is_not_set_aside_once_there_are_too_many_copies():
+def test_corrupt_data_is_not_moved_aside_once_there_are_too_many_old_copies():
     disk = SimulatedDisk(Random(0))
     paths = [set_aside(add_member(disk), SETTINGS, "") for _ in range(COPIES_MAX)]
     assert len(set(paths)) == COPIES_MAX
@@ -51,7 +51,7 @@ def test_data_is_not_set_aside_once_there_are_too_many_copies():
     assert DataDir(disk, SETTINGS).open() == Identity(1, 2)
 
 
-def test_data_that_another_process_uses_is_not_set_aside():
+def test_data_dir_in_use_by_another_process_is_not_moved_aside():
     disk = add_member(SimulatedDisk(Random(0)))
     DataDir(disk, SETTINGS).open()
     with pytest.raises(StorageError, match="in use"):

@@ -171,13 +171,13 @@ def test_rewriting_a_snapshot_replaces_its_file():
     ]
 
 
-def test_a_snapshot_beyond_the_log_stops_the_storage():
+def test_snapshot_with_an_index_beyond_the_log_is_a_fatal_storage_error():
     machine = with_log()
     with pytest.raises(InvariantViolated, match="beyond the end of the WAL"):
         machine.write_snapshot(meta_at(10))
 
 
-def test_snapshots_keep_limits_the_number_of_snapshot_files():
+def test_number_of_snapshot_files_is_limited_by_configuration():
     for keep, kept in ((1, [6]), (2, [5, 6]), (0, [2, 3, 4, 5, 6])):
         machine = with_log(snapshots_keep=keep)
         for index in range(2, 7):
@@ -223,7 +223,7 @@ def test_discarding_a_received_snapshot_deletes_it_unless_installed():
     assert machine.disk.exists(snap(20))
 
 
-def test_an_aborted_snapshot_leaves_nothing():
+def test_aborted_snapshot_leaves_no_files():
     machine = with_log()
     names = machine.disk.list(SNAP)
     writer = machine.persistence.create_snapshot(meta_at(3))
@@ -251,7 +251,7 @@ def test_last_chunk_of_a_corrupt_snapshot_is_not_returned():
         machine.do(reader.read(100))
 
 
-def test_a_snapshot_that_shrinks_while_it_is_read_is_found():
+def test_snapshot_truncated_while_it_is_read_is_detected():
     machine = with_log()
     machine.write_snapshot(meta_at(3), b"abcdef")
     reader = machine.do(machine.persistence.open_snapshot())

@@ -202,7 +202,9 @@ def test_corruption_before_the_clean_shutdown_record_fails_startup():
 
 
 @pytest.mark.parametrize("ahead_bytes", [0, 1000])
-def test_a_record_whose_sync_failed_is_read_from_the_disk(ahead_bytes):
+def test_record_whose_fsync_failed_is_recovered_from_disk_not_the_page_cache(
+    ahead_bytes,
+):
     """
     The page cache still shows the record, so writes that build on it could be lost.
     """
@@ -449,7 +451,7 @@ def check_stale_records():
     check_truncated(other, path, 7, starts[1])
 
 
-def test_stale_records_of_reused_space_not_replayed():
+def test_stale_records_in_reused_disk_space_are_not_replayed():
     check_stale_records()
 
 
@@ -510,7 +512,7 @@ def check_header_is_covered():
         check_startup_fails(machine, path, len(head) + len(chunks[0]))
 
 
-def test_crc_covers_header_and_order():
+def test_record_crc_detects_a_changed_header_and_reordered_records():
     check_order()
     check_header_is_covered()
 

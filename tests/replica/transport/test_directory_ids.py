@@ -58,7 +58,7 @@ def test_directory_id_is_not_checked_before_it_is_published():
     assert not RawPeerClient(world, world.members[0]).hello().closed
 
 
-def test_unrecognized_member_is_dialed_back_immediately():
+def test_member_that_could_not_verify_a_dialing_peer_dials_it_back_immediately():
     world = World()
     one, two = world.members
     one.set_known_peers(two).transport.start()

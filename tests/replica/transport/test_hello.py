@@ -66,7 +66,7 @@ def vote(**changes):
     return RequestVote(1, 2, 1_000_000, 5, 5, False, True)._replace(**changes)
 
 
-def test_unauthenticated_peer_cannot_move_term():
+def test_unauthenticated_peer_cannot_change_the_raft_term():
     # P02: no Raft data is decoded before the Hello is accepted.
     world = World().start()
     one, _two = world.members
@@ -86,7 +86,7 @@ def test_unauthenticated_peer_cannot_move_term():
 def test_planted_bug_accepting_every_hello_is_caught(monkeypatch):
     monkeypatch.setattr(PeerListener, "check_hello", lambda self, hello: None)
     with pytest.raises((AssertionError, KeyError)):
-        test_unauthenticated_peer_cannot_move_term()
+        test_unauthenticated_peer_cannot_change_the_raft_term()
 
 
 def test_planted_bug_skipping_the_hello_is_caught(monkeypatch):
@@ -98,7 +98,7 @@ def test_planted_bug_skipping_the_hello_is_caught(monkeypatch):
 
     monkeypatch.setattr(InboundConnection, "command_received", command_received)
     with pytest.raises(AssertionError):
-        test_unauthenticated_peer_cannot_move_term()
+        test_unauthenticated_peer_cannot_change_the_raft_term()
 
 
 def test_misaddressed_raft_message_closes_the_connection():

@@ -47,7 +47,7 @@ def test_a_connection_of_an_unknown_member_is_logged(log_lines):
     assert any("member 1 at 10.0.0.1" in line for line in log_lines)
 
 
-def test_member_without_peers_responds_on_the_leaders_connection():
+def test_new_member_that_knows_no_peers_responds_over_the_leaders_connection():
     world = leader_and_newcomer()
     one, two = world.members
     one.transport.send([HEARTBEAT])
@@ -65,7 +65,7 @@ def test_planted_bug_not_using_the_inbound_connection_is_caught(monkeypatch):
         PeerListener, "inbound_send_queue", lambda self, member_id: None
     )
     with pytest.raises(AssertionError):
-        test_member_without_peers_responds_on_the_leaders_connection()
+        test_new_member_that_knows_no_peers_responds_over_the_leaders_connection()
 
 
 def test_outbound_connection_is_preferred_once_the_peer_is_known():
@@ -132,7 +132,7 @@ def test_removed_member_is_rejected_even_without_a_leader():
     assert one.messages == []
 
 
-def test_removal_is_reported_only_once_it_is_established():
+def test_peer_is_told_of_its_removal_only_once_that_is_durable_on_a_quorum():
     # Until then, the removed member is treated as a peer or as an unknown member.
     world = World(3).start()
     one, two, three = world.members

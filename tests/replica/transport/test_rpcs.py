@@ -85,7 +85,7 @@ def test_a_bug_in_a_responder_is_logged_and_drops_the_connection(logged_failures
 
 
 @pytest.mark.parametrize("excess", [0, 1])
-def test_the_requests_in_one_read_are_limited(excess):
+def test_number_of_requests_handled_per_socket_read_is_limited(excess):
     world = World().start()
     raw = RawPeerClient(world, world.members[0]).hello()
     for _ in range(2):
@@ -93,7 +93,7 @@ def test_the_requests_in_one_read_are_limited(excess):
     assert raw.closed == bool(excess)
 
 
-def test_a_box_that_repeats_one_key_is_limited():
+def test_amp_box_that_endlessly_repeats_one_key_is_rejected():
     world = World().start()
     raw = RawPeerClient(world, world.members[0]).hello()
     assert not raw.write(b"\0\1a\0\0" * BOX_KEYS_MAX).closed

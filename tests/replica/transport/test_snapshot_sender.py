@@ -104,7 +104,9 @@ def test_snapshot_chunks_in_flight_are_limited_by_the_window():
     assert in_flight * CHUNK_BYTES >= 4 << 20
 
 
-def test_a_receiver_that_names_no_window_gets_the_window_of_kvd_1_0(monkeypatch):
+def test_sender_uses_the_kvd_1_0_chunk_window_if_the_receiver_advertises_none(
+    monkeypatch,
+):
     monkeypatch.setattr(
         "kvd.replica.transport.inbound_connection.CHUNKS_IN_FLIGHT_MAX", None
     )

@@ -31,7 +31,7 @@ def changes(policy, *applicants):
 THREE = [member(number) for number in (1, 2, 3)]
 
 
-def test_the_largest_cluster_size_of_a_running_member_is_the_intended_one():
+def test_target_cluster_size_is_the_largest_configured_on_any_responsive_member():
     members = [*THREE, member(4, 5, learner=True)]
     assert policy(*members).cluster_size == 5
     assert policy(*members, silent={4: 10}).cluster_size == 3
@@ -51,12 +51,12 @@ def test_no_surplus_voter_is_demoted_while_another_is_unresponsive():
     assert not changes(policy(*THREE, member(4), silent={1: 0}))
 
 
-def test_an_absent_voter_keeps_its_vote_if_only_three_voters_exist():
+def test_unresponsive_voter_is_not_demoted_if_there_are_only_three_voters():
     assert not changes(policy(*THREE, silent={3: 1000}))
 
 
 @pytest.mark.parametrize("learner", [False, True])
-def test_autopilot_leaves_a_dead_member_that_does_not_run_it(learner):
+def test_autopilot_does_not_remove_a_dead_member_that_had_autopilot_disabled(learner):
     assert not changes(policy(*THREE, member(4, 0, learner=learner), silent={4: 1000}))
 
 
@@ -71,14 +71,16 @@ def test_a_learner_is_removed_after_the_dead_member_timeout(dead_seconds, expect
 
 
 @pytest.mark.parametrize(("name", "host"), [("m3", "other"), ("other", "m3")])
-def test_an_applicant_replaces_a_silent_member_with_its_name_or_url(name, host):
+def test_joining_member_replaces_an_unresponsive_member_with_the_same_name_or_url(
+    name, host
+):
     applicant = MemberRecord(9, name, (f"http://{host}:2380",), ())
     assert not changes(policy(*THREE, silent={3: 1.9}), applicant)
     assert changes(policy(*THREE, silent={3: 2}), applicant) == [("REMOVE", 3)]
     assert not changes(policy(*THREE, silent={2: 0, 3: 2}), applicant)
 
 
-def test_a_standby_is_wanted_as_a_voter_only_while_one_is_absent():
+def test_standby_learner_is_promoted_only_while_a_voter_is_unresponsive():
     standby = member(4, learner=True)
     assert not policy(*THREE, standby, silent={3: 9}).wants_voter(standby)
     assert policy(*THREE, standby, silent={3: 10}).wants_voter(standby)

@@ -82,7 +82,7 @@ def test_autopilot_refuses_to_start_unless_peers_are_authenticated(options):
         key_of(**options)
 
 
-def test_the_survey_key_depends_on_the_secret_and_the_cluster_token():
+def test_peer_query_key_is_derived_from_the_secret_and_the_cluster_token():
     secret = b"x" * 16
     assert key_of(secret) == key_of(secret + b"\n")
     others = key_of(b"y" * 16), key_of(secret, initial_cluster_token="t")
@@ -101,7 +101,7 @@ def surveyor(number, *, requires_tls=False):
     )
 
 
-def test_a_replayed_or_reflected_survey_response_is_rejected(monkeypatch):
+def test_replayed_or_reflected_response_to_a_peer_query_is_rejected(monkeypatch):
     caller, peer, responses = surveyor(1), surveyor(2), []
 
     def respond_with_first_response(_connect, _clock, _url, request):
@@ -117,12 +117,12 @@ def test_a_replayed_or_reflected_survey_response_is_rejected(monkeypatch):
 
 
 @pytest.mark.parametrize("request_body", [b"", b"x" * 11, b"x" * 100])
-def test_a_survey_request_without_the_key_is_declined(request_body):
+def test_peer_query_without_the_shared_key_is_declined(request_body):
     with pytest.raises(Declined):
         surveyor(1).handle_request(request_body)
 
 
-def test_autopilot_without_a_secret_never_surveys_an_http_url():
+def test_autopilot_without_a_secret_never_queries_a_plain_http_peer_url():
     (problem,) = result_of(surveyor(1, requires_tls=True).survey_all()).problems
     assert "requires autopilot-secret-file" in problem
 

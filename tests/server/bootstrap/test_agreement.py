@@ -82,7 +82,7 @@ class ScriptedAgreement:
             self.clock.advance(RETRY_SECONDS)
 
 
-def test_members_bootstrap_once_their_lists_are_equal():
+def test_members_bootstrap_once_they_all_report_the_same_initial_member_list():
     first = InitialMembers({1: 0xF1, 2: UNKNOWN, 3: UNKNOWN}, LEVEL)
     requesting = ScriptedAgreement(
         [
@@ -127,7 +127,7 @@ def test_unreachable_member_blocks_bootstrap_indefinitely(two):
     assert requesting.result == ALL
 
 
-def test_bootstrap_waits_for_a_peer_with_a_different_list():
+def test_bootstrap_waits_for_a_peer_that_reports_a_different_member_list():
     """The peer may have restarted, and may not have reached all members yet."""
     requesting = ScriptedAgreement(state_with_list(ALL), state_with_only_self(3, 0xF3))
     requesting.run(600)
@@ -150,14 +150,14 @@ def test_bootstrap_succeeds_if_one_member_reaches_all_others():
     assert requesting.result == ALL
 
 
-def test_member_adopts_the_list_of_one_bootstrapped_peer():
+def test_member_adopts_the_initial_member_list_of_an_already_bootstrapped_peer():
     known = InitialMembers({1: 0xF1, 2: 0xF2, 3: 0xF9}, 3)
     requesting = ScriptedAgreement(state_with_list(known, started=True), SILENT)
     assert requesting.result == known
     assert requesting.kept == [known]
 
 
-def test_one_data_lost_response_prevents_bootstrap():
+def test_one_peer_reporting_that_this_member_lost_its_data_prevents_bootstrap():
     for others in (
         SILENT,
         state_with_only_self(3),
@@ -417,7 +417,9 @@ def test_simulation_detects_revealing_the_directory_id_too_early(monkeypatch):
     assert forgotten > 0
 
 
-def test_simulation_detects_skipping_the_comparison_of_lists(monkeypatch):
+def test_simulation_detects_skipping_the_comparison_of_initial_member_lists(
+    monkeypatch,
+):
     """Two members could then bootstrap with different lists and feature levels."""
     agree = BootstrapAgreement.agree
 

@@ -103,7 +103,9 @@ def members(harness):
 # -- tests with a complete member service ----------------------------------------------
 
 
-def test_force_turns_a_lone_survivor_into_a_single_member_cluster(harness, monkeypatch):
+def test_force_new_cluster_turns_a_lone_survivor_into_a_single_member_cluster(
+    harness, monkeypatch
+):
     skip_bootstrap_agreement(monkeypatch)
     harness.start(THREE)
     harness.run(15.0)  # the peers are down, so there is no leader
@@ -191,7 +193,7 @@ def test_removed_members_are_not_dialed_before_the_removal_is_applied(harness):
         harness.stop()
 
 
-def test_force_recovers_a_survivor_with_uncommitted_removals(harness):
+def test_force_new_cluster_recovers_a_survivor_with_uncommitted_removals(harness):
     machine = with_pending_removals(bootstrapped_storage())
     machine.close()
     harness.disk = machine.disk
@@ -289,7 +291,7 @@ def test_backup_starts_only_with_force_new_cluster(harness):
 
 
 @pytest.mark.parametrize("snapshot", [False, True])
-def test_backup_resets_an_implausibly_high_term(harness, snapshot):
+def test_starting_from_a_backup_resets_an_implausibly_high_term(harness, snapshot):
     # A bogus message once stored the maximum term, after which no election is possible.
     machine = bootstrapped_storage(snapshot=snapshot)
     machine.save(HardState(term=(1 << 63) - 1, commit=5), [])
@@ -308,7 +310,7 @@ def test_backup_resets_an_implausibly_high_term(harness, snapshot):
     harness.stop()
 
 
-def test_a_backup_restored_without_a_bump_keeps_every_index(harness):
+def test_backup_restored_without_a_revision_bump_keeps_every_index(harness):
     config = attrs.evolve(CONFIG, snapshot_count=3, snapshot_catchup_entries=1)
     harness.start(config)
     harness.run()
@@ -458,7 +460,7 @@ def final_member_ids(machine):
     return [record.member_id for record in cluster.members()]
 
 
-def test_force_keeps_uncommitted_entries():
+def test_force_new_cluster_keeps_uncommitted_entries():
     # The commit index on disk lags by one write, so entries 6 and 7 may have been
     # acknowledged.
     machine = bootstrapped_storage().reopen()
@@ -482,7 +484,7 @@ def with_pending_removals(machine):
     return machine
 
 
-def test_force_commits_a_removal_that_lacked_a_quorum():
+def test_force_new_cluster_commits_a_removal_that_lacked_a_quorum():
     # One of two members is lost. Its removal cannot commit without its vote, so the
     # operator uses force-new-cluster.
     machine = with_pending_removals(bootstrapped_storage()).reopen()
@@ -498,7 +500,7 @@ def test_force_commits_a_removal_that_lacked_a_quorum():
     )
 
 
-def test_force_on_a_removed_member_fails_with_advice():
+def test_force_new_cluster_on_a_removed_member_fails_with_advice():
     machine = bootstrapped_storage()
     change = tag_change(ConfigChange(ChangeKind.REMOVE, ME), NO_REQUEST)
     gone = Entry(8, 2, EntryKind.CHANGE, encode_change(change))
@@ -511,7 +513,7 @@ def test_force_on_a_removed_member_fails_with_advice():
 
 
 @pytest.mark.parametrize("snapshot", [False, True])
-def test_force_writes_nothing_if_the_feature_level_is_too_high(snapshot):
+def test_force_new_cluster_writes_nothing_if_the_feature_level_is_too_high(snapshot):
     machine = bootstrapped_storage(snapshot=snapshot)
     reported = [
         encode_publish(one.member_id, "", (), feature_level=NEWER)
@@ -534,7 +536,7 @@ def _cluster_request(body):
     return Request("cluster", RequestId(ME, 1), 0, body)
 
 
-def test_force_fails_on_a_snapshot_without_membership():
+def test_force_new_cluster_fails_on_a_snapshot_without_membership():
     machine = bootstrapped_storage()
     machine.write_snapshot(
         SnapshotMeta(5, 2, Configuration(frozenset({ME, 2, 3}))), b"not one of ours"
@@ -574,7 +576,7 @@ def storage_from_own_data(snapshot):
 
 @pytest.mark.parametrize("snapshot", [False, True], ids=["log", "snapshot"])
 @pytest.mark.parametrize("start", [storage_from_own_data, storage_from_backup])
-def test_force_survives_a_power_failure_at_any_point(start, snapshot):
+def test_force_new_cluster_survives_a_power_failure_at_any_point(start, snapshot):
     urls = {"initial_advertise_peer_urls": ("http://10.0.0.2:2380",)}
     machine = start(snapshot)
     before = machine.recovered

@@ -28,7 +28,7 @@ def first_entries(config):
         (("a", (B, A)), ("c", (C,))),  # URLs in a different order
     ],
 )
-def test_equivalent_initial_cluster_values_give_the_same_first_entries(cluster):
+def test_equivalent_initial_cluster_values_give_the_same_bootstrap_log_entries(cluster):
     """
     The corruption check compares member names too.
 
@@ -48,7 +48,7 @@ def test_equivalent_initial_cluster_values_give_the_same_first_entries(cluster):
         {"initial_cluster_token": "another"},
     ],
 )
-def test_different_first_entries_imply_different_cluster_ids(changes):
+def test_different_bootstrap_log_entries_imply_different_cluster_ids(changes):
     other = attrs.evolve(CONFIG, **changes)
     assert first_entries(other) != first_entries(CONFIG)
     ours, theirs = (

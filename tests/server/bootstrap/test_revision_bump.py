@@ -112,7 +112,7 @@ def test_numeric_bump_revision_is_added_to_the_revision(harness):
     assert write(harness)[1] == revision + 1001
 
 
-def test_a_later_start_replays_the_same_bump(harness):
+def test_restart_after_a_restore_does_not_bump_the_revision_again(harness):
     restore_and_check(harness, "/data")
     _, revision = write(harness)
     restart(harness, CONFIG)
@@ -141,6 +141,6 @@ def test_an_implausible_clock_stops_the_restore_before_any_write(time_ns):
     forced(machine, time_ns=time_ns, bump_revision=1000)
 
 
-def test_an_invalid_option_value_names_the_alternatives():
+def test_invalid_bump_revision_option_lists_the_valid_values():
     with pytest.raises(ValueError, match="from 0 to 9, or auto"):
         AutoOrInteger(0, 9).read("-1")

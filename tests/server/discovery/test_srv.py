@@ -81,7 +81,7 @@ def run_discovery(dns, **options):
     return getattr(result, "value", None) or Members().show(result)
 
 
-def test_own_record_is_matched_by_address_and_peers_are_numbered():
+def test_own_srv_record_is_found_by_address_and_other_members_get_numeric_names():
     assert run_discovery(FakeDns()) == (
         "me=http://infra0.example.com:2380,0=http://infra1.example.com:2380"
     )
@@ -116,7 +116,7 @@ def test_peer_numbering_skips_the_own_member_name():
     )
 
 
-def test_two_own_targets_become_one_member():
+def test_two_srv_targets_that_resolve_to_this_member_become_one_member():
     own = ("http://10.0.0.1:2380", "http://10.0.0.2:2380")
     assert run_discovery(FakeDns(), own=own) == (
         "me=http://infra0.example.com:2380,me=http://infra1.example.com:2380"

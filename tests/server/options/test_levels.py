@@ -26,6 +26,6 @@ def test_malformed_package_level_is_rejected(text):
         PackageLevels().read(text)
 
 
-def test_no_package_levels_corresponds_to_empty_text():
+def test_empty_string_round_trips_as_no_package_log_levels():
     assert PackageLevels().read("") == ()
     assert PackageLevels().show(()) == ""

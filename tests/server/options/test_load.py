@@ -63,7 +63,7 @@ def test_tls_min_version_must_not_exceed_the_max_version():
     assert line.startswith("tls-min-version: min version (TLS1.3) is greater than max")
 
 
-def test_empty_file_value_means_unset_if_it_would_be_invalid():
+def test_empty_string_in_a_config_file_means_default_where_it_would_be_invalid():
     # etcd also uses its default if one of these is empty.
     names = (
         "data-dir",
@@ -567,7 +567,7 @@ def test_unsupported_option_value_is_still_validated(file):
     assert line.endswith("kvd.yml:1)")
 
 
-def test_no_op_values_are_compared_after_parsing():
+def test_option_set_to_a_no_op_value_in_another_spelling_causes_no_warning():
     assert load_config("enable-pprof: 'FALSE'\nquota-backend-bytes: 00").warnings == ()
 
 

@@ -30,7 +30,7 @@ def test_integer_must_be_decimal_and_within_bounds(text):
         Integer(0, 10, "ms").read(text)
 
 
-def test_zero_can_select_a_default_value():
+def test_integer_option_can_treat_zero_as_its_default_value():
     assert Integer(0, 10, zero=7).read("0") == 7
     assert Integer(0, 10).read("0") == 0
     assert BY_NAME["snapshot-count"].kind.read("0") == Config().snapshot_count

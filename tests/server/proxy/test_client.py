@@ -180,7 +180,7 @@ def test_endless_response_headers_close_the_connection(members, start, unit):
     assert members.last.end == "closed"
 
 
-def test_a_large_body_does_not_count_as_headers(members):
+def test_large_response_body_does_not_count_toward_the_header_size_limit(members):
     got = results(members.send(URL, GET))
     size = 2 * HEADER_BYTES_MAX
     members.last.respond(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n" % size)
@@ -357,7 +357,7 @@ def test_stopped_body_delivers_no_more_data(members):
     assert (taken.pieces, taken.end_seen) == ([], "open")
 
 
-def test_a_paused_body_is_not_read(members):
+def test_paused_response_body_is_not_read_from_the_member(members):
     got = results(members.send(URL, GET))
     members.last.respond(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")
     taken = RecordingOutlet()

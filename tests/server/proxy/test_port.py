@@ -9,7 +9,7 @@ from tests.server.proxy.conftest import ONE, TWO
 ORIGIN = "Access-Control-Allow-Origin"
 
 
-def test_local_proxy_path_lists_the_endpoints(harness, make_harness):
+def test_proxy_config_endpoint_lists_the_member_endpoints(harness, make_harness):
     response = make_harness(ONE, TWO).fetch("GET /v2/config/local/proxy")
     assert response.status == 200
     assert response.body == f'{{"endpoints":["{ONE}","{TWO}"]}}\n'.encode()
@@ -20,7 +20,7 @@ def test_local_proxy_path_lists_the_endpoints(harness, make_harness):
 
 
 @pytest.mark.parametrize("method", ["PUT", "POST", "DELETE", "HEAD"])
-def test_local_proxy_path_rejects_writes(harness, method):
+def test_proxy_config_endpoint_rejects_writes(harness, method):
     response = harness.fetch(f"{method} /v2/config/local/proxy")
     assert response.status == 405
     assert response["Allow"] == "GET"

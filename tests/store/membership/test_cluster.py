@@ -48,7 +48,7 @@ def writes(cluster) -> list[tuple[str, str]]:
     return [(write.action, write.key) for write in only_writes(cluster)]
 
 
-def test_every_change_reads_the_member_and_removed_member_lists(cluster):
+def test_every_membership_change_counts_the_same_internal_v2_reads_as_etcd(cluster):
     """etcd does these reads too, which shows in its store statistics."""
 
     def looks():
@@ -114,7 +114,7 @@ def test_duplicate_member_id_or_peer_url_is_rejected(cluster):
     assert writes(cluster) == []
 
 
-def test_the_last_removed_members_are_remembered(cluster):
+def test_most_recently_removed_member_ids_are_remembered(cluster):
     for n in range(4, FORMER_MAX + 6):
         add(cluster, record(n))
         cluster.change(ConfigChange(ChangeKind.REMOVE, n))

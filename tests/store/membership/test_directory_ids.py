@@ -104,7 +104,7 @@ def test_directory_ids_are_in_snapshots_but_not_in_cluster_info(cluster):
     )
 
 
-def test_record_from_an_older_release_has_no_directory_id(cluster):
+def test_member_record_from_an_older_release_has_no_directory_id(cluster):
     assert record(1) == MemberRecord(1, "", ("http://h1:2380",), (), False, UNKNOWN)
     apply_request(cluster, encode_publish(1, "one", ("http://c1:2379",)))
     assert cluster.member(1).directory_id == UNKNOWN

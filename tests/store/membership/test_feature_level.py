@@ -102,7 +102,7 @@ def test_unsupported_feature_level_stops_the_member_without_changes():
     assert content(old) == before
 
 
-def test_old_member_ignores_a_raise_that_its_own_record_blocks():
+def test_old_release_ignores_a_level_raise_that_its_own_member_record_rules_out():
     assert raise_level(cluster_of(2, 1, known=1), 2) == 1
 
 

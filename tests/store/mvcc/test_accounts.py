@@ -95,7 +95,9 @@ def coverage_end(given_, key):
 
 
 @given(st.lists(st.tuples(keys, ends), max_size=6), keys, ends)
-def test_key_ranges_contain_an_interval_covered_by_their_union(given_, least, end):
+def test_interval_is_permitted_if_the_union_of_the_granted_ranges_covers_it(
+    given_, least, end
+):
     end_of_all = coverage_end(given_, least)
     assert KeyRanges(given_).contain((least, end)) == (
         end_of_all is None
@@ -111,13 +113,15 @@ def key_set(members):
 
 
 @given(st.lists(st.tuples(keys, ends), max_size=6), st.lists(keys, max_size=20))
-def test_key_ranges_contain_all_matches_a_per_key_check(given_, asked):
+def test_bulk_key_permission_check_matches_checking_each_key(given_, asked):
     found = KeyRanges(given_).contain_all(key_set(asked))
     assert found == all(any(contains(item, key) for item in given_) for key in asked)
 
 
 @given(st.lists(st.tuples(keys, ends), max_size=6), keys, ends, st.lists(keys))
-def test_key_ranges_split_an_interval_into_the_covered_parts(given_, least, end, asked):
+def test_granted_key_ranges_split_an_interval_into_its_permitted_parts(
+    given_, least, end, asked
+):
     parts = list(KeyRanges(given_).parts_of((least, end)))
     assert parts == sorted(parts, key=lambda part: part[0])
     assert all(stop is None or start < stop for start, stop in parts)
@@ -196,7 +200,7 @@ def test_users_are_added_changed_and_deleted(guarded):
     assert "ann" not in users
 
 
-def test_a_user_without_a_password_never_gets_one(guarded):
+def test_user_created_without_a_password_cannot_be_given_one(guarded):
     guarded.add_user("nop", password_hash="")
     request = pb.AuthUserChangePasswordRequest(name="nop", hashedPassword="new")
     assert guarded.submit(user_change_password=request).revision
@@ -240,7 +244,7 @@ def test_deleting_a_role_removes_it_from_its_users(guarded, monkeypatch):
     assert "web" not in guarded.v3.accounts.roles
 
 
-def test_a_role_of_many_users_is_deleted_in_steps(guarded):
+def test_role_held_by_many_users_is_deleted_incrementally(guarded):
     for number in range(300):
         guarded.add_user(f"u{number}")
     body = pb.Request(role_delete=pb.AuthRoleDeleteRequest(role="web"))
@@ -281,7 +285,7 @@ def test_duplicate_or_empty_role_name_is_rejected(subject):
     assert subject.submit(role_add=add()) is rpc_errors.ROLE_EMPTY
 
 
-def test_users_and_roles_have_a_limit_in_bytes(guarded, monkeypatch):
+def test_total_size_of_users_and_roles_is_limited(guarded, monkeypatch):
     guarded.add_role("other")
     monkeypatch.setattr(accounts, "BYTES_MAX", guarded.v3.accounts.size + 1)
     guarded.add_role("last")
@@ -312,7 +316,7 @@ def test_all_requests_are_allowed_while_auth_is_disabled(guarded):
     assert guarded.put(b"/x").revision
 
 
-def test_member_requests_need_no_user(guarded):
+def test_internal_requests_from_a_member_need_no_user(guarded):
     guarded.put(b"a")
     request = pb.Request(compaction=pb.CompactionRequest(revision=1))
     value = guarded.v3.apply(index=99, time_ns=0, body=member_request(request))
@@ -385,7 +389,7 @@ INNER = pb.TxnRequest(failure=[operation(put(key=b"/x"))])
     ],
     ids=lambda value: " ".join(f"{type(value).__name__} {value}".split()),
 )
-def test_request_permissions_for_an_ordinary_user_and_for_root(
+def test_requests_are_checked_against_a_users_permissions_and_root_may_do_anything(
     guarded, request_, allowed
 ):
     """The cases include T29 and T30."""
@@ -523,7 +527,7 @@ def test_checksum_covers_users_and_roles(guarded):
     assert finished(guarded.v3.compute_checksum()) != before
 
 
-def test_snapshot_without_users_has_only_the_older_item_kinds(subject):
+def test_snapshot_without_users_contains_no_auth_item_types(subject):
     subject.put(b"a")
     kinds = []
     data = b"".join(subject.v3.snapshot().chunks)
@@ -570,7 +574,7 @@ def test_recreated_user_invalidates_the_old_principal(guarded):
     assert not guarded.v3.accounts.is_current(ann)
 
 
-def test_permissions_are_listed_by_their_keys(guarded):
+def test_permissions_are_listed_in_key_order(guarded):
     guarded.add_role("list", (b"b", b"c", WRITE), (b"a", b"", READ))
     assert accounts.permissions_of(guarded.v3.accounts.roles["list"]) == [
         pb.Permission(key=b"a", permType=READ),

@@ -45,7 +45,7 @@ def test_observer_receives_each_revision_with_the_previous_records(subject):
     ]
 
 
-def test_changes_at_returns_the_keys_of_a_retained_revision(subject):
+def test_changed_keys_can_be_looked_up_for_a_retained_revision(subject):
     for key in (b"a", b"b"):
         subject.put(key)
     subject.delete(b"a", range_end=b"c")
@@ -75,7 +75,7 @@ def test_only_leases_expired_by_the_leader_trigger_the_expiry_callback(subject):
     assert [(lease, revision) for lease, _, revision in noted] == [(3, 3), (4, 0)]
 
 
-def test_a_revision_has_the_time_of_its_request():
+def test_observer_receives_each_revision_with_the_timestamp_of_its_request():
     v3, noted = V3(), []
     v3.observe_changes(noted.append)
     request = pb.Request(put=pb.PutRequest(key=b"a"))

@@ -78,7 +78,7 @@ def publish(subject):
 @settings(max_examples=60)
 @given(histories, histories, st.integers(1, 20))
 @pytest.mark.slow
-def test_garbage_collection_steps_are_not_observable(before, after, point):
+def test_incremental_garbage_collection_is_invisible_to_readers(before, after, point):
     subject, model = Subject(), Model()
     for change in before:
         write(subject, model, change)
@@ -169,7 +169,9 @@ def test_key_can_be_overwritten_while_its_revision_is_partly_collected(
     assert subject.v3.size == subject.v3.live_size, "nothing else is left"
 
 
-def test_record_before_never_returns_the_change_itself(subject):
+def test_previous_record_lookup_stays_correct_while_its_revision_is_being_freed(
+    subject,
+):
     """A watcher may receive a revision while that revision is being freed."""
     puts = [pb.RequestOp(request_put=pb.PutRequest(key=key)) for key in KEYS]
     for _ in range(3):
@@ -289,7 +291,7 @@ def test_compaction_retains_previous_records_for_slow_watchers(compacted):
     assert [mod_revision_of(other) for other in others] == [2, 3, 4, 5]
 
 
-def test_history_for_slow_watchers_is_released_after_two_periods():
+def test_history_for_slow_watchers_is_released_after_two_cleanup_intervals():
     reader = SlowWatchClient()
     for _ in range(2):
         reader.v3.release_undelivered()
@@ -311,7 +313,7 @@ def test_history_for_slow_watchers_is_limited_in_revisions(monkeypatch):
     assert SlowWatchClient().take_the_rest() == [2, "compacted"]
 
 
-def test_pin_keeps_previous_records_after_a_compaction():
+def test_pinned_previous_record_survives_compaction_until_it_is_released():
     subject = Subject()
     for value in (b"1", b"2", b"3"):
         subject.put(b"a", value)

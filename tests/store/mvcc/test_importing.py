@@ -49,7 +49,9 @@ def publish(subject):
         pass
 
 
-def test_changes_stay_available_to_the_audit_log_after_imports_in_their_batch(subject):
+def test_writes_applied_in_the_same_batch_as_an_import_stay_visible_to_the_audit_log(
+    subject,
+):
     first = subject.put(b"a").revision
     imported = import_keys(subject, kv(b"b")).revision
     second = subject.put(b"c").revision
@@ -75,7 +77,7 @@ def test_every_import_raises_the_revision(subject):
     assert import_keys(subject, kv(b"a")).revision == 901
 
 
-def test_older_revisions_are_compacted(subject):
+def test_import_compacts_all_older_revisions(subject):
     subject.put(b"a")
     import_keys(subject, kv(b"b"))
     with pytest.raises(rpc_errors.RequestRejected) as raised:
@@ -85,7 +87,9 @@ def test_older_revisions_are_compacted(subject):
 
 
 @pytest.mark.parametrize("position", range(2, 9))
-def test_a_watcher_gets_compacted_unless_it_starts_after_the_import(subject, position):
+def test_watcher_gets_a_compacted_error_unless_it_starts_after_the_import(
+    subject, position
+):
     subject.put(b"a")
     received = watch(subject, position)
     import_keys(subject, kv(b"b", modified=7))
@@ -94,7 +98,7 @@ def test_a_watcher_gets_compacted_unless_it_starts_after_the_import(subject, pos
     assert [len(changes) for changes in received] == [1 if position == 8 else 0]
 
 
-def test_keys_move_between_leases(subject):
+def test_import_can_move_keys_between_leases(subject):
     subject.grant(1)
     subject.grant(2)
     for key in (b"a", b"b", b"c"):
@@ -128,7 +132,7 @@ def test_an_invalid_import_changes_nothing(subject, kvs, error):
 @pytest.mark.parametrize(
     ("alarm", "error"), [(NO_SPACE, rpc_errors.NO_SPACE), (CORRUPT, rpc_errors.CORRUPT)]
 )
-def test_an_alarm_rejects_imports(subject, alarm, error):
+def test_import_is_rejected_while_an_alarm_is_active(subject, alarm, error):
     subject.submit(alarm=pb.AlarmRequest(action=1, memberID=1, alarm=alarm))
     assert import_keys(subject, kv(b"a")) == error
 

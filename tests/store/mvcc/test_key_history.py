@@ -26,7 +26,7 @@ def test_key_history_lists_values_and_deletions_newest_first(subject):
     assert key_history(subject, most=2) == [(6, b"3"), (5, None)]
 
 
-def test_key_history_starts_at_the_compaction_before_and_after_collection(
+def test_key_history_starts_at_the_compacted_revision_regardless_of_gc_progress(
     subject,
 ):
     for key in (b"a", b"gone"):

@@ -53,13 +53,13 @@ def snapshot_of(subject):
 
 
 @pytest.mark.parametrize("request_", USES)
-def test_the_owner_uses_a_lease_with_another_users_key(request_):
+def test_owner_may_use_its_lease_after_another_user_attaches_a_key_to_it(request_):
     subject = hijacked()
     assert subject.v3.check_permission(subject.by, request_) is None
     assert subject.restored().v3.check_permission(subject.by, request_) is None
 
 
-def test_the_owners_put_and_revocation_are_applied():
+def test_owner_can_put_with_and_revoke_a_lease_that_holds_another_users_key():
     subject = hijacked()
     assert isinstance(subject.submit(put=ANNS_PUT), ApplyResult)
     assert isinstance(subject.revoke(LEASE), ApplyResult)
@@ -82,7 +82,7 @@ def test_the_owner_gains_no_access_to_another_users_key(request_):
     )
 
 
-def test_a_user_with_other_permissions_cannot_revoke_the_lease():
+def test_non_owner_with_different_permissions_cannot_revoke_the_lease():
     for subject in (cluster(), hijacked()):
         subject.become("bob")
         assert subject.revoke(LEASE) == rpc_errors.PERMISSION_DENIED
@@ -91,7 +91,7 @@ def test_a_user_with_other_permissions_cannot_revoke_the_lease():
 @pytest.mark.parametrize(
     ("owner", "user"), [("ann", "colleague"), ("ann", "root"), ("root", "bob")]
 )
-def test_root_and_equal_users_can_revoke_a_lease_and_root_leases_are_shared(
+def test_non_owner_may_revoke_if_root_or_equally_privileged_or_if_root_is_the_owner(
     owner, user
 ):
     subject = cluster(owner=owner)
@@ -101,7 +101,7 @@ def test_root_and_equal_users_can_revoke_a_lease_and_root_leases_are_shared(
 
 
 @pytest.mark.parametrize("is_added_again", [False, True])
-def test_ownership_ends_with_the_user(is_added_again):
+def test_lease_ownership_ends_when_the_owner_is_deleted(is_added_again):
     subject = hijacked()
     subject.become("root")
     subject.submit(user_delete=pb.AuthUserDeleteRequest(name="ann"))
@@ -122,7 +122,7 @@ def test_a_lease_granted_without_authentication_has_no_owner():
 
 
 @pytest.mark.parametrize("request_", USES)
-def test_a_lease_granted_in_a_mixed_cluster_never_has_an_owner(request_):
+def test_lease_granted_in_a_mixed_version_cluster_never_has_an_owner(request_):
     subject = hijacked(LEASE_OWNERS - 1)
     subject.v3.set_feature_level(LEASE_OWNERS)
     assert (
@@ -131,7 +131,7 @@ def test_a_lease_granted_in_a_mixed_cluster_never_has_an_owner(request_):
     )
 
 
-def test_a_mixed_cluster_has_the_snapshots_and_checksums_of_release_1_0():
+def test_mixed_version_cluster_keeps_the_snapshots_and_checksums_of_release_1_0():
     by_ann, by_bob = (cluster(LEASE_OWNERS - 1, owner) for owner in ("ann", "bob"))
     assert snapshot_of(by_ann) == snapshot_of(by_bob)
     assert finished(by_ann.v3.compute_checksum()) == finished(

@@ -101,7 +101,7 @@ def test_snapshot_preserves_leases_alarms_and_attached_keys(subject):  # T27
     assert [kv.key for kv in other.range(**EVERYTHING)[0]] == [b"b"]
 
 
-def test_a_snapshot_without_v3_leaves_an_empty_store(subject):
+def test_restoring_a_snapshot_without_a_v3_section_leaves_an_empty_store(subject):
     subject.put(b"a")
     run_to_completion(subject.v3.prepare_restore(version=0, chunks=[]))()
     assert (subject.v3.revision, subject.range(**EVERYTHING)[0]) == (1, [])
@@ -230,7 +230,7 @@ def test_hash_kv_rejects_compacted_and_future_revisions(subject):
         assert rejected.value.rejection is rejection
 
 
-def test_long_checksums_take_several_steps():
+def test_checksum_of_a_large_store_is_computed_incrementally():
     subject = Subject()
     for number in range(40):
         subject.put(b"%d" % (number % 30), b"x" * 100_000)
@@ -256,7 +256,7 @@ def test_reads_stay_correct_after_collecting_a_long_history():
         assert newest == set(range(revision - 6, revision + 1))
 
 
-def test_v3_has_no_due_requests_and_ignores_internal_writes(subject):
+def test_v3_store_proposes_no_timed_requests_and_ignores_internal_v2_writes(subject):
     assert subject.v3.due(time_ns=1) == ()
     subject.v3.internal_writes([])
     assert subject.v3.revision == 1
@@ -302,7 +302,7 @@ def test_store_can_be_restored_from_an_encoded_history(subject):
     assert other.range(b"a", revision=3)[0][0].value == b"1"
 
 
-def test_first_watched_revision_follows_the_compaction(subject):
+def test_oldest_watchable_revision_advances_with_compaction(subject):
     assert subject.v3.first_watched_revision == 0
     for _ in range(3):
         subject.put(b"a")
@@ -358,7 +358,7 @@ def test_snapshot_preserves_sub_revisions(subject, monkeypatch):
 
 @pytest.mark.parametrize("singles", [253, 254, 255])
 @pytest.mark.parametrize("is_last", [False, True])
-def test_snapshot_encodes_a_transaction_or_the_end_after_a_full_chunk(
+def test_snapshot_round_trips_when_a_transaction_or_the_end_follows_a_full_chunk(
     subject, singles, is_last
 ):
     puts = [pb.RequestOp(request_put=pb.PutRequest(key=key)) for key in (b"a", b"b")]

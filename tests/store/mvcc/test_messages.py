@@ -14,7 +14,7 @@ from tools import schema
 RELEASED = Path(__file__).with_name("released_schema.txt")
 
 
-def test_generated_files_are_current(tmp_path):
+def test_generated_protobuf_files_are_up_to_date(tmp_path):
     schema.generate(tmp_path)
     stale = [
         name
@@ -69,11 +69,11 @@ def test_schema_only_adds_to_the_released_schema():
         ("/etcdserverpb.Maintenance/Status", {"reads", "learner"}),
     ],
 )
-def test_traits_come_from_the_method_option(path, traits):
+def test_rpc_method_traits_are_read_from_the_protobuf_method_option(path, traits):
     assert pb.METHODS[path].traits == traits
 
 
-def test_every_declared_trait_is_used():
+def test_every_declared_rpc_trait_is_used_by_some_method():
     declared = {field.name.replace("_", "-") for field in pb.Traits.DESCRIPTOR.fields}
     assert declared == set().union(*(method.traits for method in pb.METHODS.values()))
 
@@ -83,7 +83,7 @@ def test_every_declared_trait_is_used():
     "imports",
     ["aetcd.rpc, kvd.store.mvcc.messages", "kvd.store.mvcc.messages, aetcd.rpc"],
 )
-def test_another_etcd_client_can_share_the_process(imports):
+def test_another_etcd_client_library_can_be_imported_in_the_same_process(imports):
     program = (
         f"import {imports}\n"
         "ours, theirs = kvd.store.mvcc.messages.PutRequest, aetcd.rpc.PutRequest\n"
@@ -98,7 +98,7 @@ def test_a_message_is_encoded_as_etcd_does():
     assert put.SerializeToString() == bytes.fromhex("0a0161 120131")
 
 
-def test_zero_values_are_not_sent():
+def test_fields_with_zero_values_are_not_serialized():
     assert pb.RangeRequest(key=b"", limit=0).SerializeToString() == b""
 
 

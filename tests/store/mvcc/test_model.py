@@ -162,7 +162,7 @@ def check(subject, model):
 @settings(max_examples=100, deadline=None)
 @given(steps)
 @pytest.mark.slow
-def test_every_revision_reads_as_in_the_model(taken):
+def test_reads_at_every_revision_match_the_reference_model(taken):
     subject, model, received = Subject(), Model(), []
     for step in taken:
         run(subject, model, step, received)

@@ -234,7 +234,9 @@ def test_transaction_cost_grows_with_the_keys_examined(subject):
     assert subject.v3.txn_cost(few) < subject.v3.txn_cost(many)
 
 
-def test_filters_apply_to_a_single_key_but_not_to_its_count(subject):
+def test_revision_filters_can_drop_a_single_key_result_without_changing_the_count(
+    subject,
+):
     subject.put(b"a")
     for least, kept in ((2, 1), (3, 0)):
         records, found = subject.range(b"a", min_mod_revision=least)

@@ -124,7 +124,7 @@ def test_read_only_transaction_restarts_after_a_snapshot_restore(subject):
     assert (result.revision, result.value.succeeded) == (subject.v3.revision, False)
 
 
-def test_revision_created_during_a_read_only_transaction_is_in_its_future(subject):
+def test_revision_created_during_a_read_only_transaction_is_rejected_as_future(subject):
     later = pb.RangeRequest(key=b"a", revision=len(KEYS) + 2)
     steps = begin_long_compare(subject, pb.RequestOp(request_range=later))
     subject.put(b"a")

@@ -28,7 +28,7 @@ leases = st.one_of(st.just(0), st.integers(-(1 << 63), (1 << 63) - 1))
 
 
 @given(keys, values, numbers, numbers, numbers, leases)
-def test_a_record_is_a_canonical_key_value_message(
+def test_stored_record_is_a_canonical_key_value_protobuf_message(
     key, value, created, modified, version, lease
 ):
     record = encode_record(
@@ -59,7 +59,7 @@ def test_a_record_is_a_canonical_key_value_message(
 
 
 @given(keys, numbers)
-def test_a_deletion_is_an_event_message(key, revision):
+def test_deletion_is_stored_as_an_event_protobuf_message(key, revision):
     change = encode_deletion(key, revision)
     kv = pb.KeyValue(key=key, mod_revision=revision)
     assert pb.Event.FromString(change) == pb.Event(type="DELETE", kv=kv)
@@ -67,7 +67,7 @@ def test_a_deletion_is_an_event_message(key, revision):
     assert (key_of(change), mod_revision_of(change)) == (key, revision)
 
 
-def test_a_negative_number_takes_ten_bytes():
+def test_negative_number_is_encoded_as_a_ten_byte_varint():
     assert varint(-1) == b"\xff" * 9 + b"\x01"
 
 

@@ -97,19 +97,19 @@ READS = {
 
 @pytest.mark.parametrize("read", READS.values(), ids=READS)
 @pytest.mark.slow
-def test_reading_all_keys_runs_in_short_steps(many, read):
+def test_reading_all_keys_never_blocks_the_reactor_for_long(many, read):
     assert longest_iteration_ms(stepping(lambda: read(many)), limit=MAX_MS) < MAX_MS
 
 
 @pytest.mark.slow
-def test_a_restore_takes_short_steps(chunks):
+def test_restoring_a_snapshot_never_blocks_the_reactor_for_long(chunks):
     def restoring():
         return V3().prepare_restore(version=1, chunks=chunks)
 
     assert longest_iteration_ms(stepping(restoring), limit=MAX_MS) < MAX_MS
 
 
-def test_many_compares_over_all_keys_run_in_short_steps(many):
+def test_many_compares_over_all_keys_never_block_the_reactor_for_long(many):
     compare = pb.Compare(**EVERYTHING, target="VERSION", version=1)
     txn = pb.TxnRequest(compare=[compare] * 4)
     body = pb.Request(txn=txn).SerializeToString()
@@ -121,7 +121,7 @@ def test_many_compares_over_all_keys_run_in_short_steps(many):
 
 
 @pytest.mark.slow
-def test_deleting_all_keys_takes_short_steps_in_every_phase(chunks):
+def test_no_phase_of_deleting_all_keys_blocks_the_reactor_for_long(chunks):
     """
     The phases are apply, watch delivery, response, snapshot and garbage collection.
     """

@@ -57,34 +57,34 @@ def steps_of(steps):
     return sum(1 for _ in steps)
 
 
-def test_snapshot_skips_newer_keys_in_steps(full):
+def test_snapshot_yields_while_skipping_keys_newer_than_its_revision(full):
     assert steps_of(full.v3.snapshot().chunks) > KEYS
     assert finished(full.restored().v3.compute_checksum()) == finished(
         full.v3.compute_checksum()
     )
 
 
-def test_a_revision_with_many_changes_is_restored_in_steps(full):
+def test_revision_with_many_changes_is_restored_incrementally(full):
     full.delete(b"0", b"1")
     chunks = list(full.v3.snapshot().chunks)
     assert steps_of(V3().prepare_restore(version=1, chunks=chunks)) > 1.2 * KEYS
 
 
-def test_checksum_skips_deleted_keys_in_steps(full):
+def test_checksum_yields_while_skipping_deleted_keys(full):
     full.delete(b"0", b"1")
     checking = full.v3.compute_checksum()
     full.put(b"z")
     assert steps_of(checking) > KEYS // 2
 
 
-def test_hash_kv_skips_compacted_changes_in_steps(full):
+def test_hash_kv_yields_while_skipping_compacted_changes(full):
     full.delete(b"0", b"1")
     full.compact(full.v3.revision)
     assert steps_of(full.v3.hash_kv(0)) > KEYS // 2
 
 
 @pytest.mark.parametrize("last", [b"0", b"z"])
-def test_range_after_a_large_deletion_in_a_transaction_takes_steps(full, last):
+def test_range_after_a_large_deletion_in_a_transaction_runs_incrementally(full, last):
     """``last`` is deleted after the range, which must not see that change."""
     result = full.txn(
         success=[
@@ -102,7 +102,7 @@ def test_range_after_a_large_deletion_in_a_transaction_takes_steps(full, last):
 
 
 @pytest.mark.slow
-def test_revoking_a_lease_with_many_keys_takes_short_steps(monkeypatch):
+def test_lease_with_many_keys_is_revoked_incrementally(monkeypatch):
     monkeypatch.undo()
 
     def run(iteration):
@@ -134,7 +134,7 @@ def test_revoking_a_large_lease_keeps_the_keys_of_other_leases(subject, monkeypa
     assert subject.range(**EVERYTHING)[1].count == 0
 
 
-def test_sorted_map_without_keys_is_built_in_steps():
+def test_copy_of_a_sorted_map_minus_some_keys_is_built_incrementally():
     numbers: SortedMap[int, int] = SortedMap()
     for number in range(5000):
         numbers.put(number, -number)
@@ -174,7 +174,7 @@ def test_many_readers_do_not_slow_down_garbage_collection(subject):
 
 
 @pytest.mark.parametrize("limit", [0, 1])
-def test_long_values_are_sorted_in_steps(subject, limit):
+def test_large_values_are_sorted_incrementally(subject, limit):
     fill(subject, keys=10, value=b"v" * ranges.STEP_BYTES)
     request = pb.RangeRequest(
         **EVERYTHING, sort_target=pb.RangeRequest.VALUE, limit=limit
@@ -182,7 +182,7 @@ def test_long_values_are_sorted_in_steps(subject, limit):
     assert steps_of(subject.v3.find(request, ReadView(subject.v3.revision))) >= 10
 
 
-def test_long_values_are_compared_in_steps(subject):
+def test_large_values_are_compared_incrementally(subject):
     value = b"v" * transaction.STEP_BYTES
     fill(subject, keys=10, value=value)
     compare = pb.Compare(**EVERYTHING, target=pb.Compare.VALUE, value=value)
@@ -214,7 +214,7 @@ READ = pb.RequestOp(request_range=pb.RangeRequest(key=b"a"))
     ],
     ids=["compares", "nested", "failing", "deletes", "single keys", "operations"],
 )
-def test_small_operations_of_a_transaction_add_up_to_steps(
+def test_transaction_with_many_small_operations_yields_periodically(
     full, txn, examined, monkeypatch
 ):
     monkeypatch.setattr(ranges, "STEP_KEYS", transaction.STEP_KEYS)

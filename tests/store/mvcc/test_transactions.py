@@ -96,7 +96,9 @@ def test_each_key_of_an_interval_must_pass_a_comparison(
     assert compared.txn([compare]).value.succeeded is expected
 
 
-def test_a_comparison_of_many_keys_ends_with_the_first_that_fails(subject, monkeypatch):
+def test_comparison_over_a_range_stops_at_the_first_key_that_fails(
+    subject, monkeypatch
+):
     monkeypatch.setattr(transaction, "STEP_KEYS", 1)
     for key in (b"a", b"b", b"c"):
         subject.put(key, b"1")
@@ -106,7 +108,7 @@ def test_a_comparison_of_many_keys_ends_with_the_first_that_fails(subject, monke
     assert not subject.txn([compare]).value.succeeded
 
 
-def test_a_transaction_is_one_revision_with_its_changes_in_order(subject):
+def test_transaction_creates_one_revision_with_its_changes_in_order(subject):
     subject.put(b"c")
     done = subject.txn(
         success=[

@@ -115,7 +115,7 @@ def test_a_callback_may_cancel_other_watchers(subject):
     assert sorted(item.received for item in recorders) == [[], [], ["+a2"]]
 
 
-def test_declined_changes_are_delivered_again_on_resume(subject):
+def test_changes_that_a_blocked_watcher_declined_are_delivered_on_resume(subject):
     slow, other = (
         RecordingWatcher(subject, b"a", takes=False),
         RecordingWatcher(subject, b"a"),

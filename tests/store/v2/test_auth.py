@@ -85,7 +85,7 @@ def test_user_can_be_created_and_updated(subject):
     assert subject.auth.password_hash("bert") == ""
 
 
-def test_put_with_roles_creates_a_user_or_fails(subject):
+def test_put_with_roles_creates_a_user_unless_it_exists_or_has_no_password(subject):
     roles = ("b", "a", "b")
     assert subject.user("ann", "h", roles=roles).account.roles == roles
     exists = "auth: User ann already exists."
@@ -96,7 +96,7 @@ def test_put_with_roles_creates_a_user_or_fails(subject):
     subject.assert_rejected(subject.user("bob"), 400, empty)
 
 
-def test_grants_come_before_revokes_and_each_is_checked(subject):
+def test_role_grants_are_applied_before_revokes_and_each_is_validated(subject):
     missing = "auth: User ann does not exist."
     subject.assert_rejected(subject.user("ann", "h", grant=("a",)), 404, missing)
     subject.user("ann", "h", roles=("a",))
@@ -189,7 +189,7 @@ def test_grants_and_revokes_of_patterns_are_sorted_and_checked(subject):
     assert subject.auth.role("r") == left.account
 
 
-def test_ineffective_revoke_normalizes_the_permission_lists_once(subject):
+def test_revoking_an_absent_permission_succeeds_once_and_is_then_rejected(subject):
     subject.role("r")
     absent = Permissions(("/never",), None)
     assert subject.role("r", revoke=absent).account.permissions == Permissions((), ())
@@ -206,7 +206,7 @@ def test_root_role_is_built_in_and_cannot_be_modified(subject):
     assert subject.auth.index == 0
 
 
-def test_a_role_is_removed_and_users_keep_its_name(subject):
+def test_removed_role_stays_in_the_role_lists_of_its_users(subject):
     subject.role("r")
     subject.user("ann", "h", roles=("r",))
     assert subject.do(RemoveRole("r")) == AuthResult()
@@ -460,7 +460,7 @@ def same_log_same_users(requests: list[AuthRequest], make) -> None:
 
 
 @pytest.mark.slow
-def test_apply_has_no_nondeterminism_in_users_and_roles():
+def test_applying_user_and_role_changes_is_deterministic():
     """Covers rule K03: apply is deterministic."""
     change = st.lists(st.builds(AuthRequest, st.just(Principal("root", 9)), changes))
 
@@ -485,7 +485,7 @@ def test_unusual_and_non_utf_8_names_survive_a_snapshot(subject):
     assert again.user_names() == subject.auth.user_names()
 
 
-def test_differing_user_changes_the_state_digest(subject):
+def test_state_checksum_changes_when_a_user_differs(subject):
     other = Subject()
     assert state_of(subject.auth) == state_of(other.auth)
     subject.user("ann", "h1")

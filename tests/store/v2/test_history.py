@@ -118,7 +118,7 @@ def overwritten(make_subject, times, make=V2, size=MIB):
     return subject
 
 
-def test_large_events_push_older_ones_out(make_subject):
+def test_large_events_evict_older_events_from_the_history(make_subject):
     subject = overwritten(make_subject, 40)
     first = subject.v2.history_first_index
     # Each event's size includes both the new and the previous value.

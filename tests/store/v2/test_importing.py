@@ -24,7 +24,7 @@ def indexes(subject, path):
     return node.created_index, node.modified_index
 
 
-def test_a_key_keeps_its_indexes_and_later_keys_sort_after_it(subject):
+def test_imported_key_keeps_its_indexes_and_later_keys_sort_after_it(subject):
     import_node(subject, "/queue/00000000000000000500", 500, 700, value="first")
     assert indexes(subject, "/queue/00000000000000000500") == (500, 700)
     assert indexes(subject, "/queue") == (500, 500)
@@ -53,7 +53,9 @@ def test_watchers_cannot_miss_an_import_silently(subject):
 
 
 @pytest.mark.parametrize("depth", [1, 3, 12])
-def test_a_directory_keeps_its_children_and_snapshots_are_unaffected(subject, depth):
+def test_imported_directory_keeps_its_children_and_running_checksums_are_unaffected(
+    subject, depth
+):
     key = "/d" * 12 + "/key"
     subject.set(key, "1")
     before, checking = (

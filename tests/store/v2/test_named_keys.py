@@ -47,7 +47,7 @@ class ExpiresOnItsOwn(V2):
         return value
 
 
-def test_ttl_expires_only_through_the_log_by_the_leader(make_subject):
+def test_keys_expire_only_through_raft_entries_proposed_by_the_leader(make_subject):
     ttl_needs_the_log(make_subject, V2)
     with pytest.raises((AssertionError, ValueError)):
         ttl_needs_the_log(make_subject, ExpiresOnItsOwn)
@@ -177,7 +177,7 @@ class CountsReads(V2):
         return super().get(path, recursive=recursive, sorted=sorted)
 
 
-def test_apply_has_no_nondeterminism(make_subject):
+def test_applying_commands_is_deterministic(make_subject):
     same_log_same_state(make_subject, V2)
     for mutant in (ReadsTheClock, CountsReads):
         with pytest.raises(AssertionError):
@@ -367,7 +367,7 @@ class CountsChildren(V2):
         return super().apply(index=index, time_ns=time_ns, body=body)
 
 
-def test_in_order_key_unique_after_restart(make_subject):
+def test_in_order_keys_stay_unique_after_a_restart(make_subject):
     in_order_names_are_unique(make_subject, V2)
     with pytest.raises((AssertionError, AttributeError)):
         in_order_names_are_unique(make_subject, CountsChildren)
@@ -376,7 +376,7 @@ def test_in_order_key_unique_after_restart(make_subject):
 # -- K08 and K09 --
 
 
-def test_refresh_wakes_no_watcher(subject):
+def test_ttl_refresh_notifies_no_watcher(subject):
     far = NOW + 99 * SECOND
     subject.set("/k", "1")
     live = subject.watch("/", recursive=True, stream=True)

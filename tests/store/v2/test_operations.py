@@ -54,7 +54,7 @@ def test_key_not_found_error_names_the_first_missing_path_segment(subject):
     assert error_fields(rejection.value) == (100, "/a/no", 1)
 
 
-def test_find_does_not_affect_the_statistics(subject):
+def test_internal_node_lookup_does_not_affect_the_statistics(subject):
     subject.set("/a", "1")
     before = list(subject.v2.stats.values())
     assert has_value(subject.v2.find("/a"), b"1")
@@ -189,7 +189,7 @@ def test_create_makes_files_and_directories(subject):
     assert subject.create("/d", "x", dir=True).node == node("/d", None, 2, 2, dir=True)
 
 
-def test_an_in_order_name_is_the_index_of_its_own_operation(subject):
+def test_in_order_key_is_named_after_the_index_of_its_creation(subject):
     subject.set("/k")
     assert subject.post("/q", "1").node.key == "/q/00000000000000000002"
     assert subject.post("/", "1").node.key == "/00000000000000000003"
@@ -298,7 +298,9 @@ def test_delete_removes_a_file_whatever_the_flags(subject):
         assert not event.node.dir
 
 
-def test_delete_of_a_directory_needs_dir_and_emptiness_or_recursive(subject):
+def test_deleting_a_directory_needs_the_dir_flag_if_empty_and_recursive_otherwise(
+    subject,
+):
     subject.set("/d/_hidden/x", "1")
     assert error_fields(subject.delete("/d")) == (102, "/d", 1)
     assert error_fields(subject.delete("/d", dir=True)) == (108, "/d", 1)
@@ -333,13 +335,13 @@ def test_refresh_by_set_keeps_the_value_and_resets_the_created_index(subject):
     assert event.refresh
 
 
-def test_refresh_on_set_needs_a_file(subject):
+def test_set_with_refresh_fails_on_a_directory_or_a_missing_key(subject):
     subject.set("/d", dir=True)
     assert error_fields(subject.set("/no", refresh=True)) == (100, "/no", 1)
     assert error_fields(subject.set("/d", refresh=True)) == (102, "/d", 1)
 
 
-def test_refresh_on_update_and_compare_and_swap_keeps_value_and_created(subject):
+def test_refresh_by_update_or_compare_and_swap_keeps_value_and_created_index(subject):
     subject.set("/k", "1")
     updated = subject.update("/k", refresh=True, expiration_ns=FAR)
     assert updated.node == node("/k", "1", 2, 1, expiration=FAR)
@@ -470,7 +472,7 @@ def test_internal_writes_consume_an_index_but_are_invisible(subject):
     assert subject.watch("/", recursive=True, since=1).steps() == [("set", "/k", 5)]
 
 
-def test_internal_gets_are_only_counted(subject):
+def test_internal_gets_only_update_the_statistics(subject):
     from kvd.store.state_machine import InternalWrite
 
     before = subject.v2.stats.values()[:2]
@@ -482,6 +484,6 @@ def test_internal_gets_are_only_counted(subject):
     assert after == (before[0] + 1, before[1] + 2)
 
 
-def test_sync_without_a_time_expires_nothing(subject):
+def test_sync_command_without_a_timestamp_expires_nothing(subject):
     subject.set("/k", expiration_ns=FAR)
     assert subject.do(Op.SYNC) == ()

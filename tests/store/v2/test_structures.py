@@ -36,7 +36,7 @@ def everything(d: Directory) -> dict[str, object]:
     return {name: node for part in d.parts() for name, node in part.items()}
 
 
-def test_a_large_directory_has_no_large_dict():
+def test_large_directory_is_split_into_dicts_of_bounded_size():
     d = directory()
     names = [f"name-{n}" for n in range(10_000)]
     for name in names:
@@ -151,7 +151,7 @@ def test_restored_store_behaves_like_the_original():
     assert again.keys() == subject.keys()
 
 
-def test_internal_history_slots_survive_a_snapshot():
+def test_indexes_used_by_internal_writes_stay_in_the_history_after_a_snapshot():
     from kvd.store.state_machine import InternalWrite
 
     subject = Subject()
@@ -243,7 +243,7 @@ def test_a_step_of_a_restore_reads_a_bounded_number_of_bytes():
     assert max(steps) < 3_100_000, "about 1 MB, plus one event"
 
 
-def test_chunks_are_small_and_bounded_in_nodes():
+def test_snapshot_chunks_are_bounded_in_bytes_and_node_count():
     subject = filled()
     subject.set("/big", "x" * 1_000_000)
     for chunk in chunks_of(subject.v2):
@@ -427,7 +427,7 @@ def test_a_listing_of_a_deep_key_takes_memory_in_proportion_to_its_names(ordered
     "other",
     ["/a/x", "/a/b/c/x", "/a/b/c/d/e/f/g/h/x", "/a/b/c/d/e/f/g/h/i/j", "/a/b/x/y/z"],
 )
-def test_directory_chain_is_split_where_another_key_is_inserted(other):
+def test_compressed_directory_path_is_split_where_another_key_is_inserted(other):
     subject = Subject()
     subject.set("/a/b/c/d/e/f/g/h/i", "1")
     before = subject.v2.snapshot(), state_of(subject.v2)
@@ -445,7 +445,7 @@ def test_directory_chain_is_split_where_another_key_is_inserted(other):
     assert state_of(then) == before[1]
 
 
-def test_adding_keys_at_the_end_of_a_chain_keeps_the_chain():
+def test_adding_keys_at_the_end_of_a_compressed_path_keeps_it_compressed():
     subject = Subject()
     files = [f"/a/b/c/d/e/f/g/h/{name}" for name in "ij"]
     for path in files:
@@ -455,7 +455,7 @@ def test_adding_keys_at_the_end_of_a_chain_keeps_the_chain():
     assert state_of(subject.restarted().v2) == state_of(subject.v2)
 
 
-def test_lookup_inside_a_chain_compares_the_chain_only_once(monkeypatch):
+def test_lookup_inside_a_compressed_path_compares_the_path_only_once(monkeypatch):
     """Comparing the whole chain once per directory would take seconds."""
     subject = Subject()
     subject.set("/a" * 100 + "/x", "1")
@@ -468,7 +468,7 @@ def test_lookup_inside_a_chain_compares_the_chain_only_once(monkeypatch):
     assert len(compared) == 1
 
 
-def test_splitting_a_plain_directory_as_a_chain_violates_an_invariant():
+def test_splitting_an_uncompressed_directory_violates_an_invariant():
     d = directory()
     d.put("a", directory())
     with pytest.raises(InvariantViolated):
@@ -594,7 +594,7 @@ def test_a_removed_directory_is_freed_in_small_steps(monkeypatch):
     assert subject.keys("/d") == ["/d/1"]
 
 
-def test_removed_directory_is_also_freed_by_publish():
+def test_publishing_events_also_frees_removed_directories_incrementally():
     subject = Subject()
     for number in range(3_000):
         subject.set(f"/d/{number}", "1")

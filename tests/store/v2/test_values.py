@@ -52,7 +52,7 @@ def test_command_round_trips(command, by, slash):
     assert type(decoded.op) is Op
 
 
-def test_a_value_may_be_given_as_text():
+def test_command_value_may_be_given_as_str():
     for text in ("", "v", "\u00e9\U0001f600", "\udcff"):
         data = text.encode("utf-8", "surrogateescape")
         command = Command(Op.SET, "/k", data, prev_value=data)
@@ -117,7 +117,7 @@ def test_lone_surrogates_can_be_encoded():
         (2**63, NOW),  # 2^63 * 10^9 is a multiple of 2^64
     ],
 )
-def test_a_ttl_wraps_as_in_go(ttl, expected):
+def test_huge_ttl_overflows_as_in_go(ttl, expected):
     """Each expected value was observed on etcd 3.4.23."""
     assert expiration_from_ttl(NOW, ttl) == expected
     assert -(2**63) <= expected < 2**63

@@ -13,7 +13,7 @@ def actions_and_keys(seen):
     return [(event.action, event.node.key) for event in seen]
 
 
-def test_a_path_is_matched_by_its_components(subject):
+def test_watch_path_is_matched_by_whole_path_components(subject):
     seen = subject.watch("/pre", recursive=True, stream=True)
     subject.set("/prefix", "1")
     subject.set("/prefix/x", "1")
@@ -21,7 +21,7 @@ def test_a_path_is_matched_by_its_components(subject):
     assert actions_and_keys(seen) == [("set", "/pre/x")]
 
 
-def test_a_plain_watcher_sees_its_own_path_only(subject):
+def test_non_recursive_watcher_sees_only_its_own_path(subject):
     seen = subject.watch("/d", stream=True)
     subject.set("/d/x", "1")
     assert seen == []
@@ -75,7 +75,7 @@ def test_directory_removal_is_cheap_with_many_deep_watchers(subject, shared):
     assert all(actions_and_keys(item) == [("delete", "/d")] for item in seen)
 
 
-def test_a_removal_reaches_a_stream_at_its_own_path_twice(subject):
+def test_streaming_watcher_on_a_removed_key_receives_the_removal_twice(subject):
     for remove in (
         lambda: subject.delete("/k"),
         lambda: subject.cad("/k", prev_value="1"),
@@ -134,7 +134,7 @@ def test_canceled_watcher_gets_no_events_from_the_current_batch(subject):
     assert subject.v2.stats.watchers == 0
 
 
-def test_a_callback_may_watch_and_cancel(subject):
+def test_watcher_callback_may_add_and_cancel_watchers(subject):
     later = []
 
     def again(event):
@@ -172,7 +172,7 @@ def test_watch_at_a_future_index_of_an_empty_store_waits(subject):
     assert actions_and_keys(seen) == [("set", "/k")]
 
 
-def test_watch_fails_on_a_store_without_history(make_subject):
+def test_watch_from_a_past_index_fails_if_event_history_is_disabled(make_subject):
     from kvd.errors import RequestError
     from kvd.store.v2.machine import V2
 

@@ -25,7 +25,7 @@ def value(where, client, key, **options):
 # -- members ----------------------------------------------------------------------
 
 
-def test_new_leader_is_elected_after_drop_leader(cluster):
+def test_new_leader_is_elected_after_the_leader_is_dropped(cluster):
     client = cluster.client()
     cluster.result_of(client.set("/a", "1"))
 
@@ -227,7 +227,7 @@ def test_slow_disk_delays_writes_but_not_reads(member):
         member.slow_disk(-1)
 
 
-def test_watch_relists_after_clear_history(cluster):
+def test_watch_relists_after_the_event_history_is_cleared(cluster):
     client = cluster.client()
     first = cluster.result_of(client.set("/a", "1"))
     cluster.result_of(client.set("/a", "2"))
@@ -246,7 +246,7 @@ def test_watch_relists_after_clear_history(cluster):
     assert event.node.value == "3"
 
 
-def test_clear_history_skips_stopped_members(cluster):
+def test_clearing_the_event_history_skips_stopped_members(cluster):
     cluster.drop_leader()
     cluster.clear_history()
 
@@ -254,7 +254,7 @@ def test_clear_history_skips_stopped_members(cluster):
 # -- requests ---------------------------------------------------------------------
 
 
-def test_fail_next_reports_unknown_outcome_without_applying_write(member):
+def test_injected_failure_reports_unknown_outcome_without_applying_the_write(member):
     client = member.client()
     member.fail_next()
 
@@ -276,7 +276,7 @@ def test_failed_read_is_retried_on_another_member(cluster):
         cluster.result_of(client.get("/"))
 
 
-def test_lose_next_response_applies_write_with_unknown_outcome(member):
+def test_injected_lost_response_applies_the_write_and_reports_unknown_outcome(member):
     client = member.client()
     member.lose_next_response()
 
@@ -285,7 +285,7 @@ def test_lose_next_response_applies_write_with_unknown_outcome(member):
     assert value(member, client, "/a") == "1"
 
 
-def test_lose_next_request_skips_write_with_unknown_outcome(member):
+def test_injected_lost_request_skips_the_write_and_reports_unknown_outcome(member):
     client = member.client()
     member.lose_next_request()
 
@@ -295,7 +295,7 @@ def test_lose_next_request_skips_write_with_unknown_outcome(member):
         member.result_of(client.get("/a"))
 
 
-def test_read_with_lost_response_raises_no_response(member):
+def test_read_with_lost_response_raises_no_response_error(member):
     client = member.client()
     member.lose_next_response(method="GET")
     with pytest.raises(NoResponse):

@@ -389,7 +389,7 @@ def test_port_cannot_be_bound_twice(member):
     member.reactor.listenTCP(8080, Factory()).stopListening()
 
 
-def test_a_connection_without_a_protocol_is_closed(member):
+def test_connection_is_closed_if_the_factory_builds_no_protocol(member):
     class Closed(Factory):
         def buildProtocol(self, addr):
             return None

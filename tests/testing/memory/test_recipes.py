@@ -133,7 +133,9 @@ def test_v3_lock_has_one_holder_under_random_faults(cluster):
     cluster.settle()
 
 
-def test_lead_cancels_work_on_lost_leadership_and_restarts_it(cluster, connect):
+def test_lead_method_cancels_its_work_on_lost_leadership_and_restarts_it_later(
+    cluster, connect
+):
     ours, theirs = cluster.members[:2]
     started, ended = [], []
 

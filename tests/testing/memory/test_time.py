@@ -97,7 +97,7 @@ def test_timers_run_at_their_time(member):
     assert ran == [1, 2, 3]
 
 
-def test_a_chain_of_timers_is_not_late(member):
+def test_timers_scheduled_by_other_timers_fire_within_the_same_advance(member):
     ran = []
 
     def again():
@@ -137,7 +137,7 @@ def test_exception_in_a_timer_propagates_from_advance(member):
     member.advance(2)
 
 
-def test_result_of_returns_the_value_or_raises_the_error(member):
+def test_result_of_helper_returns_the_value_or_raises_the_error(member):
     async def work():
         await deferLater(member.clock, 5)
         return "done"
@@ -226,7 +226,7 @@ def test_infinite_loop_raises_an_error_that_names_the_function(seconds):
             timer.cancel()
 
 
-def test_iteration_limit_applies_per_virtual_second():
+def test_reactor_iteration_limit_applies_per_virtual_second():
     with InMemoryMember(iterations_max=100) as member:
         member.advance(60)
 

@@ -166,7 +166,7 @@ def test_untrusted_server_certificate_lists_its_host_names():
     assert second.level is Level.OK
 
 
-def test_certificate_without_host_names_is_reported_as_for_no_host():
+def test_hostname_mismatch_message_says_when_the_certificate_has_no_host_names():
     shown = HandshakeResult(der(ANN), "Hostname mismatch")
     assert (
         "the certificate is for no host"

@@ -80,7 +80,7 @@ def test_unknown_option_is_reported_as_warning():
     )
 
 
-def test_warnings_beside_a_problem_stay_warnings():
+def test_config_error_does_not_raise_the_severity_of_other_warnings():
     both = {"no-such-option": 1, "election-timeout": "x"}
     assert len(messages(both, Level.WARNING)) == 1
     assert len(messages(both, Level.PROBLEM)) == 1
@@ -108,7 +108,7 @@ def test_an_even_number_of_members_is_a_warning():
     )
 
 
-def test_ports_open_to_all_hosts_are_a_warning():
+def test_listening_on_all_interfaces_is_reported_as_a_warning():
     text = cluster_config("10.0.0.1", "10.0.0.2", "10.0.0.3")
     assert any(
         line.startswith(

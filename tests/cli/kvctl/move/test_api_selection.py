@@ -31,7 +31,9 @@ def test_move_covers_both_apis_by_default(clusters):
 
 
 @pytest.mark.parametrize("without_v2", ["source", "target", "source target"])
-def test_move_skips_v2_if_it_is_not_served_and_no_key_is_lost(clusters, without_v2):
+def test_move_skips_the_v2_api_if_it_is_disabled_and_no_keys_would_be_lost(
+    clusters, without_v2
+):
     assert selected_apis(clusters, without_v2) == ["3"]
     assert "does not serve the v2 API" in clusters.messages[0]
 
@@ -43,6 +45,8 @@ def test_move_does_not_skip_v2_keys_that_the_target_cannot_store(clusters):
 
 
 @pytest.mark.parametrize("flags", ["--hidden _a", "--only 2"])
-def test_move_does_not_skip_v2_keys_that_were_requested(clusters, flags):
+def test_move_does_not_skip_v2_keys_if_the_user_explicitly_requested_them(
+    clusters, flags
+):
     with pytest.raises(CommandError, match="source does not serve the v2 API"):
         selected_apis(clusters, "source", flags)

@@ -37,7 +37,7 @@ def test_key_about_to_expire_may_be_missing_on_one_cluster():
     ]
 
 
-def test_a_report_has_a_limited_number_of_names_and_subtrees():
+def test_comparison_report_lists_a_limited_number_of_keys_and_subtrees():
     comparison = Comparison(1)
     for number in range(1000):
         record = Record(b"/%04d/a" % number, b"")

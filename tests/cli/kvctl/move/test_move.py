@@ -253,7 +253,7 @@ def test_migration_from_a_cluster_to_itself_is_rejected(clusters, api):
 
 
 @pytest.mark.parametrize("api", [2, 3])
-def test_target_with_existing_keys_requires_delete_others(clusters, api):
+def test_target_with_existing_keys_requires_the_delete_others_flag(clusters, api):
     source, target = clusters.source, clusters.target
     put_all(source, {"/a": "new"})
     source.result_of(source.v2.set("/a", "new"))
@@ -270,7 +270,7 @@ def test_target_with_existing_keys_requires_delete_others(clusters, api):
         clusters.run_migration(clusters.move(api, back=True))
 
 
-def test_migration_from_an_unfinished_target_is_rejected(clusters):
+def test_migration_from_the_target_of_an_unfinished_migration_is_rejected(clusters):
     put_all(clusters.source, {"/a": "1"})
     start_and_sync(clusters, 3)
     with pytest.raises(CommandError, match="are not swapped"):
@@ -464,7 +464,9 @@ def test_oversized_responses_are_read_in_smaller_parts():
         assert both.target.values_by_key() == source.values_by_key()
 
 
-def test_lossy_keys_make_migration_unequal_but_resumable(clusters):
+def test_non_utf8_v2_values_are_reported_as_unequal_but_migration_can_be_rerun(
+    clusters,
+):
     """The v2 API returns invalid UTF-8 as U+FFFD."""
     source = clusters.source
     source.result_of(source.v2.set("/raw", b"\xff"))
@@ -516,7 +518,7 @@ class SilentWatch:
         """Do nothing."""
 
 
-def test_lagging_target_is_not_in_sync_after_first_poll(clusters):
+def test_target_that_lags_behind_the_source_is_not_reported_as_in_sync(clusters):
     source = clusters.source
     put_all(source, {"/a": "1"})
     move = clusters.move(3, when_equal=False)
@@ -534,7 +536,7 @@ def test_lagging_target_is_not_in_sync_after_first_poll(clusters):
     running.cancel()
 
 
-def test_written_key_tracking_is_limited_by_size(clusters):
+def test_memory_for_tracking_keys_written_during_migration_is_limited(clusters):
     source, target = clusters.source, clusters.target
     for item in (source, target):
         put_all(item, {f"/{number}": "1" for number in range(9)})

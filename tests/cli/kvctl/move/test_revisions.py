@@ -129,7 +129,7 @@ def assert_history_is_gone(cluster, api, after):
 @apis
 @targets
 @pytest.mark.parametrize("other_writes", [0, 10, 90])
-def test_revisions_or_their_order_are_preserved_on_a_used_target(
+def test_revisions_or_their_order_are_preserved_on_a_target_with_earlier_writes(
     clusters, api, imports, other_writes
 ):
     random = Random(other_writes)
@@ -188,7 +188,9 @@ def delay_writes(store, clock, seconds):
 
 @apis
 @targets
-def test_migration_catches_up_with_source_faster_than_target(clusters, api, imports):
+def test_migration_catches_up_even_if_the_source_is_faster_than_the_target(
+    clusters, api, imports
+):
     source, random = clusters.source, Random(0)
     move = make_migration(clusters, api, imports, when_equal=False)
     (migrator,) = move.migrators
@@ -274,7 +276,9 @@ def test_a_resumed_move_notices_keys_that_were_rewritten_with_the_same_value(
 
 @apis
 @targets
-def test_a_watcher_that_resumes_on_the_target_gets_compacted(clusters, api, imports):
+def test_watcher_that_resumes_on_the_target_gets_a_compacted_error(
+    clusters, api, imports
+):
     """Also if it has seen keys expire on the source after the move."""
     source = clusters.source
     write_randomly(source, api, Random(0), 20)
@@ -331,7 +335,7 @@ def test_restoring_the_source_aborts_the_migration(clusters, api):
 
 
 @apis
-def test_keys_in_the_right_order_are_rewritten_if_their_revisions_are_lower(
+def test_target_keys_are_rewritten_if_their_revisions_are_lower_than_on_the_source(
     clusters, api
 ):
     jump_to_revision(clusters.source, api, 50)
@@ -380,7 +384,9 @@ class IgnoresWrites(OldV3Store):
 
 
 @pytest.mark.parametrize("kind", [IgnoresRevisions, IgnoresWrites])
-def test_equal_values_in_another_order_are_not_reported_as_equal(clusters, kind):
+def test_clusters_with_equal_values_but_different_revision_order_are_not_equal(
+    clusters, kind
+):
     for cluster, keys in ((clusters.source, "ab"), (clusters.target, "ba")):
         for key in keys:
             cluster.result_of(cluster.v3.put(key, "1"))
@@ -433,7 +439,7 @@ def test_v2_to_v3_keeps_key_order_and_revision_exceeds_v2_index(clusters, index)
 @pytest.mark.parametrize(
     ("status", "message"), [(404, "Not Found"), (400, "etcdserver: not capable")]
 )
-def test_etcd_and_mixed_version_clusters_are_treated_as_lacking_import(
+def test_etcd_and_mixed_version_clusters_are_detected_as_lacking_the_import_api(
     clusters, status, message
 ):
     async def rejected(*error):

@@ -121,7 +121,7 @@ def test_conflict_stops_import_and_records_last_completed_line():
     assert import_run.counts[Outcome.CONFLICT] == 1
 
 
-def test_conflicts_are_noted_when_not_stopping_at_conflict():
+def test_import_that_continues_past_conflicts_counts_them_and_lists_the_first_ones():
     import_run = make_import_run(lambda _: Outcome.CONFLICT, stop=False)
     import_run.run(keys(NOTES_MAX + 5))
     assert import_run.counts == {Outcome.CONFLICT: NOTES_MAX + 5}
@@ -141,7 +141,7 @@ def test_rejected_record_stops_import_with_line_number():
     assert import_run.line == 4
 
 
-def test_interruption_skips_unsubmitted_records():
+def test_ctrl_c_skips_records_that_were_not_yet_submitted():
     started = []
 
     def interrupted():
@@ -176,7 +176,7 @@ class InterruptedExecutor(SynchronousExecutor):
         return super().submit(job, *arguments)
 
 
-def test_interruption_counts_completed_records():
+def test_interrupted_import_still_counts_its_completed_records():
     import_run = make_import_run(lambda _: Outcome.CREATED, InterruptedExecutor())
     with pytest.raises(KeyboardInterrupt):
         import_run.run(keys(8))

@@ -16,7 +16,7 @@ RECORDS = [
 
 
 @pytest.mark.parametrize("api", ["2", "3"])
-def test_a_record_has_its_create_revision(api):
+def test_exported_record_preserves_its_create_revision(api):
     assert decode(encode(RECORDS[0], api), api).revisions.created == 9
 
 

@@ -94,7 +94,7 @@ def test_expired_nodes_and_their_descendants_are_skipped():
     assert [item.key for item in export_records(tree)] == [b"/here"]
 
 
-def test_replaced_characters_make_a_record_lossy():
+def test_record_is_marked_lossy_if_it_contains_unicode_replacement_characters():
     tree = root(
         leaf("/a", "x\ufffd"), leaf("/c"), leaf("/\ufffd"), directory("/\ufffdd")
     )
