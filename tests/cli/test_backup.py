@@ -284,7 +284,7 @@ def test_kvd_command_dispatches_to_backup(monkeypatch, capsys):
     assert "kvd backup [flags]" in capsys.readouterr().out
 
 
-def test_backup_module_runs_with_python_m():
+def test_backup_module_can_be_run_with_python_dash_m():
     done = subprocess.run(
         [sys.executable, "-m", "kvd.cli.backup"], capture_output=True, check=False
     )

@@ -361,7 +361,8 @@ def test_election_timeout_is_randomized_for_each_campaign():
         assert member.state.election_timeout == 10 + drawn
 
 
-def test_new_leaders_noop_entry_commits_entries_of_previous_terms():  # R19, raft paper 5.4.2 and 8
+def test_new_leaders_noop_entry_commits_entries_of_previous_terms():
+    # R19, raft paper 5.4.2 and 8
     member = start_lone_member((1, 1, 2))
     term = make_leader(member)
     assert terms_of(member) == [1, 1, 2, term]

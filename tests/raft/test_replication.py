@@ -68,7 +68,8 @@ def test_old_term_entry_is_not_committed_by_counting_replicas():
     assert terms_of(member) == [1, 2, term]
 
 
-def test_appended_entries_are_fsynced_before_they_are_acknowledged():  # R04, raft paper figure 2
+def test_appended_entries_are_fsynced_before_they_are_acknowledged():
+    # R04, raft paper figure 2
     member = start_lone_member()
     member.saves_at_once = False
     member.step(append((0, 0), 1, 1))
@@ -83,7 +84,8 @@ def test_appended_entries_are_fsynced_before_they_are_acknowledged():  # R04, ra
     assert [e.index for e in member.disk.entries] == [1, 2, 3]
 
 
-def test_leader_counts_itself_toward_commit_only_once_its_entries_are_durable():  # R05, thesis 10.2.1
+def test_leader_counts_itself_toward_commit_only_once_its_entries_are_durable():
+    # R05, thesis 10.2.1
     member = start_lone_member()
     make_leader(member)
     member.saves_at_once = False
@@ -191,7 +193,8 @@ def test_committed_entries_are_never_truncated():  # R09
         invariants.check_truncation(member.state, 4)
 
 
-def test_follower_commits_only_entries_known_to_match_the_leaders_log():  # R10, raft paper figure 2
+def test_follower_commits_only_entries_known_to_match_the_leaders_log():
+    # R10, raft paper figure 2
     member = start_lone_member((1, 1, 1, 1))
     member.step(append((1, 1), 1, commit=4))
     assert member.raft.commit == 2, "entries 3 and 4 were not verified"

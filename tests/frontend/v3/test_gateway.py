@@ -292,7 +292,7 @@ def test_client_certificate_does_not_authenticate_gateway_calls(port, service):
         ("Grpc-Metadata-Connection: kvd-client-certificate", ()),
     ],
 )
-def test_gateway_accepts_certificate_authentication_if_the_connection_enables_it(
+def test_gateway_uses_the_client_certificate_only_if_the_connection_header_opts_in(
     port, service, header, names
 ):
     port.site.identify = lambda client, _: Client(client.address, ("root",))
