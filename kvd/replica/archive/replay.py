@@ -1,4 +1,9 @@
-"""Chooses the timeline for a recovery target, and replays it into state machines."""
+"""
+Point-in-time recovery: rebuilds the state machines from a backup archive.
+
+The archive consists of timelines, each a base snapshot and the Raft entries after it.
+This module chooses the timeline that contains the recovery target, and replays it.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +39,7 @@ _GARBAGE_STEP: Final = 10_000
 
 
 class State:
-    """All state machines of a member, without the member."""
+    """A standalone set of state machines, into which a backup is replayed offline."""
 
     def __init__(self) -> None:
         auth = Auth()
@@ -70,17 +75,20 @@ class State:
 @attrs.frozen
 class Target:
     """
-    The state to recover: the latest one, or the one at which a ``Point`` field has a
-    given value.
+    The point to restore to: the latest state, or a given time, revision or Raft index.
 
-    :ivar field: ``time_ns``, ``revision``, ``log_index``, or empty for the latest.
+    :ivar field: the ``Point`` field that must reach ``value``: ``time_ns``,
+        ``revision`` or ``log_index``. It is empty for the latest state.
     """
 
     field: str = ""
     value: int = 0
 
     def of(self, point: Point) -> int:
-        """Return the field of a point that this target is about."""
+        """
+        Return the time, revision or Raft index of ``point``, whichever this target
+        uses.
+        """
         return int(getattr(point, self.field))
 
     def __str__(self) -> str:
@@ -94,14 +102,16 @@ LATEST: Final = Target()
 
 def choose_timeline(timelines: Sequence[Timeline], target: Target) -> Timeline:
     """
-    Return the timeline from which to recover a target.
+    Return the backup timeline (base snapshot and later entries) that has the target.
 
-    :param timelines: at least one.
-    :raises ArchiveError: no timeline has the target, or it is ambiguous.
+    :param timelines: the archive's timelines; at least one.
+    :raises ArchiveError: no timeline has the target, or timelines of different
+        histories do.
     """
     if target == LATEST:
-        # If the furthest timeline has a gap, replaying it reports the gap. Choosing an
-        # intact one instead would silently lose writes.
+        # Choose the timeline with the newest state even if a segment of it is missing,
+        # so that replay reports the gap. Choosing an older, intact one would silently
+        # lose writes.
         best = max(timelines, key=lambda it: (it.end[:2], it.is_intact, it.end))
         rivals = [it for it in timelines if it.end.time_ns >= best.start.time_ns]
         # An empty cluster that started after a disaster can overtake the lost one.
@@ -135,9 +145,11 @@ def choose_timeline(timelines: Sequence[Timeline], target: Target) -> Timeline:
 
 def _are_different_histories(one: Timeline, other: Timeline) -> bool:
     """
-    Return whether the clusters differ, or ``other`` is behind at a later time.
+    Return whether two backup timelines cannot come from the same cluster history.
 
-    A cluster that is bootstrapped again from the same configuration has the same ID.
+    That is the case if their cluster IDs differ, or if ``other`` has an older state at
+    a later time. Comparing IDs is not enough, because a cluster that is bootstrapped
+    again from the same configuration has the same ID.
     """
     return one.cluster_id != other.cluster_id or any(
         _is_behind(later, earlier)
@@ -157,9 +169,11 @@ def replay(
     progress: Callable[[int], object] = lambda _: None,
 ) -> State:
     """
-    Replay a timeline that :func:`choose_timeline` returned for the target.
+    Rebuild the state at the target from the timeline that :func:`choose_timeline`
+    chose.
 
-    :param progress: called with the number of links that have been replayed.
+    :param progress: called with the number of archive objects (the base snapshot and
+        the log segments) replayed so far.
     :raises ArchiveError: the target cannot be reached. The message names the last point
         that can.
     """
@@ -197,9 +211,9 @@ def replay(
 
 def _is_at(point: Point, target: Target) -> bool:
     """
-    Return whether replay ends at a point.
+    Return whether the state at ``point`` has reached the recovery target.
 
-    :raises ArchiveError: the cluster skipped the target revision, as an import does.
+    :raises ArchiveError: the cluster skipped the target revision, as a key import does.
     """
     if target.field == "revision" and point.revision > target.value:
         raise ArchiveError(f"the cluster never had {target}")
@@ -207,17 +221,23 @@ def _is_at(point: Point, target: Target) -> bool:
 
 
 def _stops_before(entry: Entry, state: State, end: Point, target: Target) -> bool:
-    """:param end: the point that the entry's segment leads to."""
+    """
+    Return whether replay must stop before ``entry``, which lies past the target.
+
+    :param end: the cluster's state at the end of the segment that contains the entry.
+    """
     if target.field == "revision":
         return state.v3.revision == target.value
     if target.field == "log_index":
         return entry.index > target.value
-    # The leader's clock shows that a whole segment precedes the target. The clocks of
-    # the proposing members, which may be wrong, matter only in the last segment.
+    # If the leader's timestamp on the segment is not after the target time, apply the
+    # whole segment. Each entry's own timestamp comes from its proposer's clock, which
+    # may be wrong, so it is used only in the last segment.
     if target == LATEST or 0 < end.time_ns <= target.value:
         return False
     try:
         is_request = entry.kind is EntryKind.NORMAL
         return is_request and decode_request(entry.data).time_ns > target.value
     except RequestError:
-        return False  # the applier ignores it too
+        # An undecodable entry changes nothing when applied, so replay can continue.
+        return False

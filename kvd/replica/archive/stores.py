@@ -1,4 +1,4 @@
-"""The places that hold an archive: a directory, or a prefix in an S3 bucket."""
+"""Storage backends for continuous backups: a local directory or an S3 bucket."""
 
 from __future__ import annotations
 
@@ -26,18 +26,20 @@ _ERROR_CODE: Final = re.compile(r"<Code>(\w++)</Code>")
 
 
 class ArchiveError(KvdError):
-    """An archive is unreachable, is corrupt, or lacks the requested point."""
+    """
+    A backup archive is unreachable, is corrupt, or lacks the requested restore point.
+    """
 
 
 class ObjectStore(Protocol):
     """
-    Immutable objects, one level of directories deep.
+    Storage for a backup archive: immutable objects, grouped in flat directories.
 
     All methods block, are thread-safe, and raise :class:`ArchiveError`.
     """
 
     def directories(self) -> list[str]:
-        """Return the names of all directories."""
+        """Return the names of the archive's top-level directories."""
 
     def names(self, directory: str) -> list[str]:
         """Return the names of a directory's objects."""
@@ -54,7 +56,7 @@ class ObjectStore(Protocol):
 
 def open_store(url: str, environ: Mapping[str, str] = os.environ) -> ObjectStore:
     """
-    Return the store for a URL, without accessing it.
+    Return the :class:`ObjectStore` for a ``file://`` or ``s3://`` URL, without any I/O.
 
     :raises ArchiveError: the URL is invalid, or the S3 library is not installed.
     """
@@ -124,12 +126,16 @@ class DirectoryStore:
         with _file_errors():
             for name in names:
                 (self._root / directory / name).unlink(missing_ok=True)
-        with suppress(OSError):  # not empty yet
+        # Removing the directory fails harmlessly while it still has other objects.
+        with suppress(OSError):
             (self._root / directory).rmdir()
 
 
 class BucketStore:
-    """An :class:`ObjectStore` in an S3 bucket, configured by the AWS variables."""
+    """
+    An :class:`ObjectStore` in an S3 bucket, configured by ``AWS_*`` environment
+    variables.
+    """
 
     def __init__(self, bucket: str, prefix: str, environ: Mapping[str, str]) -> None:
         self._bucket = bucket
@@ -149,7 +155,10 @@ class BucketStore:
         )
 
     def _credentials_from_file(self) -> S3Config:
-        """Read the shared credentials file, the one source that obstore lacks."""
+        """
+        Read the AWS shared credentials file, which the obstore library does not
+        support.
+        """
         environ, parser = self._environ, configparser.RawConfigParser()
         if "AWS_ACCESS_KEY_ID" in environ:
             return {}
@@ -157,7 +166,8 @@ class BucketStore:
         profile = environ.get("AWS_PROFILE", "default")
         try:
             parser.read(os.path.expanduser(path))
-        except configparser.Error:  # its message would quote the file
+        # Hide the parser's error message, which could quote secrets from the file.
+        except configparser.Error:
             raise ValueError(f"{path} is not a valid AWS credentials file") from None
         keys = ("aws_access_key_id", "aws_secret_access_key", "aws_session_token")
         return {  # type: ignore[return-value]  # obstore also accepts these names
@@ -173,9 +183,11 @@ class BucketStore:
         except (KeyboardInterrupt, SystemExit):
             raise
         except BaseException as error:  # noqa: BLE001 -- a Rust panic is no Exception
-            # Start over next time, in case the credentials file has been replaced.
+            # Create a new S3 client next time, in case the credentials file was
+            # replaced.
             vars(self).pop("_client", None)
-            # The body of an error response can quote the request's credentials.
+            # Report only the summary and the S3 error code, because the body of an
+            # error response can quote the request's credentials.
             summary = _ERROR_BODY.split(str(error), maxsplit=1)[0].rstrip(": ")
             if "@" in summary.partition("://")[2]:  # a password in AWS_ENDPOINT_URL
                 before, _, rest = summary.partition("://")

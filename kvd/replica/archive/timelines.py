@@ -1,7 +1,8 @@
 """
-The format of an archive: timelines, each a base snapshot and a hash chain of segments.
+The format of a continuous backup archive.
 
-::
+An archive consists of *timelines*. Each is a base snapshot followed by *segments* of
+Raft entries, which form a hash chain::
 
     20261226T140000Z-CLUSTER-RANDOM/              a timeline
         00000000.part ...                         the base snapshot
@@ -29,7 +30,9 @@ T = TypeVar("T")
 U = TypeVar("U")
 
 OBJECT_BYTES: Final = 4 << 20
-"""The size at which a base snapshot or a run of entries is split."""
+"""
+The size at which a base snapshot or a list of entries is split into several objects.
+"""
 
 _DOWNLOADS_MAX: Final = 16
 _NO_PARENT: Final = "0"
@@ -40,7 +43,9 @@ _MANIFEST: Final = re.compile(rb"kvd-base 1 (\d+) (\w+)\n")
 
 class Point(NamedTuple):
     """
-    A state of the cluster. The points of one history sort in the order they occurred.
+    A restore point: the cluster's revision and Raft index at a moment in time.
+
+    The points of one cluster history sort in the order they occurred.
 
     :ivar revision: the v3 revision.
     :ivar log_index: the Raft index of the last applied entry.
@@ -63,10 +68,10 @@ def format_time(time_ns: int) -> str:
 
 class Link(NamedTuple):
     """
-    The name of a base or a segment.
+    One link of a timeline's hash chain: the parsed name of a base snapshot or segment.
 
-    :ivar point: the state that it leads to. The time and the revision are 0 if the
-        segment is not the last one of its upload.
+    :ivar point: the cluster's state after this object is applied. The time and the
+        revision are 0 if the segment is not the last one of its upload.
     :ivar parent: the digest of the preceding link.
     """
 
@@ -76,7 +81,9 @@ class Link(NamedTuple):
 
     @classmethod
     def make(cls, timeline: str, point: Point, parent: str, data: bytes) -> Link:
-        """Return the link whose digest covers all arguments."""
+        """
+        Create the link for an object, hashing its timeline, point, parent and content.
+        """
         digest = hashlib.sha256(f"{timeline} {tuple(point)} {parent}\n".encode())
         digest.update(data)
         return cls(point, parent, digest.hexdigest()[:32])
@@ -91,11 +98,11 @@ class Link(NamedTuple):
 @attrs.frozen
 class Timeline:
     """
-    A timeline, as far as the names of its objects describe it.
+    A base snapshot and its log segments, as listed in the archive but not downloaded.
 
-    :ivar chain: the base, then the segments that continue it without a gap. Empty if
-        the base is missing.
-    :ivar end: the furthest point that any object leads to, even after a gap.
+    :ivar chain: the base snapshot, then the segments that continue it without a gap.
+        Empty if the base is missing.
+    :ivar end: the newest restore point that any object names, even after a gap.
     """
 
     name: str
@@ -112,17 +119,19 @@ class Timeline:
 
     @property
     def is_intact(self) -> bool:
-        """Whether no base or segment is missing before the end."""
+        """Whether the base snapshot and all log segments up to ``end`` are present."""
         return bool(self.chain) and self.chain[-1].point == self.end
 
 
 def timeline_names(store: ObjectStore) -> list[str]:
-    """List the timelines, oldest first. Other directories are ignored."""
+    """List the archive's timeline directories, oldest first, ignoring any others."""
     return sorted(filter(_TIMELINE.fullmatch, store.directories()))
 
 
 def read_timeline(store: ObjectStore, name: str) -> Timeline:
-    """List a timeline's objects, and find the chain that leads furthest."""
+    """
+    List a timeline's objects, and find the gapless chain that reaches the newest state.
+    """
     links = [
         Link(Point(int(match[3]), int(match[1]), int(match[2])), match[4], match[5])
         for match in map(_LINK.fullmatch, store.names(name))
@@ -132,7 +141,8 @@ def read_timeline(store: ObjectStore, name: str) -> Timeline:
     for link in links:
         children.setdefault(link.parent, []).append(link)
     reachable = children.pop(_NO_PARENT, [])
-    for link in reachable:  # grows during the loop
+    # Breadth-first search: the loop appends each link's successors to the list.
+    for link in reachable:
         reachable += children.pop(link.digest, [])
     by_digest = {link.digest: link for link in reachable}
     chain, digest = [], max(reachable).digest if reachable else _NO_PARENT
@@ -144,7 +154,9 @@ def read_timeline(store: ObjectStore, name: str) -> Timeline:
 
 
 def read_timelines(store: ObjectStore) -> list[Timeline]:
-    """Read all timelines that have a base or a segment, oldest first."""
+    """
+    List every timeline in the archive that has a snapshot or segment, oldest first.
+    """
     found = prefetch(lambda name: read_timeline(store, name), timeline_names(store))
     return [timeline for timeline in found if timeline.end.time_ns]
 
@@ -163,10 +175,11 @@ def prefetch(fetch: Callable[[T], U], items: Iterable[T]) -> Iterator[U]:
 
 class BaseWriter:
     """
-    Starts a timeline by uploading its base snapshot. The methods block.
+    Starts a new backup timeline by uploading its base snapshot. The methods block.
 
-    :param nonce: 32 random bits.
-    :ivar link: the base, which segments can name as their parent before it is complete.
+    :param nonce: 32 random bits that make the timeline's name unique.
+    :ivar link: the base snapshot's link in the hash chain. Log segments can name it as
+        their parent before the upload is complete.
     """
 
     def __init__(
@@ -189,7 +202,9 @@ class BaseWriter:
         self.size += len(part)
 
     def finish(self) -> None:
-        """Mark the snapshot as complete."""
+        """
+        Mark the base snapshot as complete by uploading its part count and checksum.
+        """
         manifest = f"kvd-base 1 {self._parts} {self._checksum.hexdigest()}\n"
         self._may_be_complete = True  # even if the upload reports a failure
         self._store.put(self.timeline, self.link.name, manifest.encode())
@@ -260,9 +275,13 @@ def append_entries(
     point: Point,
 ) -> Link:
     """
-    Upload the entries that lead from ``parent`` to ``point``, and return the last link.
+    Upload Raft entries as the segments after ``parent``, and return the last one's
+    link.
 
-    Without entries, this records that the state was still current at a later time.
+    Without entries, the segment records that the state was still current at a later
+    time.
+
+    :param point: the cluster's state after the entries.
     """
     start = size = 0
     for end, entry in enumerate(entries, 1):
@@ -318,8 +337,8 @@ def delete_expired(store: ObjectStore, cluster_id: int, cutoff_ns: int) -> None:
         while is_expired and unverified and not has_successor:
             has_successor = _has_valid_base(store, unverified.pop())
         if is_expired and has_successor:
-            # The base goes first, so that an interrupted deletion leaves no timeline
-            # that looks restorable.
+            # Delete the base snapshot's checksum object first, so that an interrupted
+            # deletion leaves no timeline that looks restorable.
             store.delete(name, [link.name for link in timeline.chain[:1]])
             store.delete(name, store.names(name))
         elif timeline.is_intact:

@@ -1,4 +1,4 @@
-"""Uploads base snapshots and committed entries while this member is the leader."""
+"""Continuous backup: the leader uploads base snapshots and committed entries."""
 
 from __future__ import annotations
 
@@ -29,17 +29,21 @@ from kvd.store.mvcc.machine import V3
 
 UPLOAD_SECONDS: Final = 1.0
 HEARTBEAT_SECONDS: Final = 60.0
-"""How often an idle cluster uploads an empty segment."""
+"""
+How often an idle cluster uploads an empty log segment, to show the backup is current.
+"""
 RETRY_SECONDS: Final = 5.0
-"""The pause after a failed base snapshot, or after repeated failures of a segment."""
+"""The retry delay after a base snapshot upload fails, or entry uploads keep failing."""
 MAINTENANCE_SECONDS: Final = 600.0
 PART_SECONDS_MAX: Final = 120.0
 """The timeout for one part of a base, whose snapshot keeps old history in memory."""
 STOP_SECONDS: Final = 2.0
-# A timeline is replaced at any of these limits, which bound the time of a restore.
+# A new base snapshot (a new timeline) is started once the current timeline reaches any
+# of these limits on age, segments and size. They bound the duration of a restore.
 TIMELINE_SECONDS_MAX: Final = 86_400.0
 TIMELINE_LINKS_MAX: Final = 10_000
-TIMELINE_LOG_BYTES_MAX: Final = 256 << 20  # in addition to the size of the base
+# A timeline's entries may take this much plus the size of its base snapshot.
+TIMELINE_LOG_BYTES_MAX: Final = 256 << 20
 
 _RESUME_TIMELINES_MAX: Final = 3
 _log: Final = Logger()
@@ -58,16 +62,19 @@ class BackupSource:
 
     async def current_point(self) -> Point:
         """
-        Wait until the state has every acknowledged write and no partly applied entry.
+        Wait until the state is safe to back up, and return its revision, index and
+        time.
 
-        The caller must capture what it needs before it awaits anything else.
+        The state then has every acknowledged write and no partly applied entry. The
+        caller must capture what it needs before it awaits anything else.
 
         :raises Unavailable: there is no quorum.
         """
         await self.node.read_index()
         while self.node.driver.is_changing_state:
             await deferLater(self.clock, 0.001)
-        # Whole milliseconds, so that a printed time can be used as a target.
+        # Round down to milliseconds, the precision of printed times, so that an
+        # operator can pass a printed time as the restore target.
         time_ns = self.wall_time_ns() // 10**6 * 10**6
         return Point(self.v3.revision, self.node.applied_index, time_ns)
 
@@ -75,9 +82,10 @@ class BackupSource:
 @attrs.define(eq=False)
 class _Cursor:
     """
-    A timeline that this member appends to.
+    This member's upload position in a backup timeline (a snapshot and later entries).
 
-    :ivar bytes_left: the size of the entries after which the timeline is replaced.
+    :ivar bytes_left: how many more bytes of entries may be appended before a new
+        timeline is started.
     """
 
     timeline: str
@@ -116,8 +124,9 @@ class Uploader:
         self._node, self._clock = self._source.node, self._source.clock
         self._timers = Timers(self._clock, partial(_log.failure, "backup has stopped"))
         self._uploading = DeferredLock()
-        self._cursors: list[_Cursor] = []  # oldest first
-        self._term = 0  # in which this member leads, or 0
+        # The backup timelines that receive entries, oldest first.
+        self._cursors: list[_Cursor] = []
+        self._term = 0  # The Raft term while this member is the leader, otherwise 0.
         self._may_resume = False
         self._abandoned: BaseWriter | None = None
         self._synced_at = self._upload_at = self._manage_at = self._maintain_at = 0.0
@@ -125,7 +134,9 @@ class Uploader:
         self.failures = self.last_success_ns = 0
 
     def start(self) -> None:
-        """Start the periodic tasks."""
+        """
+        Start the timers that upload entries and manage the archive's base snapshots.
+        """
         self._node.on_leader_changed(lambda _: self._check_leadership())
         self._timers.every(UPLOAD_SECONDS, self._flush)
         self._timers.every(UPLOAD_SECONDS / 4, partial(self._attempt, self._manage))
@@ -167,7 +178,9 @@ class Uploader:
                 if self._term:
                     await task()
             except Unavailable:
-                pass  # There is no quorum, which is reported elsewhere.
+                # The cluster has no quorum. The node logs that itself, and it is not a
+                # backup failure.
+                pass
             except KvdError as error:
                 self.failures += 1
                 if self._term and not self._is_failing:
@@ -188,7 +201,8 @@ class Uploader:
         if kept != self._cursors:
             _log.warn("the backup fell too far behind; its timeline ends here")
         self._set_cursors(kept)
-        # Take all entries now, since the log may be compacted during an upload.
+        # Copy the entries for every timeline before the first upload, since the Raft
+        # log may be compacted in the meantime.
         batches = []
         for cursor in kept:
             after, last = cursor.tip.point.log_index, point.log_index
@@ -209,7 +223,9 @@ class Uploader:
                 self._succeeded(point, now)
 
     def _is_idle(self) -> bool:
-        """Return whether the archive is complete and needs no heartbeat."""
+        """
+        Return whether the archive has every applied entry and was written to recently.
+        """
         if len(self._cursors) != 1 or not self._cursors[0].has_base:
             return False
         tip = self._cursors[0].tip.point
@@ -220,7 +236,8 @@ class Uploader:
         )
 
     def _age_seconds(self, point: Point) -> float:
-        # A point from the future counts as old, because a clock has been set back.
+        # Use the absolute value, so that a timestamp in the future counts as old. That
+        # happens when a clock has been set back.
         return abs(self._source.wall_time_ns() - point.time_ns) / 1e9
 
     def _succeeded(self, point: Point, at_seconds: float) -> None:
@@ -254,7 +271,9 @@ class Uploader:
         )
 
     async def _resume(self) -> None:
-        """Continue a recent timeline, if it provably holds this cluster's history."""
+        """
+        As a new leader, append to a recent backup timeline if it matches the Raft log.
+        """
         term, store, call = self._term, self._store, self._base_worker.call
         await self._source.current_point()
         names = await call(partial(timelines.timeline_names, store))
@@ -277,10 +296,12 @@ class Uploader:
 
     async def _is_own_history(self, timeline: timelines.Timeline) -> bool:
         """
-        Compare the end of a timeline with the Raft log, back to its last request.
+        Return whether a backup timeline's last entries are in this member's Raft log.
 
-        Equal cluster IDs, indexes and terms prove nothing, because a cluster that is
-        bootstrapped again repeats them. A request has a random ID and a timestamp.
+        Entries are compared from the end, back to the last one that holds a request,
+        because a request has a random ID and a timestamp. Equal cluster IDs, indexes
+        and terms prove nothing, since a cluster that is bootstrapped again repeats
+        them.
         """
         read = partial(timelines.read_segment, self._store, timeline.name)
         for parent, link in reversed(list(pairwise(timeline.chain))):
@@ -316,7 +337,8 @@ class Uploader:
             await self._upload_base(base, cursor)
         finally:
             self._abandoned = None if cursor.has_base else base
-            # Bring the old timeline up to the new one, so that no time is left out.
+            # Upload the latest entries to the old timeline before dropping it, so that
+            # there is no period that neither timeline can restore.
             if cursor.has_base and len(self._cursors) > 1:
                 await self._flush()
             self._set_cursors([it for it in self._cursors if it.has_base][-1:])
@@ -326,7 +348,12 @@ class Uploader:
             self._succeeded(cursor.tip.point, max(now, self._synced_at))
 
     async def _upload_base(self, base: BaseWriter, cursor: _Cursor) -> None:
-        """Encode one chunk per reactor iteration, unless the cursor is dropped."""
+        """
+        Encode and upload a base snapshot, one chunk per reactor iteration.
+
+        The upload stops if its timeline is abandoned, for example because leadership
+        was lost.
+        """
         part, size = [], 0
         # No variable holds the snapshot, or a traceback would keep it in memory.
         for chunk in self._source.applier.snapshot():
@@ -365,7 +392,9 @@ class Uploader:
                 await self._delete_expired()
 
     async def _maintain(self, cursor: _Cursor) -> None:
-        """Check that the current timeline still exists, and delete expired ones."""
+        """
+        Check that the current backup timeline is intact, and delete expired timelines.
+        """
         self._maintain_at = self._clock.seconds() + MAINTENANCE_SECONDS
         store, tip, call = self._store, cursor.tip, self._base_worker.call
         timeline = await call(partial(timelines.read_timeline, store, cursor.timeline))

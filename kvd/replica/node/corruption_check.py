@@ -18,10 +18,10 @@ from kvd.store.state_machine import ChecksumSteps
 
 _log: Final = Logger(__name__)
 STEP_PAUSE_SECONDS: Final = 0.005
-"""The pause between two steps of a checksum computation, which limits its CPU use."""
+"""The pause after each millisecond or so of computing a checksum, to limit CPU use."""
 
 REPORT_TIMEOUT_SECONDS: Final = 60.0
-"""How long to wait for another checksum report before finishing the check."""
+"""How long a corruption check waits for the next member's checksum before giving up."""
 
 
 class CorruptionCheck:
@@ -71,7 +71,9 @@ class CorruptionCheck:
         self.differing: dict[int, bool] = {}
 
     def tick(self) -> None:
-        """Request a corruption check if one is due, and evaluate new reports."""
+        """
+        Request a corruption check if one is due, and compare newly reported checksums.
+        """
         checksums, now = self._checksums, self._clock.seconds()
         if checksums.request_index != self._request_index:
             self._start_check(now)
@@ -83,7 +85,9 @@ class CorruptionCheck:
         due = self._seconds and now >= self._requested_at + self._seconds
         if due and self._raft.role is Role.LEADER:
             self._requested_at = now
-            if self._raft.status().progress:  # Empty in a single-member cluster.
+            # Skip the check in a single-member cluster, which has no followers to
+            # compare with.
+            if self._raft.status().progress:
                 self._submit(NAME, CHECK_REQUEST)
 
     def stop(self) -> None:
@@ -95,7 +99,11 @@ class CorruptionCheck:
     # -- Computing this member's checksum ----------------------------------------------
 
     def _start_check(self, now: float) -> None:
-        """Start on a new check request, or reset after a snapshot was installed."""
+        """
+        Reset for a new corruption check, and start computing this member's checksum.
+
+        If a snapshot install discarded the check, there is nothing to compute.
+        """
         checksums = self._checksums
         self.stop()
         self._requested_at, self._request_index = now, checksums.request_index

@@ -27,7 +27,10 @@ _ENTRY_BYTES: Final = 200
 
 
 class RequiredSpace(Enum):
-    """The free disk space that a proposal needs, as a divisor of the disk reserve."""
+    """
+    The free disk space that a proposal needs: ``disk-reserve-bytes`` divided by the
+    value.
+    """
 
     FLOOR = 1
     """All of ``disk-reserve-bytes``. Required for proposals that add data."""
@@ -45,7 +48,10 @@ class RequiredSpace(Enum):
     """
 
     NOTHING = 0
-    """No free space is required. Members propose these once per start or election."""
+    """
+    No free space is required. Used for proposals made once per member start or
+    election.
+    """
 
 
 _FLOOR, _HALF, _QUARTER = RequiredSpace.FLOOR, RequiredSpace.HALF, RequiredSpace.QUARTER
@@ -55,7 +61,8 @@ REQUIRED_SPACE_BY_PROPOSAL: Final[dict[tuple[str, str], RequiredSpace]] = {
     ("cluster", "publish"): _NOTHING,
     ("cluster", "version"): _NOTHING,
     ("cluster", "level"): _NOTHING,
-    # Operators may need to add a member with a larger disk.
+    # Allow membership changes on a nearly full disk, since operators may need to add a
+    # member with a larger one.
     (MEMBERSHIP, ""): _QUARTER,
     (CHECKSUMS, ""): _HALF,
     ("v2", "SET"): _FLOOR,
@@ -64,7 +71,8 @@ REQUIRED_SPACE_BY_PROPOSAL: Final[dict[tuple[str, str], RequiredSpace]] = {
     ("v2", "UPDATE"): _FLOOR,
     ("v2", "COMPARE_AND_SWAP"): _FLOOR,
     ("v2", "IMPORT"): _FLOOR,
-    ("v2", "refresh"): _HALF,  # Lets a running client keep its lock.
+    # Refreshing a TTL is allowed on low disk space, so that a client can keep its lock.
+    ("v2", "refresh"): _HALF,
     ("v2", "DELETE"): _HALF,
     ("v2", "COMPARE_AND_DELETE"): _HALF,
     ("v2", "SYNC"): _HALF,
@@ -82,7 +90,8 @@ REQUIRED_SPACE_BY_PROPOSAL: Final[dict[tuple[str, str], RequiredSpace]] = {
     ("v3", "lease_grant"): _FLOOR,
     ("v3", "lease_revoke"): _HALF,
     ("v3", "lease_checkpoint"): _FLOOR,
-    # Lease keep-alives depend on clearing the checkpoint.
+    # Renewing a lease requires clearing its checkpointed remaining TTL, so that must
+    # work on a nearly full disk.
     ("v3", "lease_checkpoint cleared"): _QUARTER,
     ("v3", "alarm"): _HALF,
     ("v3", "auth_enable"): _HALF,
@@ -116,7 +125,7 @@ def _proposal_kind(machine: str, body: bytes) -> str:
         return type(decode_auth_request(body).change).__name__
     if machine == "v2":
         command = decode_command(body)
-        # Older clients refresh a key by swapping its value for the same one.
+        # Older clients refresh a key's TTL with a compare-and-swap to the same value.
         is_refresh = command.refresh or (
             command.op is Op.COMPARE_AND_SWAP and command.value == command.prev_value
         )
@@ -163,7 +172,10 @@ class DiskSpaceGuard:
         self.is_low = False
 
     def record_free_space(self, free_bytes: int) -> None:
-        """Record a free space measurement, and log when it crosses the reserve."""
+        """
+        Record the measured free disk space, and log if it crossed
+        ``disk-reserve-bytes``.
+        """
         is_low = free_bytes < self._floor_bytes
         if is_low and not self.is_low:
             _log.error(

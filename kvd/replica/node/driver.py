@@ -74,16 +74,24 @@ WATCHERS_FIRST_SECONDS: Final = 1.0
 """The longest time that applying entries is held back for watchers to catch up."""
 
 UNPUBLISHED_ENTRIES_MAX: Final = 500
-"""The approximate number of entries by which apply may run ahead of watchers."""
+"""Roughly how many applied entries may have watch events that are not delivered yet."""
 
 UNPUBLISHED_BYTES_MAX: Final = 8 << 20
-"""The total size of the entries by which apply may run ahead of watchers."""
+"""The size limit of the applied entries whose watch events are not delivered yet."""
 
 COMPACTED_BYTES_MAX: Final = 16 << 20
-"""The size limit for log entries freed per iteration; a log can hold gigabytes."""
+"""
+The most bytes of compacted Raft entries that are freed in one reactor iteration.
+
+The in-memory log can hold gigabytes, and freeing it at once would block the reactor.
+"""
 
 UNARCHIVED_BYTES_MAX: Final = 32 << 20
-"""The size limit of the entries that outlive a snapshot until they are backed up."""
+"""
+The most bytes of entries kept in memory after a snapshot for the continuous backup.
+
+If more than this has yet to be uploaded, the log is compacted regardless.
+"""
 
 RESTORE_CHUNK_BYTES: Final = 1 << 20
 
@@ -132,9 +140,11 @@ class Driver:
         self.leader_contact: Final = LeaderContact(context, reads, self.wake)
         self._snapshots = snapshots
         self._callbacks = callbacks
-        # Whether an iteration will run once the pending input has been read.
+        # Whether the Ready loop is scheduled to run once pending socket input has been
+        # read.
         self._is_woken = False
-        # The iteration that is scheduled for leftover work.
+        # The timer that continues the Ready loop when it ran out of time with work
+        # left.
         self._iteration_call: IDelayedCall | None = None
         self._saving: Persist | None = None
         # Set while :meth:`stop` waits for a WAL write.
@@ -144,9 +154,10 @@ class Driver:
         # The Raft index up to which in-memory entries still have to be freed.
         self._compact_to = 0
         self._leader = 0
-        # The time at which this iteration stops applying entries.
+        # The deadline for applying entries in the current run of the Ready loop.
         self._apply_until = 0.0
-        # The entry in progress, if applying it takes several iterations.
+        # The result of a partly applied entry, which holds the generator that continues
+        # it in the next reactor iteration.
         self._unfinished: ApplyResult | None = None
         # Time spent so far on the entry that is being applied incrementally.
         self._unfinished_seconds = 0.0
@@ -156,12 +167,14 @@ class Driver:
         self._published_index = 0
         # The last time at which every committed entry had been applied.
         self._applied_all_at = 0.0
-        # Withheld results of changes that removed a voter; see acknowledge_removals.
+        # The results of applied voter removals. They are withheld from clients until
+        # the removed member can safely shut down; see acknowledge_removals.
         self._unestablished: list[tuple[RequestId, AppliedResult]] = []
         self.saves = 0  # The number of completed WAL writes.
         self.last_save_seconds = 0.0
         self.applied_term = 0
-        # The last index in the continuous backup, while this member uploads it.
+        # The last Raft index that the continuous backup has uploaded, or None if this
+        # member is not uploading. Later entries are kept in memory for it.
         self.archived_index: int | None = None
         self.stopped = False
 
@@ -169,7 +182,7 @@ class Driver:
 
     def wake(self) -> None:
         """
-        Schedule one Ready loop iteration for when the pending input has been read.
+        Schedule the Ready loop to run once the pending socket input has been read.
         """
         if not self._is_woken and self._iteration_call is None and not self.stopped:
             self._is_woken = True
@@ -220,7 +233,9 @@ class Driver:
 
     @property
     def is_changing_state(self) -> bool:
-        """Whether the state machines may differ from those at the applied index."""
+        """
+        Whether an entry or snapshot is partly applied, so the state is between indexes.
+        """
         return self._restoring is not None or self._unfinished is not None
 
     @property
@@ -237,7 +252,9 @@ class Driver:
         self.run_guarded(self._run_iteration)
 
     def _schedule_iteration(self) -> None:
-        """Continue in the next reactor iteration, so that other work can run first."""
+        """
+        Resume the Ready loop in the next reactor iteration, after other work has run.
+        """
         if self._iteration_call is None and not self.stopped:
             self._iteration_call = self._clock.callLater(
                 0, self._run_scheduled_iteration
@@ -256,8 +273,8 @@ class Driver:
         self._run_ready_loop(may_propose)
         if self.raft.leader != self._leader and not self.stopped:
             self._leader = self.raft.leader
-            # Propose the requests that were waiting for a leader before notifying
-            # anyone.
+            # Propose the requests that were waiting for a leader first, so that they
+            # precede any that the leader change callbacks make.
             self._run_ready_loop(may_propose)
             self._callbacks.leader_changed(self._leader)
         if self.raft.applied_index == self.raft.commit:
@@ -297,7 +314,7 @@ class Driver:
 
     def _handle_ready(self, ready: Ready) -> None:
         for notice in ready.notices:
-            # The node logs leader changes itself, once per iteration.
+            # Skip leader changes, which the node logs from its leader_changed callback.
             if notice.kind != "leader_changed":
                 self._log_notice(notice)
         if ready.messages:
@@ -362,7 +379,8 @@ class Driver:
             "cannot apply entries while a snapshot is being restored",
         )
         if self._is_publishing and self._is_ahead_of_watchers():
-            # The Raft core will return these entries again.
+            # Apply nothing until watchers catch up. The Raft core returns these entries
+            # again in a later Ready.
             self.raft.applied(self.raft.applied_index)
             return
         results: list[tuple[RequestId, AppliedResult, float]] = []
@@ -373,8 +391,9 @@ class Driver:
             if entry.kind is EntryKind.CHANGE:
                 before = self.raft.configuration.voters
                 result = self._apply_change(entry)
-                # The operator may shut down a removed voter as soon as the change is
-                # acknowledged, so the result has to wait until that is safe.
+                # Withhold the result of a change that removes a voter. The operator may
+                # shut that member down as soon as the change is acknowledged, and its
+                # vote may still be needed.
                 if before <= self.raft.configuration.voters:
                     results.append((*result, 0.0))
                 else:
@@ -407,12 +426,17 @@ class Driver:
         resolve = self._proposals.resolve
         for request_id, applied, seconds in results:
             resolve(request_id, applied, seconds)
-        # Otherwise, watchers have already had their share of this iteration.
+        # If watch events were already backlogged, one batch of them was delivered at
+        # the start of this iteration, so do not deliver another.
         if not self._is_publishing:
             self._notify_watchers()
 
     def _apply_entry(self, entry: Entry) -> ApplyResult | None:
-        """Apply or resume an entry; return None if the time budget runs out first."""
+        """
+        Apply an entry, or continue a partly applied one.
+
+        :returns: the result, or None if this iteration's time budget ran out first.
+        """
         outcome, self._unfinished = self._unfinished, None
         if outcome is None:
             outcome = self._applier.apply(entry)
@@ -504,7 +528,8 @@ class Driver:
         self.raft.snapshot_made(meta)
         first = meta.index
         members = self.raft.configuration
-        # Keep some entries for lagging followers.
+        # Keep some entries from before the snapshot, so that a slightly lagging
+        # follower can catch up without a snapshot transfer.
         if len(members.voters) + len(members.learners) > 1:
             size_limit_index = self.raft.log.tail(
                 meta.index, self._snapshots.catchup_bytes
@@ -580,7 +605,7 @@ class Driver:
 
     async def _restore_incrementally(self, restoring: RestoreSteps) -> bool:
         """
-        Restore the state machines, one step per reactor iteration.
+        Restore the state machines from a snapshot, a little in each reactor iteration.
 
         :returns: False if the driver stopped before the restore was complete.
         """

@@ -22,7 +22,11 @@ _log: Final = Logger(__name__)
 PUBLISH_RETRY_SECONDS = 0.5
 
 SEAL_SECONDS: Final = 0.2
-"""The interval at which the tail of the WAL is sealed if there were saves."""
+"""
+How often to record on disk how far the WAL is known to be fsynced.
+
+Recovery uses that position to tell corruption from a torn write.
+"""
 
 TRANSFER_PAUSE_ELECTIONS = 10
 """The pause between leadership transfers due to disk problems, in election timeouts."""
@@ -104,8 +108,9 @@ class Housekeeping:
             return
         cluster = self._cluster
         level = cluster.supported_feature_level
-        # After a downgrade, this member's record shows the newer release's feature
-        # level until the member has published itself again.
+        # Never propose a level that this release does not support. After a downgrade,
+        # this member's record still shows the newer release's level until it is
+        # published again.
         if cluster.feature_level < level <= cluster.feature_level_max:
             self._raising = True
             self._propose("cluster", encode_level(level)).addCallbacks(
@@ -161,9 +166,9 @@ class Housekeeping:
         """
         Whether the disk is responsive and has free space, as reported to the leader.
 
-        The leader chooses its successor by this flag. The condition is stricter than
-        the one for staying the leader, so that a new leader does not step down again
-        soon.
+        The leader chooses the target of a leadership transfer by this flag. A disk
+        fails this test sooner than the test that makes a leader step down, so that a
+        new leader does not step down again soon.
         """
         return (
             not self._disk_space.is_low
@@ -174,9 +179,10 @@ class Housekeeping:
         """
         Transfer leadership if the local disk is full or stuck and a peer's is not.
 
-        If all disks were full, leadership would otherwise rotate endlessly, with a WAL
-        write on every member for each new term. Attempts are spaced out in case the
-        successor cannot lead for another reason, and this member is re-elected.
+        Without the condition on the peer, leadership would rotate endlessly when all
+        disks are full, with a WAL write on every member for each new term. Attempts are
+        spaced out in case the successor cannot lead for another reason, and this member
+        is re-elected.
         """
         self._detect_stuck_save()
         if not self._is_leader() or not (self._disk_space.is_low or self._is_stuck):

@@ -102,8 +102,10 @@ class Persistence(Protocol):
 
     def seal_tail(self) -> Deferred[None]:
         """
-        Record that the completed saves are durable, so that corruption in them is
-        never mistaken for a torn write. Does nothing while the disk is busy.
+        Record on disk the position up to which the WAL has been fsynced.
+
+        Recovery then never mistakes corruption before that position for a torn write.
+        Does nothing while the disk is busy.
         """
 
     def create_snapshot(self, meta: SnapshotMeta) -> SnapshotWriter:
@@ -131,7 +133,9 @@ class Persistence(Protocol):
         """Allow the WAL segments with entries up to ``index`` to be deleted."""
 
     def quarantine(self, why: str) -> Deferred[None]:
-        """Mark the data directory as unusable until an operator removes the mark."""
+        """
+        Quarantine the data directory: kvd refuses to use it until an operator steps in.
+        """
 
     def free_bytes(self) -> Deferred[int]:
         """
@@ -240,6 +244,8 @@ class ProposalListener(Protocol):
 
 ApplyObserver: TypeAlias = Callable[[object], None]
 """
-Receives the state machine's result when this member applies a proposal, before the
-proposer does. It is also called after a cancellation or a timeout. Must not raise.
+A callback that receives a proposal's result as soon as this member applies it.
+
+It runs before the proposer is notified, and also if the proposer has canceled or timed
+out. It must not raise.
 """

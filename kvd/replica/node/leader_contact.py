@@ -1,4 +1,4 @@
-"""Decides whether proposals can go to the leader now, or should wait in the outbox."""
+"""Decides whether proposals can be sent to the leader now, or should stay queued."""
 
 from __future__ import annotations
 
@@ -14,7 +14,9 @@ from kvd.replica.node.linearizable_reads import LinearizableReads
 
 PAUSE_SECONDS_MAX: Final = 1.0
 """
-The longest process pause that is ignored. Peers disconnect after 1.5 s of silence.
+The longest pause of this process after which the known leader is still trusted.
+
+It is below the 1.5 s of silence after which peers drop their connections.
 """
 
 
@@ -54,8 +56,9 @@ class LeaderContact:
 
     def check(self, *, now: float) -> bool:
         """
-        Return whether proposals can be sent to the leader, and probe it if not.
+        Return whether proposals can be sent to the leader now.
 
+        If not, start a ReadIndex request to find out whether the leader is reachable.
         Must be called at least once per tick, because a longer gap counts as a process
         pause.
         """
@@ -70,7 +73,7 @@ class LeaderContact:
         return not self._in_doubt
 
     def mark_unreachable(self) -> None:
-        """Note that messages to the leader were dropped."""
+        """Hold back proposals, because messages to the leader were dropped."""
         self._in_doubt = True
 
     def _start_probe(self, now: float) -> None:
@@ -81,7 +84,8 @@ class LeaderContact:
         self._probe = None
         if not isinstance(result, Failure):
             self._in_doubt = False
-            # The next check passes in any case, so that writes make progress even if
-            # every reactor iteration is as long as a pause.
+            # Make the next check() succeed however late it comes. Otherwise, if every
+            # reactor iteration were long enough to count as a process pause, no write
+            # would ever be sent.
             self._checked_at = inf
             self._on_restored()

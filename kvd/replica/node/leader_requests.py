@@ -69,7 +69,9 @@ class LeaderRequests:
         self._retry_seconds = context.settings.election_seconds / 2
         self._handlers: dict[str, Callable[[bytes], Deferred[bytes]]] = {}
         self._any_role: set[str] = set()  # RPC kinds that followers serve too.
-        self._pending: dict[_PendingRequest, None] = {}  # An ordered set, oldest first.
+        # The RPCs awaiting the leader's response, oldest first. The dict is an ordered
+        # set.
+        self._pending: dict[_PendingRequest, None] = {}
         self._stopped = False
 
     def __len__(self) -> int:
@@ -191,7 +193,11 @@ class LeaderRequests:
     def _fail_request(
         self, pending: _PendingRequest, reason: UnavailableReason
     ) -> None:
-        """Fail a request, unless another request's errback has already canceled it."""
+        """
+        Fail a pending RPC with ``Unavailable``, unless it has already been canceled.
+
+        The errback of an RPC that was failed just before may have canceled it.
+        """
         if pending in self._pending:
             self._remove_request(pending)
             pending.result.errback(Unavailable(reason, may_take_effect=True))

@@ -14,9 +14,10 @@ from kvd.replica.node.driver import Driver
 
 def choose_successor(status: RaftStatus, *, writable: bool = False) -> int:
     """
-    Return the most up-to-date active voter other than the leader, or 0.
+    Return the best target for a leadership transfer, or 0 if there is none.
 
-    Members that are low on disk space or need a snapshot are chosen last.
+    That is the responsive voter with the longest log, other than the leader. Members
+    that are low on disk space or need a snapshot are chosen last.
 
     :param writable: return 0 instead of choosing such a member.
     """

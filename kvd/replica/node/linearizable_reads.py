@@ -58,8 +58,9 @@ class LinearizableReads:
         self.expired = 0
         self._queued: list[_PendingRead] = []
         self._rounds: dict[int, _ReadIndexRound] = {}
-        # Confirmed reads with their read index. Those in _confirmed wait until the
-        # index is applied; those in _releasable do not.
+        # Reads that a quorum has confirmed, each with its read index. Those in
+        # _confirmed wait until that index is applied. Those in _releasable only needed
+        # the confirmation.
         self._confirmed: deque[tuple[int, _PendingRead]] = deque()
         self._releasable: deque[tuple[int, _PendingRead]] = deque()
 
@@ -80,8 +81,9 @@ class LinearizableReads:
 
         :param needs_apply: if false, fire with the read index as soon as a quorum has
             confirmed it, however far this member is from applying it. The member makes
-            only a few such requests, so they are exempt from the limit: reads that wait
-            for a slow apply must not block lease renewals.
+            only a few such requests, so they are exempt from the limit on pending
+            reads. Otherwise reads that wait for a slow apply could block lease
+            renewals.
         :raises Unavailable: too many reads are already pending.
         """
         if needs_apply and self._count >= self._pending_max:
@@ -121,13 +123,17 @@ class LinearizableReads:
             self._queued.extend(found.waiters)
 
     def retry(self, *, requested_before: float) -> None:
-        """Requeue the unconfirmed rounds that were sent before ``requested_before``."""
+        """Retry the unconfirmed ReadIndex requests sent before ``requested_before``."""
         for context, lost in list(self._rounds.items()):
             if lost.requested_at <= requested_before:
                 self.drop(context)
 
     def release(self, applied_index: int) -> None:
-        """Pass the confirmed reads whose index is applied to the scheduler."""
+        """
+        Serve the confirmed reads whose read index has been applied.
+
+        Admission control may postpone those of a busy client.
+        """
         while self._releasable:
             index, waiter = self._releasable.popleft()
             self._count -= 1
@@ -142,7 +148,8 @@ class LinearizableReads:
             if timing is not None:
                 timing.confirmed_at, timing.cpu_mark = scheduler.since, flow.cpu_seconds
             if flow.is_full or not scheduler.may_run():
-                # The read will see a newer state, which is just as linearizable.
+                # Admission control postpones this read. It may then see a newer state,
+                # which is still linearizable.
                 scheduler.start_later(flow, partial(_fire, result, applied_index))
             elif not result.called:
                 result.callback(applied_index)
@@ -192,5 +199,6 @@ class LinearizableReads:
 
 
 def _fire(result: Deferred[int], index: int) -> None:
-    if not result.called:  # It is called if it was canceled.
+    # The Deferred has already fired if the caller canceled the read.
+    if not result.called:
         result.callback(index)

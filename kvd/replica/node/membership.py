@@ -22,7 +22,7 @@ REPEAT_TICKS = 600
 """The number of ticks between repeated warnings about a missing quorum."""
 
 REPORTS_BEFORE_LOG = 5
-"""How often a peer must claim that this member was removed before that is logged."""
+"""How many times a peer must claim that this member was removed before it is logged."""
 
 
 class MembershipTracker:
@@ -94,7 +94,11 @@ class MembershipTracker:
             self._start_leaving()
 
     def tick(self) -> None:
-        """Once a removal is established, disconnect that peer or stop this member."""
+        """
+        Finish removals that a majority has recorded, and warn about a missing quorum.
+
+        A removed peer is disconnected. If this member was the one removed, it stops.
+        """
         if self._removed_peers and self._raft.is_established:
             self._removed_peers = {}
             self._transport.set_peers(self._peers)

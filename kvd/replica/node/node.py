@@ -122,7 +122,7 @@ class Node:
         self._leader_callbacks: list[Callable[[int], None]] = []
         self._compaction_callbacks: list[Callable[[], None]] = []
         self._stopping = False
-        self._transfers = 0  # Leadership transfers in progress.
+        self._transfers = 0  # The number of leadership transfers in progress.
         self._bootstrap_reported_since: float | None = None
         self._ticks: Timers | None = None
         self.timeout_reasons = TimeoutReasons(context)
@@ -147,7 +147,9 @@ class Node:
         self._make_periodic_tasks(context)
 
     def _make_driver(self, context: NodeContext, snapshot: SnapshotMeta | None) -> None:
-        """Create the driver and the read and snapshot components that it uses."""
+        """
+        Create the Raft driver and its helpers for linearizable reads and snapshots.
+        """
         self.reads = LinearizableReads(
             self._raft.read_index,
             context.admission.scheduler,
@@ -262,7 +264,7 @@ class Node:
 
     def _on_corrupt_state(self, why: str) -> None:
         """
-        Quarantine the corrupt data, and stop even if the quarantine cannot be written.
+        Mark the data directory as corrupt and stop, even if writing the mark fails.
         """
         reason = f"{why} (docs/recovery.rst, Inconsistent data)"
         noted = self._persistence.quarantine(reason)
@@ -270,9 +272,10 @@ class Node:
 
     def _on_fatal_error(self, error: BaseException) -> None:
         if isinstance(error, EntriesLost):
-            # Only the present leader knows what this member acknowledged. Restarted
-            # under another one, it could vote twice in a term, or elect a candidate
-            # that lacks committed entries. The job runs before the storage closes.
+            # This member has lost entries that it acknowledged, which only the current
+            # leader can detect. If restarted under another leader, it could vote twice
+            # in a term or elect a candidate that lacks committed entries. So quarantine
+            # the data directory; the write is queued before the storage closes.
             reason = f"{error} (docs/recovery.rst, Lost log entries)"
             self._persistence.quarantine(reason).addErrback(lambda _: None)
         self._halt()
@@ -405,8 +408,9 @@ class Node:
         """
         Propose requests without waiting for results, only if this member is the leader.
 
-        The requests are never forwarded, because decisions that a deposed leader made
-        by its own clock must not reach its successor's log.
+        The requests are never forwarded. They are decisions based on this member's
+        clock, such as lease expirations, which must not reach the next leader's log if
+        this one has been deposed.
 
         :returns: whether the requests were appended to the leader's log. They may still
             be lost before they are committed.
@@ -429,8 +433,11 @@ class Node:
 
     def read_index(self) -> Deferred[int]:
         """
-        Wait until this member has applied everything that was committed at the time of
-        the call, as confirmed by a quorum; fires with the applied index.
+        Wait until this member can serve a linearizable read; fire with the applied
+        index.
+
+        By then it has applied everything that was committed at the time of the call, as
+        confirmed by a quorum.
 
         :raises Unavailable: no confirmation within ``request_timeout_seconds``.
         """
@@ -480,7 +487,7 @@ class Node:
         """
         Propose a membership change. Fires once this member has applied it.
 
-        :raises ReconfigurationRefused: Raft rejected the change, for example because
+        :raises ReconfigurationRejected: Raft rejected the change, for example because
             another one is in flight.
         """
         now = self._clock.seconds()
@@ -650,7 +657,7 @@ class Node:
             return
         self.driver.run_guarded(partial(self._raft.step, message))
         if type(message) is InstallSnapshot and self._raft.incoming != message.meta:
-            # Raft ignored the snapshot as obsolete.
+            # Raft did not accept the received snapshot, so delete its file.
             self._persistence.discard_received_snapshot(message.meta)
         self.driver.wake()
 
@@ -696,12 +703,14 @@ class Node:
         Handle a peer's report that this member once had a different data directory.
 
         Normally this means that the member lost its data and joined again through peers
-        that did not know its first directory ID. The other peers will never accept it,
-        so it stops. The reporting peer is merely out of date if the Raft log records
-        this directory ID, or if this member was elected leader.
+        that did not know the random ID of its first data directory. The other peers
+        will never accept it, so it stops. The report is ignored as out of date if the
+        Raft log records the current directory's ID, or if this member was elected
+        leader.
 
-        The ID that this member published may be about to be applied. A member with log
-        entries therefore stops only if the reports continue for an election timeout.
+        The entry that records the current ID may be about to be applied. A member with
+        log entries therefore stops only if the reports continue for an election
+        timeout.
         """
         if self._raft.applied_index < self._raft.commit:
             return
@@ -737,7 +746,10 @@ class Node:
         self._leader_requests.leader_changed()
 
     def _stop_as_removed(self, reason: str) -> None:
-        """Acknowledge pending voter removals, then shut down this removed member."""
+        """
+        Respond to the clients waiting for a member removal, then stop this removed
+        member.
+        """
         self.driver.acknowledge_removals(self._raft.applied_index)
         self._on_removed(reason)
 

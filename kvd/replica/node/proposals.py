@@ -21,11 +21,20 @@ from kvd.replica.node.interfaces import AppliedResult, ApplyObserver, ProposalLi
 BATCH_BYTES_MAX: Final = 1 << 20
 
 OBSERVERS_MAX: Final = 50_000
-"""Limit above which the oldest observer is dropped: its proposal was probably lost."""
+"""
+The most ``ApplyObserver`` callbacks that may wait for their proposals to be applied.
+
+Beyond it, the oldest is dropped, since its proposal was probably lost.
+"""
 
 
 class Waiter(ValueClass):
-    """A listener for a proposal's result, its start time, and the flow that pays."""
+    """
+    A caller that is waiting for a proposal's result.
+
+    :ivar flow: the client connection's admission control account, which is charged for
+        the time spent applying the proposal.
+    """
 
     __slots__ = ("listener", "started_at", "flow", "timing")
 
@@ -93,10 +102,12 @@ class ProposalTracker:
         self._waiters: dict[int, Waiter] = {}
         self._observers: dict[int, ApplyObserver] = {}
         self._bytes_max = bytes_max
-        # Maps a sequence number to the request's arrival time and data, oldest first.
+        # The outbox of requests that Raft has not accepted yet. Maps each sequence
+        # number to the request's arrival time and data, oldest first.
         self._outbox: dict[int, tuple[float, bytes]] = {}
         self._outbox_bytes = 0
-        # The memory reservations of the large requests in the outbox.
+        # Memory reserved with admission control for large queued requests, by sequence
+        # number.
         self._reservations: dict[int, Reservation] = {}
         self.expired = 0
 
@@ -127,11 +138,16 @@ class ProposalTracker:
             self._reservations[request_id.sequence] = memory
 
     def has_capacity(self, size: int) -> bool:
-        """Return whether a request of ``size`` bytes fits in the outbox."""
+        """
+        Return whether ``size`` more bytes fit in the queue of requests not yet
+        proposed.
+        """
         return not self._outbox or self._outbox_bytes + size <= self._bytes_max
 
     def _remove_from_outbox(self, sequence: int) -> bool:
-        """Remove a request from the outbox, and return whether it was there."""
+        """
+        Remove a request from the queue of unproposed ones; return whether it was there.
+        """
         found = self._outbox.pop(sequence, None)
         if found is None:
             return False
@@ -142,11 +158,13 @@ class ProposalTracker:
 
     def hold(self, message: Propose, *, now: float) -> None:
         """
-        Queue forwarded requests in the local outbox during a leadership transfer.
+        Queue requests that a follower forwarded, to propose them once the leader is
+        settled.
 
-        The Raft core has not seen them, so the next leader receives each exactly once.
-        Membership changes are not queued, since their clients can retry. Requests that
-        do not fit in the outbox are dropped.
+        This is used during a leadership transfer. The Raft core has not seen them, so
+        the next leader receives each exactly once. Membership changes are not queued,
+        since their clients can retry. Requests that do not fit in the queue are
+        dropped.
         """
         for kind, data in message.proposals:
             if kind is EntryKind.NORMAL and self.has_capacity(len(data)):
@@ -184,8 +202,10 @@ class ProposalTracker:
 
     def observe(self, request_id: RequestId, observer: ApplyObserver) -> None:
         """
-        Register a result observer, which is called even after a timeout or
-        cancellation.
+        Register a callback for a proposal's result.
+
+        Unlike a listener, it is called even if the request has timed out or was
+        canceled.
         """
         observers = self._observers
         if len(observers) >= OBSERVERS_MAX:
@@ -208,7 +228,9 @@ class ProposalTracker:
         return batch
 
     def drop_batch(self, count: int) -> None:
-        """Remove the oldest ``count`` requests, which the Raft core has accepted."""
+        """
+        Dequeue the oldest ``count`` requests, because the Raft core has accepted them.
+        """
         outbox = self._outbox
         if count == len(outbox) and not self._reservations:
             outbox.clear()
@@ -256,8 +278,8 @@ class ProposalTracker:
         """
         Time out every request that started before ``before``.
 
-        A request may still take effect unless it never left the outbox. Forwarded and
-        canceled requests have no waiting caller, but are dropped from the outbox too.
+        A request may still take effect unless it was still queued here. Queued requests
+        that were forwarded or canceled have no waiting caller, but are dropped too.
         Otherwise, a leader elected hours later could apply them over newer writes.
 
         :param reason: returns the timeout reason for a request started at the given
@@ -283,7 +305,9 @@ class ProposalTracker:
             self._withdraw(sequence)
 
     def _withdraw(self, sequence: int) -> bool:
-        """Withdraw a queued request; return False if it has already been proposed."""
+        """
+        Drop a request that is still queued; return False if Raft already accepted it.
+        """
         if not self._remove_from_outbox(sequence):
             return False
         self._observers.pop(sequence, None)

@@ -39,7 +39,7 @@ class AppendRate:
 
 
 class LatencyStats:
-    """A follower's minimum, maximum, mean and standard deviation of latency, in ms."""
+    """Statistics on the time a follower takes to acknowledge AppendEntries, in ms."""
 
     def __init__(self) -> None:
         self.success = 0
@@ -77,8 +77,8 @@ class RaftTraffic:
     """
     Tracks the rates of AppendEntries messages and the latency of each follower.
 
-    Latency is sampled from one message at a time per follower. The next sample starts
-    when the previous one has been acknowledged.
+    Only one message per follower is timed at a time. The next is timed once that one
+    has been acknowledged.
     """
 
     def __init__(self) -> None:
@@ -88,7 +88,7 @@ class RaftTraffic:
         self._measured: dict[int, tuple[int, float]] = {}
 
     def sent(self, messages: Sequence[Message], *, now: float) -> None:
-        """Record outgoing AppendEntries messages, and start latency samples."""
+        """Count outgoing AppendEntries messages, and start timing one per follower."""
         for message in messages:
             if type(message) is AppendEntries:
                 entries = message.entries
@@ -97,7 +97,9 @@ class RaftTraffic:
                     self._measured[message.to] = (entries[-1].index, now)
 
     def received(self, message: Message, *, now: float) -> None:
-        """Record an incoming AppendEntries, or complete a follower's latency sample."""
+        """
+        Count an incoming AppendEntries, or record the latency of a follower's response.
+        """
         if type(message) is AppendEntries:
             self.received_appends.add(now=now, size=_total_data_bytes(message.entries))
         elif type(message) is AppendResponse:

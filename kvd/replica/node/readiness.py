@@ -11,10 +11,11 @@ class Readiness:
     """
     Tracks whether a starting member is ready to serve clients.
 
-    A member is ready once it has published its record through a leader, the cluster
-    version is set, and the feature level is the highest that all members support. Until
-    then, internal writes still advance the etcd index, which clients could notice, and
-    requests might be rejected that would succeed a moment later.
+    A member is ready once it has published its name and URLs through the Raft log, the
+    cluster version is set, and the feature level is the highest that all members
+    support. Until then, these startup writes still advance the v2 etcd index, which
+    clients could notice, and requests might be rejected that would succeed a moment
+    later.
     """
 
     def __init__(self, cluster: ClusterMachine) -> None:
@@ -32,7 +33,9 @@ class Readiness:
         return ready
 
     def published(self) -> None:
-        """Record that this member's name and URLs have been applied."""
+        """
+        Record that the entry publishing this member's name and URLs has been applied.
+        """
         self._is_published = True
         self.tick()
 

@@ -7,11 +7,20 @@ from typing import Final
 import attrs
 
 RESERVE_BYTES: Final = 64 << 20
-"""The cap on the part of ``disk-reserve-bytes`` that is kept for essential requests."""
+"""
+The most of ``disk-reserve-bytes`` that counts for essential requests, such as deletes.
+
+They need only a fraction of the reserve, or of this value if it is smaller.
+"""
 
 
 def required_free_bytes(floor_bytes: int, divisor: int) -> int:
-    """Return the free space required by a request that may use the disk reserve."""
+    """
+    Return the free disk space that an essential request, such as a delete, needs.
+
+    It is ``disk-reserve-bytes`` (``floor_bytes``), capped at ``RESERVE_BYTES``, divided
+    by ``divisor``.
+    """
     return min(floor_bytes, RESERVE_BYTES) // divisor
 
 

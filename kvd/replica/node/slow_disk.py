@@ -18,7 +18,9 @@ SLOW_ELECTIONS: Final = 0.2
 """The shortest WAL write that can count as slow, in election timeouts."""
 
 SLOWDOWN_FACTOR: Final = 4
-"""How many times longer than a follower's append latency a slow WAL write takes."""
+"""
+The leader's WAL write is slow if it takes this many times a follower's append latency.
+"""
 
 EVIDENCE_ELECTIONS: Final = 3
 """
@@ -32,14 +34,16 @@ COOLDOWN_ELECTIONS: Final = 60
 
 class SlowDiskDetector:
     """
-    Transfers leadership when a quorum of followers saves much faster than the leader.
+    Transfers leadership when a quorum of followers writes the WAL much faster than the
+    leader.
 
     The leader applies an entry only once its own copy is durable, so its clients wait
     for its disk even though the followers commit without it.
 
-    A transfer delays writes and extends leases, so it has to be rare. One save counts
-    for at most one election timeout, which keeps a single stall from causing a
-    transfer, and one fast save resets the evidence.
+    A transfer delays writes and extends leases, so it has to be rare. It happens only
+    when consecutive slow WAL writes add up to ``EVIDENCE_ELECTIONS`` election timeouts.
+    Each counts for at most one timeout, so a single stall is not enough, and one fast
+    write resets the total.
 
     :param transfer: starts a leadership transfer to a member.
     """
@@ -64,7 +68,10 @@ class SlowDiskDetector:
 
     def tick(self) -> None:
         """
-        Check the last WAL write. A slow one spans several ticks, so none is missed.
+        Check whether the last WAL write was slow, and transfer leadership if that
+        persists.
+
+        A slow write lasts several ticks, so checking once per tick misses none.
         """
         saves = self._driver.saves - self._saves
         if not saves:
@@ -94,9 +101,10 @@ class SlowDiskDetector:
 
     def _faster_follower(self, save_seconds: float) -> int:
         """
-        Choose the fastest follower, or ``NOBODY`` unless the fast ones form a quorum.
+        Return the fastest follower, or ``NOBODY`` if fast followers are not a quorum.
 
-        Otherwise every commit would still need a slow disk, and so would the election.
+        Without such a quorum a transfer would not help, since every commit and the
+        election itself would still wait for a slow disk.
         """
         raft = self._raft
         if raft.role is not Role.LEADER or raft.is_transferring or raft.is_leaving:

@@ -18,21 +18,35 @@ from kvd.replica.node.context import NodeContext
 from kvd.replica.node.interfaces import SnapshotWriter
 
 _log: Final = Logger(__name__)
-SAVE_SECONDS = exponential_bounds(0.001, 14)  # The same buckets as in etcd.
+# Histogram buckets for the duration of a snapshot, the same as etcd's.
+SAVE_SECONDS = exponential_bounds(0.001, 14)
 NO_SPACE_RETRY_SECONDS = 60.0
 BATCH_SECONDS_MAX = 0.01
 SHORT_BATCH_SECONDS: Final = 0.001
-"""The encoding time after which a batch is written, unless the log grows faster."""
+"""
+How long to encode snapshot chunks before writing them to disk as one batch.
+
+Encoding continues for longer if the snapshot must keep pace with a growing Raft log.
+"""
 AMPLIFICATION_MAX: Final = 4
-"""Maximum size of a snapshot that ``snapshot_count`` triggers, per byte of log."""
+"""
+The write amplification limit for snapshots that ``snapshot_count`` triggers.
+
+Such a snapshot is postponed while it would be more than this many times the size of the
+entries since the previous one.
+"""
 SMALL_SNAPSHOT_BYTES: Final = 256 << 10
-"""The part of a snapshot's size that does not count toward ``AMPLIFICATION_MAX``."""
+"""
+Snapshot bytes that are exempt from the write amplification limit.
+
+A small store is therefore snapshotted every ``snapshot_count`` entries.
+"""
 IDLE_SECONDS: Final = 10.0
 IDLE_BYTES: Final = 1 << 20
 """A member counts as idle if its log grows by at most this in ``IDLE_SECONDS``."""
-# How long a stopping member may spend finishing a snapshot. Without it, the next start
-# would replay the same entries and repeat the snapshot. Process supervisors usually
-# wait at least ten seconds before they kill.
+# How long a stopping member may spend finishing a snapshot. If the snapshot is
+# abandoned, the next start must replay the same entries and take it again. Process
+# supervisors usually wait at least ten seconds before they kill.
 FINISH_SECONDS = 5.0
 
 
@@ -73,8 +87,8 @@ class Snapshotter:
     ) -> None:
         self._raft = context.raft
         self._settings = context.settings
-        # Cached because every iteration reads them, and the compiled code would look
-        # them up on the settings object by name.
+        # Cached because every run of the Ready loop reads these two settings, and
+        # mypyc-compiled code would have to look them up on the settings object by name.
         self._entries_max: Final[int] = context.settings.snapshot_count
         self._log_bytes_max: Final[int] = context.settings.snapshot_log_bytes
         self._persistence = context.persistence
@@ -84,10 +98,13 @@ class Snapshotter:
         self._failed = failed
         self._running: Deferred[None] | None = None
         self._aborted = False
-        self._deadline: IDelayedCall | None = None  # Set once the member is stopping.
+        # The timer that abandons an unfinished snapshot. Set once the member is
+        # stopping.
+        self._deadline: IDelayedCall | None = None
         self.is_out_of_space = False
         self._not_before = 0.0
-        # The snapshot index, log size and time at the start of the idle period.
+        # (newest snapshot's index, bytes applied since it, time) when the Raft log was
+        # last seen growing quickly; see _is_idle.
         self._idle_since = 0, 0, 0.0
         self.newest = newest
         self.newest_bytes = 0
@@ -97,7 +114,8 @@ class Snapshotter:
     @property
     def catchup_bytes(self) -> int:
         """
-        The size limit of the entries kept in memory after a snapshot, for followers.
+        The most bytes of entries kept in memory after a snapshot, for lagging
+        followers.
         """
         return max(self._settings.catchup_bytes, self.newest_bytes // 8)
 
@@ -145,7 +163,9 @@ class Snapshotter:
             )
 
     def start_snapshot(self, meta: SnapshotMeta, chunks: Iterator[bytes]) -> None:
-        """Start writing a snapshot whose captured state ``chunks`` encodes lazily."""
+        """
+        Start writing a snapshot; ``chunks`` lazily encodes the state at ``meta.index``.
+        """
         self._aborted = False
         self._running = Deferred.fromCoroutine(self._write(meta, chunks))
         self._running.addErrback(self._failed)
@@ -223,8 +243,10 @@ class Snapshotter:
         size, applied_bytes = 0, self._raft.applied_bytes
         try:
             # Entries applied during the snapshot stay in memory until it completes, so
-            # the snapshot must keep pace with the log. Large writes make reactor
-            # iterations long, and one small chunk per iteration would be too slow.
+            # the snapshot must keep pace with the Raft log. Each batch is therefore big
+            # enough to match the bytes applied so far. One small chunk per reactor
+            # iteration would be too slow when large client writes make those iterations
+            # long.
             while batch := self._next_batch(chunks, applied_bytes(meta.index) - size):
                 if self.is_stale():
                     await writer.abort()

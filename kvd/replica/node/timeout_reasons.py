@@ -43,7 +43,8 @@ class TimeoutReasons:
 
     def is_stale(self, *, now: float) -> bool:
         """
-        Return whether requests read now may already have timed out at their clients.
+        Return whether requests received now may already have timed out at their
+        clients.
 
         This holds for one election timeout after the process was paused (by SIGSTOP or
         a suspended machine) for longer than the request timeout. Such requests have

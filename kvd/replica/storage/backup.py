@@ -78,7 +78,8 @@ def back_up(
     read: ContentsReader | None = None,
 ) -> Generator[str, None, BackupSummary]:
     """
-    Copy a member's newest valid snapshot and later entries under a new identity.
+    Back up a member's newest valid snapshot and later entries with new member and
+    cluster IDs.
 
     Yields progress messages. The member may be running. A failed backup leaves no files
     behind. After a crash, ``.unfinished`` directories remain, and the next backup
@@ -212,7 +213,8 @@ class _BackupTarget:
             identity,
             (contents.snapshot or NO_SNAPSHOT).meta,
             contents.entries,
-            # All entries count as committed; see DataDirContents.entries.
+            # Mark all entries as committed, because the source's commit index on disk
+            # may not cover the last acknowledged writes.
             HardState(contents.last_term, vote=NOBODY, commit=contents.last_index),
         )
         self._data.write_identity(identity, backup_of=contents.identity)
@@ -317,7 +319,9 @@ class _BackupTarget:
     def _discard(self) -> None:
         """Delete the files of a failed backup, ignoring I/O errors."""
         data = self._data
-        if data.locked:  # Without the lock, the files may belong to another backup.
+        # Delete files only if this backup holds the lock. Otherwise they may belong to
+        # another backup that is running.
+        if data.locked:
             with suppress(OSError):
                 self._remove_leftovers()
                 for directory in self._directories:

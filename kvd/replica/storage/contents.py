@@ -27,7 +27,8 @@ from kvd.replica.storage.tail import sealed_position
 
 ATTEMPTS_MAX: Final = 100
 PAUSE_SECONDS: Final = 0.1
-_ENTRY_HEADER = Struct("<QQBQ")  # index, term, kind, length of the data
+# The fields of a Raft entry that the checksum covers: index, term, kind, data length.
+_ENTRY_HEADER = Struct("<QQBQ")
 
 
 @attrs.frozen
@@ -55,7 +56,9 @@ class DataDirContents:
 
     @property
     def last_term(self) -> int:
-        """Term of the entry or snapshot at the last index."""
+        """
+        The term of the last entry, or of the snapshot if there are no entries after it.
+        """
         if self.entries:
             return self.entries[-1].term
         return self.snapshot.meta.term if self.snapshot is not None else 0

@@ -109,8 +109,9 @@ class DataDir:
 
     def open(self) -> Identity | None:
         """
-        Create and lock the directories, and return the identity, or None if new.
+        Create and lock the data and WAL directories.
 
+        :returns: the stored member and cluster IDs, or None for a new data directory.
         :raises StorageError: another process holds the lock, or the data is not kvd's.
         """
         disk = self._disk
@@ -171,12 +172,14 @@ class DataDir:
 
     def read_directory_identity(self) -> DirectoryIdentity | None:
         """
-        Read the directory ID and the initial members, or None if there is no ID yet.
+        Read the data directory's random ID and the cluster's initial members.
+
+        :returns: None if no ID has been generated yet.
         """
         if not self._disk.exists(self.directory_id_path):
             return None
-        # The file may be visible but not yet durable, and peers are about to rely on
-        # the ID.
+        # Fsync the directory, because a killed process may have left the ID file
+        # visible but not durable, and peers are about to rely on the ID.
         self._disk.sync_directory(self.member_dir)
         try:
             return decode_directory_identity(
@@ -187,17 +190,22 @@ class DataDir:
 
     def write_directory_identity(self, directory_identity: DirectoryIdentity) -> None:
         """
-        Atomically store the directory ID and, if they are known, the initial members.
+        Atomically store the data directory's random ID and the initial members, if
+        known.
         """
         data = encode_directory_identity(directory_identity)
         replace_file(self._disk, self.directory_id_path, data)
 
     def write_registration(self, location: str) -> None:
-        """Record the discovery location at which a new member is about to register."""
+        """
+        Record that this new member is about to register at a discovery ``location``.
+        """
         replace_file(self._disk, self.discovery_path, encode_registration(location))
 
     def has_registration(self, location: str) -> bool:
-        """Return whether this member has recorded a registration at ``location``."""
+        """
+        Return whether :meth:`write_registration` recorded this discovery ``location``.
+        """
         if not self._disk.exists(self.discovery_path):
             return False
         expected = encode_registration(location)

@@ -43,7 +43,9 @@ class DirectoryIdentity:
 
 
 def encode_directory_identity(identity: DirectoryIdentity) -> bytes:
-    """Encode a directory identity as text with a CRC line."""
+    """
+    Encode the data directory's ID and the initial members as text with a CRC line.
+    """
     initial_members = identity.initial_members
     lines = f"kvd {FORMAT_VERSION}\nfolder {identity.directory_id:x}\n" + "".join(
         f"founder {member_id:x} {directory_id:x}\n"

@@ -82,8 +82,9 @@ class Disk(ReadableDisk, Protocol):
 
     def open_for_reading(self, path: str) -> OpenFile:
         """
-        Open an existing file for reading; OSError if it is a symbolic link, or no
-        regular file.
+        Open an existing regular file for reading.
+
+        :raises OSError: the path is a symbolic link, or is not a regular file.
         """
 
     def truncate(self, path: str, size: int) -> None:
@@ -131,7 +132,7 @@ class Disk(ReadableDisk, Protocol):
 
 DISK_FULL: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
 
-_ZEROS_MAX: Final = 1 << 20  # The maximum size of one write of zeros.
+_ZEROS_MAX: Final = 1 << 20  # Preallocation writes zeros in chunks of this size.
 
 # Errors of posix_fallocate that mean the disk is full or preallocation is unsupported.
 _NOT_ALLOCATED: Final = frozenset(
@@ -139,7 +140,9 @@ _NOT_ALLOCATED: Final = frozenset(
         errno.ENOSPC,
         errno.EDQUOT,
         errno.EFBIG,
-        errno.EBADF,  # Raised instead of glibc's emulation; see _fallocate.
+        # How posix_fallocate reports a file system without support, since _fallocate
+        # disables glibc's fallback.
+        errno.EBADF,
         errno.EOPNOTSUPP,
         errno.ENOSYS,
         errno.EINVAL,
@@ -181,14 +184,16 @@ class _RealFile:
             if written != len(data):
                 rest = memoryview(data)[written:]
                 while rest:
-                    # Keep this call out of the slice below, which compiled code
-                    # evaluates twice.
+                    # Do not inline os.write into the slice below: mypyc would evaluate
+                    # it twice.
                     written = os.write(self._descriptor, rest)
                     rest = rest[written:]
         except OSError:
             with (
                 self._add_path_to_errors
-            ):  # Entered only on errors, to keep WAL writes fast.
+                # Enter the context manager only after an error, so that successful WAL
+                # writes do not pay for it.
+            ):
                 raise
 
     def allocate(self, size: int) -> bool:
@@ -203,8 +208,8 @@ class _RealFile:
             except OSError as error:
                 if error.errno not in _NOT_ALLOCATED:
                     raise
-                # A full disk may have allocated part of the space. Release it for other
-                # files.
+                # If the disk filled up, part of the space may have been allocated.
+                # Release it for other files.
                 os.ftruncate(self._descriptor, end)
                 return False
         return True
@@ -310,7 +315,8 @@ class RealDisk:
         os.unlink(path)
 
     def exists(self, path: str) -> bool:
-        # os.path.exists would also return False for a permission error.
+        # Use os.stat, because os.path.exists would hide a permission error by returning
+        # False.
         try:
             os.stat(path)
         except FileNotFoundError:
@@ -327,8 +333,9 @@ class RealDisk:
             path = os.path.dirname(path)
         for directory in reversed(missing):
             os.mkdir(directory, mode)
-            # Without a journal, the parent's entry could be durable before the
-            # directory is.
+            # Fsync the new directory before its parent. On a file system without a
+            # journal, the parent's entry could otherwise be durable before the
+            # directory itself.
             self.sync_directory(directory)
             self.sync_directory(os.path.dirname(directory))
 
@@ -403,7 +410,9 @@ def _choose_allocator(
 
 def _write_zeros(descriptor: int, offset: int, size: int) -> None:
     """
-    Preallocate by writing zeros, and fsync the inode so that later syncs need not.
+    Preallocate file space by writing zeros, followed by a full fsync.
+
+    That makes the inode durable, so later ``fdatasync`` calls need to write only data.
     """
     end = offset + size
     while offset < end:

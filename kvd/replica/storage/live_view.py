@@ -15,7 +15,7 @@ class LiveView:
     Files are kept open, so the member may rename or delete them, and each is read only
     up to its size when it was opened. Snapshots are listed before the WAL. The WAL
     therefore reaches back to the newest listed snapshot, unless the member took two
-    more in between.
+    more snapshots between the two listings.
 
     :ivar snapshots: the file names of the durable snapshots, newest first.
     :ivar log: the file names in the WAL directory.
@@ -49,10 +49,10 @@ class LiveView:
 
     def has_next_segment(self, path: str) -> bool:
         """
-        Return whether the WAL segment that follows a seal record exists.
+        Return whether the WAL segment promised by the previous one's end marker exists.
 
-        The directory is listed again, because the member may have sealed its last
-        segment after this view was taken.
+        The directory is listed again, because the member may have started that segment
+        after this view was taken.
         """
         directory, _, name = path.rpartition("/")
         if name + TEMPORARY in self.log:

@@ -9,11 +9,11 @@ from kvd.replica.storage.records import SaveRecord, SnapshotMark
 
 class LogState:
     """
-    The hard state and last entry of a WAL, used to validate writes and replay alike.
+    The hard state and last entry of a WAL, for validating records on write and replay.
 
-    :ivar last_index: the index of the last entry, or of the snapshot that reset the
-        log.
-    :ivar base_index: the index of the newest snapshot that reset the log, or 0.
+    :ivar last_index: the index of the last entry, or of a leader's snapshot that
+        replaced the log.
+    :ivar base_index: the index of the newest snapshot that replaced the log, or 0.
     :ivar mark_index: the index of the newest snapshot that the WAL refers to, or 0.
     """
 
@@ -28,7 +28,7 @@ class LogState:
 
     def advance(self, save: SaveRecord, *, is_complete: bool = True) -> None:
         """
-        Validate a save record and update the log state with it.
+        Check the next WAL record against Raft's invariants, and update this state.
 
         :param is_complete: false if earlier records were unreadable, so that the hard
             state and the last entry need not agree yet.
@@ -68,8 +68,9 @@ class LogState:
             self.base_index = mark.index
             self.last_index = mark.index
             self.last_term = mark.term
-            # This member cannot have voted in the newer term, because a vote is
-            # persisted before it is sent.
+            # If the snapshot has a newer term, adopt it with no vote. This member
+            # cannot have voted in that term, because a vote is persisted before it is
+            # sent.
             newer = mark.term > state.term
             self.hard_state = HardState(
                 term=mark.term if newer else state.term,

@@ -104,7 +104,8 @@ class Storage:
 
     def seal_tail(self) -> Deferred[None]:
         wal = self._open_wal()
-        # Do not delay WAL writes on a busy worker. The caller retries soon.
+        # Skip recording the fsynced WAL position while the disk thread is busy, so that
+        # WAL writes are not delayed. The caller retries soon.
         if wal.is_tail_sealed or self.load.jobs:
             return succeed(None)
         return self.run(wal.seal_tail)
@@ -134,7 +135,7 @@ class Storage:
 
     def initialize(self, identity: Identity) -> Deferred[None]:
         """
-        Create the WAL and identity file of a new member. Call before the first save.
+        Create the WAL and identity file of a new member. Call before any WAL write.
         """
         return self.run(self._initialize, identity)
 
@@ -144,7 +145,7 @@ class Storage:
 
     def reset_directory_identity(self) -> Deferred[DirectoryIdentity]:
         """
-        Generate a new directory ID and discard the recorded initial members.
+        Generate a new random ID for the data directory, and forget the initial members.
 
         This is needed when the directory may be a copy, or is used to start a new
         cluster.
@@ -153,7 +154,9 @@ class Storage:
 
     def save_initial_members(self, initial_members: InitialMembers) -> Deferred[None]:
         """
-        Durably record the cluster's initial members, before peers rely on this one.
+        Durably record the cluster's initial members during bootstrap.
+
+        This must complete before peers are told that this member knows them.
         """
         return self.run(self._save_initial_members, initial_members)
 
@@ -162,7 +165,10 @@ class Storage:
         return self.run(self._data.write_registration, location)
 
     def has_registered(self, location: str) -> Deferred[bool]:
-        """Return whether an interrupted earlier start registered at this location."""
+        """
+        Return whether an earlier start already began registering at a discovery
+        location.
+        """
         return self.run(self._data.has_registration, location)
 
     def claim(self) -> Deferred[None]:
@@ -195,7 +201,10 @@ class Storage:
         return partial(self.load.run_timed, job)
 
     def draft(self, meta: SnapshotMeta, *, own: bool) -> SnapshotDraft:
-        """Create the draft of a new snapshot file. Runs on the disk thread."""
+        """
+        Begin a new snapshot, to be written to a temporary file. Runs on the disk
+        thread.
+        """
         return self._snapshots.draft(meta, self._open_wal().identity, own=own)
 
     def publish(self, draft: SnapshotDraft) -> None:
@@ -212,8 +221,8 @@ class Storage:
         """Record a durable snapshot in the WAL. Runs on the disk thread."""
         wal = self._open_wal()
         mark = SnapshotMark(meta.index, meta.term, resets=False)
-        # Repeating the hard state and next index makes the earlier WAL records
-        # unnecessary.
+        # Repeat the hard state and the next index in this record, so that recovery from
+        # this snapshot does not depend on earlier WAL records.
         wal.save(SaveRecord(wal.state.hard_state, (), mark, wal.state.last_index + 1))
 
     def check_free_space(self, size: int) -> None:
@@ -340,8 +349,8 @@ class Storage:
 
     def _close_files(self) -> None:
         if not self._failure and self._wal is not None:
-            # All acknowledged writes are already durable, so a failure here loses
-            # nothing.
+            # Ignore errors while closing the WAL, since all acknowledged writes are
+            # already durable.
             with suppress(OSError, KvdError):
                 self._wal.close()
         self._failure = "closed"

@@ -1,5 +1,5 @@
 """
-Encodes and decodes WAL segment headers, record headers and save records.
+Encodes and decodes the WAL's segment headers, record headers and record bodies.
 
 All integers are unsigned and little-endian. ``docs/design/disk-format.rst`` specifies
 the format.
@@ -19,7 +19,7 @@ from kvd.base.value_class import ValueClass
 from kvd.errors import InvariantViolated, KvdError, invariant
 from kvd.raft.messages import Entry, EntryKind, HardState, new_entry
 
-FORMAT_VERSION: Final = 1  # The version of all files except WAL segments.
+FORMAT_VERSION: Final = 1  # The format version of all data files except WAL segments.
 SEGMENT_VERSION: Final = 2
 SEGMENT_MAGIC: Final = b"\x89kvdlog\n"
 
@@ -43,8 +43,10 @@ BODY_BYTES_MAX: Final = (1 << 32) - 1
 
 _HARD_STATE: Final = Struct("<QQQ")
 _MARK: Final = Struct("<QQ")
-_ENTRIES: Final = Struct("<QI")  # index of the first entry, number of entries
-_ENTRY: Final = Struct("<QBI")  # term, kind, length of the data
+# Precedes the entries in a WAL record: the first entry's index, and the entry count.
+_ENTRIES: Final = Struct("<QI")
+# The header of one entry in a WAL record: term, kind and data length.
+_ENTRY: Final = Struct("<QBI")
 
 EMPTY_SAVE_BYTES: Final = 1 + _ENTRIES.size
 
@@ -147,7 +149,9 @@ class RecordHeader(NamedTuple):
 
 def encode_segment_header(header: SegmentHeader) -> tuple[bytes, int]:
     """
-    Return an encoded segment header and its CRC, which salts the segment's records.
+    Encode a WAL segment header, and return it with its CRC.
+
+    That CRC is the segment's *salt*, the value with which each of its records starts.
     """
     state = header.hard_state
     header_bytes = _SEGMENT.pack(
@@ -217,7 +221,10 @@ def check_magic(
 def encode_record(
     *, salt: int, position: int, type_: RecordType, previous: int, body: bytes
 ) -> tuple[bytes, int]:
-    """Return an encoded WAL record and its CRC, to which the next record is chained."""
+    """
+    Encode a WAL record, and return it with its header's CRC for the next record to
+    store.
+    """
     invariant(len(body) <= BODY_BYTES_MAX, "a WAL record must be smaller than 4 GiB")
     header_bytes = _RECORD.pack(
         salt, position, len(body), type_, _ZEROS, previous, crc32(body)
@@ -227,7 +234,12 @@ def encode_record(
 
 
 def decode_record_header(data: bytes, salt: int) -> RecordHeader | None:
-    """Decode a WAL record header, or return None if its CRC or salt is wrong."""
+    """
+    Decode a WAL record header, or return None if it is invalid.
+
+    It is invalid if its CRC is wrong, or it does not start with ``salt``, the CRC of
+    the segment header.
+    """
     if len(data) != RECORD_HEADER_BYTES:
         return None
     crc = crc32(data[: _RECORD.size])
@@ -244,13 +256,20 @@ def decode_record_header(data: bytes, salt: int) -> RecordHeader | None:
 
 
 def resembles_record_header(data: bytes, *, salt: int, previous: int) -> bool:
-    """Return whether an invalid header still has the expected salt or previous CRC."""
+    """
+    Return whether a corrupt WAL record header was at least partly written.
+
+    That is the case if it has the segment's ``salt`` or the ``previous`` record's CRC.
+    """
     fields = _RECORD.unpack_from(data)
     return bool(fields[0] == salt or fields[5] == previous)
 
 
 def find_salt(data: bytes) -> int:
-    """Return the salt of the first valid record in a segment's data, or -1."""
+    """
+    Recover the segment header's CRC (the salt) from the first valid record, or return
+    -1.
+    """
     for offset in range(len(data) - RECORD_HEADER_BYTES + 1):
         salt, position = _RECORD.unpack_from(data, offset)[:2]
         header_bytes = data[offset : offset + RECORD_HEADER_BYTES]
@@ -260,12 +279,12 @@ def find_salt(data: bytes) -> int:
 
 
 def salt_bytes(salt: int) -> bytes:
-    """Encode the salt, with which every record in a WAL segment starts."""
+    """Encode the segment header's CRC (the salt), with which each WAL record starts."""
     return _CRC.pack(salt)
 
 
 def encode_save(save: SaveRecord) -> bytes:
-    """Encode the body of a save record."""
+    """Encode hard state, entries and any snapshot reference as a WAL record's body."""
     hard_state, entries, mark = save.hard_state, save.entries, save.mark
     flags = 0
     parts = [b""]
@@ -295,7 +314,7 @@ def encode_save(save: SaveRecord) -> bytes:
 
 def decode_save(body: bytes) -> SaveRecord:
     """
-    Decode the body of a save record.
+    Decode a WAL record's body into hard state, entries and any snapshot reference.
 
     :raises CorruptBytes: the body is malformed.
     """

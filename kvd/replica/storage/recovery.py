@@ -75,7 +75,7 @@ def recover(
     random_bytes: Callable[[int], bytes],
 ) -> Generator[str, None, RecoveryResult]:
     """
-    Recover the data directory in steps, yielding progress messages.
+    Recover the Raft state from the data directory, yielding progress messages.
 
     :raises StorageError: the data has corruption that a power failure cannot explain,
         belongs to another member or a newer kvd, cannot be read, or is locked.
@@ -87,16 +87,16 @@ def recover(
         return RecoveryResult(RecoveredState(None), snapshots, None)
     # Delete incomplete snapshot files from the previous run.
     remove_files(disk, data.snap_dir, (TEMPORARY, RECEIVED_SUFFIX))
-    # Files from a killed process may be visible but not durable, and recovery depends
-    # on them.
+    # Fsync the directories, because files from a killed process may be visible but not
+    # durable, and recovery depends on them.
     for directory in (data.member_dir, data.snap_dir, data.wal_dir):
         disk.sync_directory(directory)
     names = disk.list(data.wal_dir)
     segments = list_segments(data.wal_dir, names)
     if not segments:
         raise CorruptionError("the WAL is missing", path=data.wal_dir)
-    # If the previous process exited after a failed fsync, its data may be only in the
-    # page cache.
+    # Read the last WAL segment from the disk itself. If the previous process exited
+    # after a failed fsync, some of its data may exist only in the page cache.
     disk.drop_cache(segments[-1].path)
     notes: list[str] = []
     yield from snapshots.find_newest(identity, notes)
@@ -112,8 +112,9 @@ def recover(
     )
     yield from replay.run()
     mark = reconcile(newest, replay, data.snap_dir, notes)
-    # Rename corrupt snapshots only once recovery has succeeded without them. A snapshot
-    # that is needed keeps its name, because a later attempt to read it may succeed.
+    # Rename corrupt snapshots only now that recovery has succeeded without them. If
+    # recovery fails, they keep their names, because a later attempt to read them may
+    # succeed.
     snapshots.rename_corrupt_files()
     remove_files(disk, data.wal_dir, (TEMPORARY,))
     if replay.torn_at >= 0:
@@ -123,8 +124,8 @@ def recover(
         )
     wal = Wal(disk, data.wal_dir, identity, settings, random_bytes)
     wal.resume(replay)
-    # This record proves to the next start that all earlier records were intact and
-    # durable.
+    # Append a WAL record even if it is empty. It proves to the next start that all
+    # earlier records were intact and durable.
     wal.save(EMPTY_SAVE if mark is None else SaveRecord(None, (), mark))
     wal.seal_tail()
     recovered = RecoveredState(
@@ -140,7 +141,7 @@ def recover(
 
 def _check_fresh(disk: Disk, data: DataDir, snapshots: SnapshotDirectory) -> None:
     """
-    Clean up after an interrupted first start, in a directory without an identity.
+    Clean up after an interrupted first start, which left no identity file.
 
     If the directory holds a snapshot or WAL records, raise an error without deleting
     anything.
@@ -169,11 +170,14 @@ def reconcile(
     newest: SnapshotFile, replay: WalReplay, snap_dir: str, notes: list[str]
 ) -> SnapshotMark | None:
     """
-    Check that the snapshot matches the WAL. Return a mark if the log must be reset.
+    Check that the newest snapshot is consistent with the replayed WAL.
 
-    A snapshot from the leader may be ahead of the WAL, if the power failed before its
-    mark was saved. A local snapshot never is, because its entries were durable before
+    A snapshot from the leader may be ahead of the WAL, if the power failed before the
+    WAL recorded it. A local snapshot never is, because its entries were durable before
     it was taken.
+
+    :returns: the snapshot reference to append to the WAL if the snapshot must replace
+        the log, otherwise None.
     """
     state, meta = replay.state, newest.meta
     if state.base_index > meta.index:
@@ -192,7 +196,9 @@ def reconcile(
         for error in replay.skipped
     )
     if replay.term_at_snapshot == UNREADABLE:
-        # A received snapshot may not have replaced a conflicting log yet.
+        # The WAL entry at the snapshot's index is unreadable. If the snapshot came from
+        # the leader and is not known to be committed here, the log may conflict with
+        # it, so fail.
         if not newest.own and state.hard_state.commit < meta.index:
             raise replay.skipped[-1]
         if state.last_index == meta.index:

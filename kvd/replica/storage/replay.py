@@ -61,7 +61,9 @@ class WalReplay:
         self.segments = list(segments)
         self.entries: list[Entry] = []
         self.skipped: list[CorruptionError] = []
-        # The first skipped record whose hard state, or entries, may still be needed.
+        # The first corrupt WAL record whose hard state, and the first whose entries, no
+        # later record has made obsolete yet. Replay fails if either is still set at the
+        # end.
         self._lost_hard_state: CorruptionError | None = None
         self._lost_entries: CorruptionError | None = None
         self._is_chain_known = False
@@ -158,7 +160,12 @@ class WalReplay:
         return reader.sealed
 
     def _is_continuation(self, header: SegmentHeader) -> bool:
-        """Check the next segment's header, which restates the state of the log."""
+        """
+        Return whether a WAL segment's header continues the log replayed so far.
+
+        If so, the hard state in the header makes any earlier corrupt records
+        irrelevant.
+        """
         state = self.state
         if header.first_index != state.last_index + 1 or (
             self._is_chain_known and header.previous != self.chain
@@ -182,19 +189,27 @@ class WalReplay:
         self.state.advance(save, is_complete=is_complete)
 
     def _supersedes_lost_entries(self, save: SaveRecord) -> bool:
-        """Return whether skipped entries are irrelevant; if so, position the log."""
+        """
+        Return whether a WAL record makes the entries of a skipped corrupt one
+        unnecessary.
+
+        If the record restarts the log at or before the snapshot, the replay state is
+        moved there.
+        """
         state, base = self.state, self._snapshot_index
         if save.mark is not None and save.mark.resets:
             return True
         next_index = save.entries[0].index if save.entries else save.next_index
         if 0 < next_index <= base + 1:
-            # No entry after the snapshot is left from before this save.
+            # This record continues the log at or before the snapshot's next index, so
+            # no earlier entry after the snapshot survives.
             state.last_index, state.last_term = next_index - 1, 0
             self.entries.clear()
             self.term_at_snapshot = UNREADABLE if next_index > base else -1
             return True
-        # Both entries are from one leader, so nothing before them was replaced (Log
-        # Matching, Raft paper 5.3).
+        # If this record directly continues the last readable entry in the same term,
+        # both are from one leader. The corrupt record then cannot have replaced earlier
+        # entries (Log Matching, Raft paper 5.3).
         return (
             bool(save.entries)
             and next_index == state.last_index + 1
@@ -225,9 +240,10 @@ class WalReplay:
 
     def _adopt_next_segment(self, disk: Disk | None) -> None:
         """
-        Complete an interrupted rotation by renaming the temporary next segment.
+        Complete an interrupted WAL rotation by renaming the temporary next segment.
 
-        A seal record guarantees that the next segment exists.
+        The end marker (seal record) of the last segment guarantees that the next one
+        exists.
         """
         sealed = self.segments[-1]
         sequence, first_index = sealed.sequence + 1, self.state.last_index + 1
@@ -237,7 +253,8 @@ class WalReplay:
             return
         if not disk.exists(path + TEMPORARY):
             raise CorruptionError("this WAL segment is missing", path=path)
-        # The seal record is readable, but may never have been fsynced.
+        # Fsync the previous segment first, since its end marker is readable but may not
+        # be durable.
         file = disk.append_to(sealed.path)
         file.sync()
         file.close()

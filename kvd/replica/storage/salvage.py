@@ -129,7 +129,9 @@ def _list_readable_segments(directory: str, names: list[str]) -> list[Segment]:
 def _recover_identity(
     data: DataDir, files: ReadableDisk, segments: list[Segment], notes: list[str]
 ) -> Identity:
-    """Read the identity file, or the copy of the IDs in a segment header."""
+    """
+    Read the member and cluster IDs, from a WAL segment if the identity file is corrupt.
+    """
     try:
         return data.peek_identity()
     except CorruptionError as error:
@@ -169,7 +171,8 @@ class _SparseLog:
         self._commit = snapshot.index
         self._is_after_gap = False
         self._is_end_known = False
-        # Entries that a lost record may have replaced; later ones may not follow them.
+        # Indexes of entries that a corrupt WAL record may have overwritten. The entries
+        # after such an entry might not be its true successors.
         self._doubtful: set[int] = set()
 
     def read(
@@ -179,7 +182,9 @@ class _SparseLog:
         identity: Identity,
         tail_seal: Position,
     ) -> Iterator[str]:
-        """Read the segments after the snapshot; yield progress messages."""
+        """
+        Read the WAL segments that follow the snapshot, yielding progress messages.
+        """
         end = START
         wanted = self._snapshot.index + 1
         covered = [item.sequence for item in segments if item.first_index <= wanted]
@@ -243,7 +248,7 @@ class _SparseLog:
         self._last_index, self._is_end_known = index, True
 
     def select(self, *, skip_lost: bool) -> tuple[Entry, ...]:
-        """Return the entries for the backup, and note what is left out."""
+        """Return the salvageable entries, and add notes on those that are left out."""
         entries = tuple(self._consecutive_entries(skip_lost=skip_lost))
         first = self._snapshot.index + len(entries) + 1
         if first <= self._last_index:
@@ -264,7 +269,9 @@ class _SparseLog:
         previous, term = self._snapshot.index, self._snapshot.term
         for index, entry in sorted(self._entries.items()):
             if entry.term < term:
-                continue  # It was replaced by the snapshot or by a lost record.
+                # An entry with a lower term than its predecessor is obsolete: the
+                # snapshot or a lost WAL record replaced it.
+                continue
             if not skip_lost and (index > previous + 1 or previous in self._doubtful):
                 return
             if index > previous + 1:

@@ -45,12 +45,14 @@ from kvd.replica.storage.tail import (
 )
 
 WAL_SUFFIX = ".wal"
-# Other names allowed in the WAL directory, which may be the root of a file system.
+# Names other than segments that are allowed in the WAL directory. They include
+# lost+found, because the directory may be the root of a file system.
 SET_ASIDE: Final = "set-aside"
 IGNORED_NAMES = frozenset({"lock", "lost+found", SET_ASIDE})
 _WINDOW_BYTES = 1 << 20
 _SALT_SEARCH_BYTES: Final = 16 << 20
-# Limits false repairs. At this size, 1 in 8,192 corruptions looks like a flipped bit.
+# The largest record in which salvage tries to correct a flipped bit. This limits false
+# repairs: at this size, 1 in 8,192 random corruptions looks like a single flipped bit.
 _REPAIR_BYTES_MAX: Final = 64 << 10
 _CORRUPT_TAIL: Final = "the last record is corrupt; this is not a torn write"
 # The CRC-32 of any data that ends with its own CRC, as a record header does.
@@ -139,10 +141,10 @@ class BufferedFile:
 
     def read_buffered(self, offset: int) -> bytes:
         """
-        Return the buffered data from ``offset``, or read a new chunk if there is none.
+        Return the data from ``offset``, using the buffer if it has any of it.
 
-        A running member writes into preallocated space, so reading the same range again
-        could return different data.
+        Unlike :meth:`take`, this never rereads buffered bytes. A running member writes
+        into preallocated space, so a second read could return different data.
         """
         at = offset - self._start
         if 0 <= at < len(self._data):
@@ -181,9 +183,9 @@ def find_record(window: BufferedFile, offset: int, *, salt: int, chain: int) -> 
     """
     Return the offset of the next valid record header at or after ``offset``, or -1.
 
-    A header with the wrong position is a copy inside a client's value, and is skipped.
-    The exception is a header chained to the last valid record, which no client could
-    have copied.
+    A header whose stored position differs from its offset is a copy inside a client's
+    value, and is skipped. The exception is a header that stores the last valid record's
+    CRC, which no client could have copied.
 
     :param chain: the CRC of the last valid record.
     """
@@ -267,7 +269,7 @@ class SegmentReader:
         self, *, last: bool
     ) -> Iterator[tuple[int, SaveRecord | CorruptionError]]:
         """
-        Yield each save record with its offset, advancing :attr:`end`.
+        Yield each decoded WAL record with its offset, advancing :attr:`end`.
 
         A corrupt record is yielded as an error, and reading resumes at the next valid
         header. The caller decides whether the skipped data is needed.
@@ -310,7 +312,12 @@ class SegmentReader:
     def _corruption_at(
         self, offset: int, header: RecordHeader | None, *, last: bool
     ) -> CorruptionError | None:
-        """Return the error for an invalid record, or None if the log ends here."""
+        """
+        Return the error for an invalid WAL record, or None if it is the log's normal
+        end.
+
+        A torn write or unused preallocated space counts as a normal end.
+        """
         try:
             self.torn = self._check_torn_tail(offset, header, last=last)
         except CorruptionError as corruption:
@@ -370,7 +377,8 @@ class SegmentReader:
         if not last:
             raise corruption_error("corrupt record before the end of the WAL", offset)
         if header is not None:
-            # The body is client data that can look like anything, so it is not scanned.
+            # Look for further data only after the record's body. The body holds client
+            # data, which could look like a record header.
             end = offset + RECORD_HEADER_BYTES + header.length
             if not is_unused(self.window, end):
                 raise corruption_error(
@@ -409,12 +417,13 @@ def _assumed_header(segment: Segment, identity: Identity) -> SegmentHeader:
 
 
 def _is_torn_body(window: BufferedFile, offset: int, header: RecordHeader) -> bool:
-    """Return whether the last record, whose body is invalid, may be truncated."""
+    """Return whether the last WAL record's invalid body is due to a torn write."""
     start = offset + RECORD_HEADER_BYTES
     body = window.take(start, header.length)
     if len(body) < header.length or header.length == EMPTY_SAVE_BYTES:
         return True
-    # The sector that holds the end of the valid header was written.
+    # Ignore the sector that holds the end of the header. The header is valid, so that
+    # sector did reach the disk.
     written = -start % SECTOR_BYTES
     zeroed = [part for part in zeroed_sectors(body, start) if part.start >= written]
     return lost_a_sector(zeroed, body, header.body_crc)
@@ -423,12 +432,15 @@ def _is_torn_body(window: BufferedFile, offset: int, header: RecordHeader) -> bo
 def _is_torn_header(
     window: BufferedFile, offset: int, *, salt: int, chain: int
 ) -> bool:
-    """Return whether the last record, whose header is invalid, may be truncated."""
+    """Return whether the last WAL record's invalid header is due to a torn write."""
     end = offset + RECORD_HEADER_BYTES
     if is_unused(window, end):
-        return True  # Only an empty save has a body of zeros.
+        # Only zeros follow the header. Either the body was never written, or the record
+        # was empty and truncating it loses nothing.
+        return True
     sectors = window.take(offset, RECORD_HEADER_BYTES + -end % SECTOR_BYTES)
     if not resembles_record_header(sectors, salt=salt, previous=chain):
-        return True  # The sector was not written, and shows zeros or stale data.
+        # The header's sector never reached the disk, and shows zeros or stale data.
+        return True
     zeroed = zeroed_sectors(sectors, offset)
     return lost_a_sector(zeroed, sectors[:RECORD_HEADER_BYTES], _CRC_RESIDUE)

@@ -18,13 +18,17 @@ from kvd.replica.storage.disk import Disk
 from kvd.replica.storage.segments import SET_ASIDE, WAL_SUFFIX
 
 COPIES_MAX: Final = 3
-"""The most copies to keep. A failing disk would otherwise fill up with them."""
+"""
+The most copies of unusable data in ``set-aside``, so a failing disk does not fill up.
+"""
 
 _IDENTITY_BYTES_MAX: Final = 4096
 
 
 def set_aside_copies(disk: Disk, directory: str) -> list[str]:
-    """Return the names of the copies that were set aside in a directory."""
+    """
+    List the numbered copies of unusable member data under ``directory/set-aside``.
+    """
     path = f"{directory}/{SET_ASIDE}"
     return disk.list(path) if disk.exists(path) else []
 
@@ -43,7 +47,8 @@ def set_aside(disk: Disk, settings: StorageSettings, why: str) -> str:
     Move a member's data to ``set-aside/<number>``, and return that directory.
 
     The files in a separate WAL directory move to its own ``set-aside/<number>``. After
-    a crash, the member's data is either gone or quarantined. This function blocks.
+    a crash, the data has either been moved completely or is marked as quarantined. This
+    function blocks.
 
     :raises StorageError: the disk failed, another process uses the data, or there are
         already ``COPIES_MAX`` copies.
@@ -72,7 +77,8 @@ def set_aside(disk: Disk, settings: StorageSettings, why: str) -> str:
 
 def _move(disk: Disk, settings: StorageSettings, number: str, why: str) -> str:
     data = DataDir(disk, settings)
-    # A WAL that has lost its last segments can look intact, so mark the data first.
+    # Quarantine the data before moving anything. If a crash interrupts the move, a WAL
+    # that has lost its last segments could otherwise look intact.
     data.quarantine(why)
     if settings.wal_dir:
         target = f"{settings.wal_dir}/{SET_ASIDE}/{number}"

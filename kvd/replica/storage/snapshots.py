@@ -31,8 +31,9 @@ SNAPSHOT_MAGIC = b"\x89kvdsnp\n"
 READ_BYTES_MAX = 1 << 20
 # Fsync a snapshot after this many bytes, to bound how long a WAL write waits behind it.
 SYNC_BYTES = 1 << 20
-# The WAL is kept back to the second newest snapshot, so older ones serve only for
-# debugging. Each is a copy of the whole store; they stay while all fit in this size.
+# Only the two newest snapshots are kept once all snapshots together exceed this size.
+# Each is a copy of the whole store, and older ones serve only for debugging, because
+# the WAL reaches back only to the second newest.
 KEPT_BYTES_MAX = 64 << 20
 _USEFUL_SNAPSHOTS = 2
 
@@ -43,7 +44,8 @@ _HEADER = Struct("<8sIIQQQQB3xII")
 _LENGTH_END = 16
 _LENGTH = Struct("<I")
 _LENGTH_AT = 12
-# Trailer fields, in bytes: content length 8, content CRC 4, header CRC 4, own CRC 4.
+# Snapshot file trailer, with sizes in bytes: content length 8, content CRC 4, header
+# CRC 4. These are followed by the trailer's own CRC 4.
 _TRAILER = Struct("<QII")
 _CRC = Struct("<I")
 TRAILER_BYTES = _TRAILER.size + _CRC.size
@@ -98,8 +100,10 @@ def _check_header_crc(data: bytes) -> None:
 
 def decode_header(data: bytes) -> tuple[SnapshotMeta, Identity, bool]:
     """
-    Decode a snapshot header into its metadata, owner and whether it is local.
+    Decode a snapshot file's header.
 
+    :returns: the Raft metadata, the member and cluster IDs, and whether this member
+        took the snapshot itself.
     :raises CorruptBytes: the header is malformed.
     """
     _check_header_crc(data)
@@ -270,7 +274,9 @@ class SnapshotDraft:
         file.close()
 
     def publish(self, directory: str) -> SnapshotFile:
-        """Rename the file to its final name, durably."""
+        """
+        Durably rename the finished snapshot from its temporary name to its final one.
+        """
         self._disk.rename(self._temporary, self.path)
         self._disk.sync_directory(directory)
         content_at = len(self._header)
@@ -349,7 +355,7 @@ class SnapshotDirectory:
     def draft(
         self, meta: SnapshotMeta, identity: Identity, *, own: bool
     ) -> SnapshotDraft:
-        """Return a draft for a new snapshot. Its file is created on the first write."""
+        """Begin a new snapshot. Its temporary file is created on the first write."""
         self._drafts += 1
         stem = f"{self.directory}/{meta.index:016x}-{meta.term:016x}"
         temporary = f"{stem}.{self._drafts}{TEMPORARY}"
@@ -357,7 +363,11 @@ class SnapshotDirectory:
         return SnapshotDraft(self._disk, stem, temporary, meta, header, own=own)
 
     def publish(self, draft: SnapshotDraft) -> None:
-        """Rename a finished draft. A received snapshot then awaits :meth:`adopt`."""
+        """
+        Give a completely written snapshot its final name.
+
+        A snapshot from the leader is not used until :meth:`adopt` is called.
+        """
         file = draft.publish(self.directory)
         if file.own:
             self._add(file)

@@ -21,7 +21,9 @@ from kvd.replica.storage.data_dir import TEMPORARY
 SECTOR_BYTES: Final = 512
 """The smallest unit that a disk writes atomically."""
 
-# kvd 1.0 ignores and removes temporary files, and rejects any other unknown name.
+# The file that records the fsynced WAL position ends in .tmp so that a downgrade works:
+# kvd 1.0 removes temporary files from the WAL directory, but rejects other unknown
+# names.
 _SEAL_SUFFIX: Final = ".seal" + TEMPORARY
 _SEAL_NAME: Final = re.compile(
     r"([0-9a-f]{16})-([0-9a-f]{16})" + re.escape(_SEAL_SUFFIX)
@@ -30,7 +32,9 @@ _ALL_BITS: Final = 0xFFFFFFFF
 
 
 class Position(NamedTuple):
-    """A byte offset in the WAL segment with a sequence number; ordered."""
+    """
+    A position in the WAL: a segment's sequence number and a byte offset within it.
+    """
 
     sequence: int
     offset: int
@@ -40,12 +44,19 @@ START: Final = Position(0, 0)
 
 
 def seal_name(position: Position) -> str:
-    """Return the file name of a tail seal at ``position``."""
+    """
+    Return the name of the empty file that marks the WAL as fsynced up to ``position``.
+    """
     return f"{position.sequence:016x}-{position.offset:016x}{_SEAL_SUFFIX}"
 
 
 def sealed_position(names: Iterable[str]) -> Position:
-    """Return the highest tail seal among file names, or ``START`` if there is none."""
+    """
+    Return how far the WAL is known to be fsynced, according to its directory's file
+    names.
+
+    The result is ``START`` if there is no marker file (tail seal).
+    """
     matches = filter(None, map(_SEAL_NAME.fullmatch, names))
     positions = [Position(int(match[1], 16), int(match[2], 16)) for match in matches]
     return max(positions, default=START)
@@ -53,7 +64,7 @@ def sealed_position(names: Iterable[str]) -> Position:
 
 def zeroed_sectors(data: bytes, offset: int) -> list[range]:
     """
-    Return the parts of ``data`` that are all zeros within their sector.
+    Split ``data`` at disk sector boundaries, and return the parts that are all zeros.
 
     :param offset: the file offset of ``data``, which determines sector boundaries.
     """

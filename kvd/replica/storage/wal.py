@@ -1,4 +1,6 @@
-"""The write-ahead log (WAL), which stores each save as one fsynced record."""
+"""
+The write-ahead log (WAL), which stores each batch of Raft state as one fsynced record.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +30,8 @@ from kvd.replica.storage.replay import WalReplay
 from kvd.replica.storage.segments import Segment, segment_name
 from kvd.replica.storage.tail import START, Position, seal_name
 
-FSYNC_SECONDS = exponential_bounds(0.001, 14)  # The same buckets as in etcd.
+# Histogram buckets for the duration of a WAL fsync, the same as etcd's.
+FSYNC_SECONDS = exponential_bounds(0.001, 14)
 _UNALLOCATED: Final = sys.maxsize
 
 
@@ -86,7 +89,8 @@ class Wal:
         self._salt = 0
         self._chain = 0
         self._released_index = 0
-        # The end of the last save that is not empty. No tail seal lies beyond it.
+        # The segment and offset at which the last non-empty record ends. seal_tail
+        # marks the WAL as durable up to here.
         self._saved_sequence = 0
         self._saved_offset = 0
         self._tail_seal = START
@@ -113,15 +117,15 @@ class Wal:
         if self._disk.size(path) > self._size:
             self._disk.truncate(path, self._size)
         self._file = self._disk.append_to(path)
-        # The segment is readable but may never have been fsynced, and a record may be
-        # written only after the previous one is durable.
+        # Fsync the last segment. The previous process may not have done so, and a
+        # record may be written only after the previous one is durable.
         self._file.sync()
         self._record_saved_position()
         if replay.torn_at >= 0 or replay.is_old:
             self.cut()
 
     def save(self, save: SaveRecord) -> None:
-        """Append a save record to the WAL and fsync it."""
+        """Append one record of entries and hard state to the WAL, and fsync it."""
         if self._size >= self._segment_bytes:
             self.cut()
         self.state.advance(save)
@@ -134,15 +138,18 @@ class Wal:
 
     @property
     def is_tail_sealed(self) -> bool:
-        """True if the tail seal covers every save; any thread may read this."""
+        """
+        True if :meth:`seal_tail` has nothing new to record. Any thread may read this.
+        """
         return self._tail_seal == Position(self._saved_sequence, self._saved_offset)
 
     def seal_tail(self) -> None:
         """
-        Record that every save so far is durable, so that it is never taken for torn.
+        Record how far the WAL is fsynced, so that recovery never truncates it as torn.
 
-        This is one rename without an fsync. A power failure may bring back an earlier
-        seal, which is still true. On a full disk, the earlier seal stays.
+        The position is the name of an empty file, so this is one rename without an
+        fsync. A power failure may bring back an earlier position, which is still true.
+        On a full disk, the earlier position stays.
         """
         if self.is_tail_sealed:
             return
@@ -165,7 +172,7 @@ class Wal:
         self._saved_offset = self._size
 
     def cut(self) -> None:
-        """Seal the current WAL segment and start the next one."""
+        """Append an end marker to the current WAL segment, and start the next one."""
         old = self._segments[-1]
         seal, chain = self._encode(RecordType.SEAL, b"")
         segment, salt = self._create_segment(sequence=old.sequence + 1, previous=chain)
@@ -211,9 +218,7 @@ class Wal:
         self._disk.sync_directory(self._directory)
 
     def _encode(self, type_: RecordType, body: bytes) -> tuple[bytes, int]:
-        """
-        Return the next record, encoded and chained to the previous one, and its CRC.
-        """
+        """Encode the next WAL record, and return it with its header's CRC."""
         return encode_record(
             salt=self._salt,
             position=self._size,
@@ -255,7 +260,8 @@ class Wal:
 
     def _create_segment(self, *, sequence: int, previous: int) -> tuple[Segment, int]:
         """
-        Durably create a segment under a temporary name, and return it with its salt.
+        Durably create a WAL segment under a temporary name; return it and its header's
+        CRC.
         """
         first_index = self.state.last_index + 1
         header = SegmentHeader(

@@ -20,7 +20,9 @@ T = TypeVar("T")
 
 
 class Worker(Protocol):
-    """Runs blocking jobs one at a time, in order. The simulator has its own version."""
+    """
+    Runs blocking jobs one at a time, in order. Simulation tests use a threadless one.
+    """
 
     def call(self, job: Callable[[], T]) -> Deferred[T]:
         """Queue a job. Fires with its result in a later reactor iteration."""
@@ -41,7 +43,8 @@ class Worker(Protocol):
 class _Reactor(Protocol):
     """The reactor methods that the worker thread needs."""
 
-    # These are Twisted's signatures, including Any and the shadowed builtin.
+    # These signatures copy Twisted's, including the Any types and the parameter named
+    # ``callable``.
     def callFromThread(self, callable: Callable[..., Any], *args: object) -> None: ...
 
     def addSystemEventTrigger(
@@ -53,8 +56,8 @@ class _ReactorWaker:
     """
     An eventfd ``IReadDescriptor`` with which the worker thread wakes the reactor.
 
-    It needs half as many steps as ``callFromThread``. This matters because the worker
-    thread holds the GIL during those steps, which blocks the reactor thread.
+    It does half as much work per wakeup as ``callFromThread``. This matters because the
+    worker thread holds the GIL during that work, which blocks the reactor thread.
 
     :param reactor: a reactor that provides ``IReactorFDSet``.
     """
@@ -188,8 +191,8 @@ class ThreadWorker:
 
     def _deliver_results(self) -> None:
         results = self._results
-        # Jobs that complete meanwhile trigger another call, so other work can run in
-        # between.
+        # Deliver only the results that are ready now. Jobs that complete in the
+        # meantime wake the reactor again, so other work can run in between.
         for _ in range(len(results)):
             callback, result = results.popleft()
             callback(result)

@@ -88,7 +88,9 @@ class BootstrapTransport:
         self.factory = self._listener.factory
 
     def announce(self, initial_members: InitialMembers) -> None:
-        """Set the initial members and directory IDs that are reported to peers."""
+        """
+        Set the initial members and their data directory IDs, as reported to peers.
+        """
         identity = self._listener.identity
         directory_id = initial_members.directory_ids[identity.member_id]
         self._listener.identity = attrs.evolve(identity, directory_id=directory_id)

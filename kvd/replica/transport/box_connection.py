@@ -31,15 +31,17 @@ BOX_BYTES_MAX = 64 << 10
 
 REQUESTS_PER_READ_MAX = 256
 """
-Maximum number of requests in one read, which bounds the CPU time that a read takes.
-A correct peer never has more in flight than a window of snapshot chunks and a ping.
+Maximum number of RPC requests in one socket read, which bounds its CPU time.
+
+A correct peer never has more in flight than one window of snapshot chunks and a ping.
 """
 
 REASON_CHARACTERS_MAX = 300
 
 _log = Logger()
 
-# Recognizes other protocols by their first two bytes, which AMP reads as a key length.
+# Error messages for HTTP or TLS sent to the peer port by mistake. They are looked up by
+# the first two bytes received, which AMP reads as an oversized key length.
 _OTHER_PROTOCOLS = {
     **dict.fromkeys(
         (b"GE", b"HE", b"PO", b"PU", b"DE", b"OP", b"PA", b"PR"), NOT_FOR_CLIENTS
@@ -66,7 +68,8 @@ class BoxConnection(amp.BinaryBoxProtocol, amp.BoxDispatcher, amp.CommandLocator
     sent or delivered once the connection is ``closed``.
     """
 
-    # TCP, TLS or a test fake; Twisted declares no interface that covers all.
+    # Typed as Any because the transport can be TCP, TLS or a test fake, and no Twisted
+    # interface covers them all.
     transport: Any
 
     def __init__(self, *, clock: IReactorTime, settings: PeerSettings) -> None:
@@ -74,7 +77,7 @@ class BoxConnection(amp.BinaryBoxProtocol, amp.BoxDispatcher, amp.CommandLocator
         amp.BoxDispatcher.__init__(self, locator=self)
         self._clock = clock
         self._settings = settings
-        # Counted for the AMP box that is being parsed.
+        # The number of keys and value bytes so far in the AMP box that is being parsed.
         self._box_keys = self._box_bytes = 0
         self._requests_in_read = 0
         self._after_dispatch: Callable[[], object] | None = None
@@ -181,13 +184,15 @@ class BoxConnection(amp.BinaryBoxProtocol, amp.BoxDispatcher, amp.CommandLocator
             self.command_received(box[amp.COMMAND], box)
             return
         if amp.ERROR in box:
-            # AMP requires both fields, and the description ends up in the server log.
+            # AMP requires an error code and a description, so set both. Sanitize the
+            # description, because it ends up in the server log.
             why = box.get(amp.ERROR_DESCRIPTION, b"").decode("utf-8", "replace")
             why = printable(why) or "the peer returned an error without a description"
             box[amp.ERROR_CODE], box[amp.ERROR_DESCRIPTION] = DECLINED, why.encode()
         try:
             super().ampBoxReceived(box)
-        except (KeyError, amp.NoEmptyBoxes):  # The response tag is unknown or missing.
+        # The box has no response tag, or one that matches no pending request.
+        except (KeyError, amp.NoEmptyBoxes):
             raise PeerError(
                 "an AMP message from the peer is neither a command nor a response to "
                 "one"
@@ -211,10 +216,11 @@ class BoxConnection(amp.BinaryBoxProtocol, amp.BoxDispatcher, amp.CommandLocator
 
     def after_dispatch(self, action: Callable[[], object]) -> None:
         """
-        Run an action as soon as AMP has taken the current responder's result.
+        Run an action right after AMP has processed the running responder's return
+        value.
 
-        A responder uses this for anything that must not overtake its response, such as
-        closing the connection.
+        A responder uses this for anything that must happen after its response is
+        written, such as closing the connection.
         """
         self._after_dispatch = action
 
@@ -223,12 +229,15 @@ class BoxConnection(amp.BinaryBoxProtocol, amp.BoxDispatcher, amp.CommandLocator
         return response.addErrback(self._responder_failed)
 
     def _responder_failed(self, failure: Failure) -> amp.AmpBox:
-        if failure.check(amp.RemoteAmpError):  # The responder raised Declined.
+        # The responder raised Declined, which AMP sends back as an error response.
+        if failure.check(amp.RemoteAmpError):
             failure.raiseException()
         if not failure.check(PeerError):
             _log.failure("internal error while serving a peer's RPC", failure)
         self.drop(failure.getErrorMessage())
-        return amp.AmpBox()  # Never sent, because the connection is closed.
+        # AMP needs a response box, but it is never sent because the connection is
+        # closed.
+        return amp.AmpBox()
 
     def unhandledError(self, failure: Failure) -> Failure:  # type: ignore[override]  # an errback
         """
@@ -243,7 +252,8 @@ class BoxConnection(amp.BinaryBoxProtocol, amp.BoxDispatcher, amp.CommandLocator
 
     def start_ticks(self, interval_seconds: float, silent_max: int) -> None:
         """
-        Call :meth:`tick` periodically, and disconnect after ``silent_max`` idle ticks.
+        Call :meth:`tick` periodically; disconnect after ``silent_max`` ticks without
+        data.
         """
         self._silent_ticks = 0
 

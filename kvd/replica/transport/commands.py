@@ -30,28 +30,34 @@ PAYLOAD_BYTES_MAX: Final = 60_000
 """The maximum payload of one AMP box. AMP limits a value to 65,535 bytes."""
 
 MEMBER_LIST_BYTES_MAX = 1 << 20
-"""The maximum size of the member list that a member query accepts."""
+"""The largest encoded member list that is accepted in response to ``Members``."""
 
 CHUNK_BYTES = 48 << 10
 """The size of a snapshot chunk, which is sent in one AMP box."""
 
 CHUNKS_IN_FLIGHT_MAX = 128
-"""Maximum number of unacknowledged snapshot chunks; 6 MiB per round trip."""
+"""
+Maximum number of unacknowledged snapshot chunks, which allows 6 MiB per round trip.
+"""
 
 DEFAULT_WINDOW_CHUNKS = 8
-"""The snapshot chunk window for a receiver that advertises none, such as kvd 1.0."""
+"""The limit on unacknowledged snapshot chunks if the receiver (kvd 1.0) names none."""
 
 RPC_BYTES_MAX = 60_000
-"""The maximum size of the request or response body of a ``Question`` RPC."""
+"""The maximum request or response size of a general-purpose peer RPC (``Question``)."""
 
 RPCS_IN_FLIGHT_MAX = 16
-"""The maximum number of ``Question`` RPCs in flight per connection and direction."""
+"""
+The most general-purpose RPCs (``Question``) in flight per connection and direction.
+"""
 
 DIRECTORY_CHANGED_REASON = (
     "the member's data directory has changed, so its data was lost and it must be "
     "replaced (docs/clusters.rst, Replacing a dead member)"
 )
-"""The reason for rejecting or closing a connection with the wrong directory ID."""
+"""
+The error for a peer whose data directory's random ID differs from the one on record.
+"""
 
 URGENT = frozenset({Heartbeat, HeartbeatResponse, RequestVote, VoteResponse})
 """The Raft messages that may bypass the send queue. Raft tolerates their reordering."""
@@ -105,7 +111,7 @@ _INITIAL_MEMBER = struct.Struct(">QQ")
 
 
 def encode_initial_members(initial_members: Mapping[int, int]) -> bytes:
-    """Encode the member ID and directory ID of each initial member, sorted by ID."""
+    """Encode each initial member's ID and data directory ID, sorted by member ID."""
     return b"".join(
         _INITIAL_MEMBER.pack(*pair) for pair in sorted(initial_members.items())
     )
@@ -125,7 +131,7 @@ def decode_initial_members(data: bytes) -> dict[int, int]:
 
 
 class Rpc(amp.Command):
-    """A command with a response. A malformed box is a :class:`PeerError`."""
+    """An AMP command that has a response. A malformed one raises :class:`PeerError`."""
 
     errors = {Declined: DECLINED}
 
@@ -140,7 +146,9 @@ class Rpc(amp.Command):
             with _malformed_as_peer_error():
                 return dict(super().parseResponse(box, protocol))
         except PeerError as problem:
-            protocol.drop(str(problem))  # AMP itself would only fail this RPC
+            # Drop the connection on a malformed response. AMP itself would fail only
+            # this RPC.
+            protocol.drop(str(problem))
             raise
 
 
@@ -153,7 +161,7 @@ def _malformed_as_peer_error() -> Iterator[None]:
 
 
 _VERSIONS: Final = ((b"newest", UInt64()), (b"oldest", UInt64()))
-"""The range of protocol versions, with which every connection starts."""
+"""The supported range of protocol versions, sent in a connection's first request."""
 
 
 class Hello(Rpc):
@@ -209,7 +217,7 @@ class Members(Rpc):
 
 class Survey(Rpc):
     """
-    Requests a process's autopilot report. The sender uses this instead of Hello.
+    Asks another kvd process for its status, for autopilot. Sent instead of Hello.
 
     The bodies are encrypted and authenticated (``docs/design/autopilot.rst``).
     """
@@ -226,14 +234,18 @@ class Batch(amp.Command):
 
 
 class Urgent(amp.Command):
-    """A one-way command with one heartbeat or vote that bypasses queued batches."""
+    """
+    A one-way command with one heartbeat or vote, sent ahead of queued Raft messages.
+    """
 
     arguments = [(b"message", amp.String())]
     requiresAnswer = False
 
 
 class Received(amp.Command):
-    """Reports ``size`` more bytes as received, to show that the receiver is alive."""
+    """
+    Tells the sender that ``size`` more bytes arrived, so it knows the peer is alive.
+    """
 
     arguments = [(b"size", UInt64())]
     requiresAnswer = False

@@ -49,7 +49,8 @@ def dial(
 
     def failed(failure: Failure) -> Failure:
         problem = failure.value
-        # An endpoint reports a cancellation with an error of its own.
+        # Twisted endpoints turn a cancellation into ConnectingCancelledError, so
+        # convert it back to CancelledError.
         if canceled:
             return Failure(CancelledError())
         if isinstance(problem, PeerError):

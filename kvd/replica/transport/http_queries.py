@@ -17,7 +17,7 @@ from kvd.store.membership import codec
 from kvd.store.membership.cluster_info import ClusterInfo
 
 HEAD_BYTES_MAX: Final = 8 << 10
-"""Maximum size of the request line and the headers."""
+"""Maximum size of an HTTP request's request line and headers on the peer port."""
 
 NOT_FOR_CLIENTS: Final = (
     "received HTTP on the peer port; clients must connect to listen-client-urls"

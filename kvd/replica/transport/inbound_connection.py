@@ -146,8 +146,9 @@ class InboundConnection(MessageConnection):
         )
 
     def receive_boxes(self, data: bytes) -> None:
-        # Nearly all AMP boxes are Batch boxes. At a box boundary, parse them directly,
-        # at a fifth of the cost of Twisted's parser, which handles everything else.
+        # Nearly all AMP boxes are Batch commands, which carry Raft messages. If no box
+        # is partly parsed, parse those directly, at a fifth of the cost of Twisted's
+        # parser. Twisted handles everything else.
         if self.member_id and self.state == "init" and not self.recvd:
             chunks, data = parse_batch_boxes(data)
             for piece in chunks:
@@ -155,7 +156,8 @@ class InboundConnection(MessageConnection):
                 if self.closed:
                     return
         elif self._http_request or (
-            # An AMP box starts with a zero byte.
+            # A connection whose first byte is "G" is an HTTP GET, since an AMP box
+            # starts with a zero byte.
             self.bytes_received == len(data) and data.startswith(b"G")
         ):
             self._receive_http(data)
@@ -187,7 +189,8 @@ class InboundConnection(MessageConnection):
         elif name == Urgent.commandName:
             self.urgent_received(box.get(b"message", b""))
         elif name == Received.commandName and self.send_queue is not None:
-            pass  # This message only shows that the connection is alive.
+            # Nothing to do: receiving any data has already reset the idle timeout.
+            pass
         elif name in (Ping.commandName, Question.commandName) or (
             name in _SNAPSHOT_RPCS and self.purpose is ConnectionPurpose.SNAPSHOT
         ):
@@ -206,10 +209,11 @@ class InboundConnection(MessageConnection):
 
     def dispatchCommand(self, box: amp.AmpBox) -> Deferred[amp.AmpBox]:
         """
-        Check the protocol version of an unverified peer before parsing its request.
+        Check the protocol version of a connection's first request before parsing the
+        rest.
 
-        Only ``newest`` and ``oldest`` are guaranteed to have the same form in every
-        version.
+        Only its ``newest`` and ``oldest`` version fields are guaranteed to have the
+        same form in every version.
         """
         if self.member_id:
             return super().dispatchCommand(box)
@@ -262,11 +266,12 @@ class InboundConnection(MessageConnection):
             )
         self.start_ticks(
             min(max(values["ping_milliseconds"] / 1000, 0.01), PING_SECONDS_MAX),
-            # Allow one more missed ping than the dialer, so that it times out first and
-            # logs why.
+            # Allow one more missed ping than the connecting side does, so that it times
+            # out first and logs the reason.
             self._settings.silent_pings_max + 1,
         )
-        # The listener may send Raft messages at once. They must follow the response.
+        # Register the connection only after the Hello response is written, because Raft
+        # messages may be sent on it at once.
         self.after_dispatch(partial(self._listener.hello_accepted, self))
         return self._hello_response(self.version)
 
@@ -279,15 +284,17 @@ class InboundConnection(MessageConnection):
         self, version: int, problem: HelloRejection | None = None
     ) -> AmpValues:
         """
-        Build the response to a Hello. Only a member learns the data directory ID, since
-        that ID identifies this member.
+        Build the response to a Hello handshake.
+
+        The data directory's random ID is sent only to an accepted peer, since members
+        recognize each other by it.
         """
         bootstrap_fields: dict[str, object] = {}
         if problem is None and self.purpose is ConnectionPurpose.BOOTSTRAP:
             state = self._listener.bootstrap_state()
             ids = encode_initial_members(state.initial_members.directory_ids)
-            # Older releases take any response with ``initial_members`` to mean that
-            # bootstrap is done.
+            # Send the initial members as "founders" only once bootstrap is done,
+            # because older releases take that field to mean so.
             bootstrap_fields["founders" if state.has_started else "known"] = ids
             bootstrap_fields["level"] = state.initial_members.feature_level
         return {
@@ -308,9 +315,7 @@ class InboundConnection(MessageConnection):
 
     @Members.responder
     def _members_requested(self, newest: int, start: int, **_: int) -> AmpValues:
-        """
-        Respond with one chunk of the member list. The connection stays unverified.
-        """
+        """Respond with one chunk of the member list. This needs no Hello handshake."""
         if not self.member_list:
             self.member_list = self._listener.facts()
         if start >= len(self.member_list):
@@ -364,7 +369,9 @@ class InboundConnection(MessageConnection):
     @SnapshotChunk.responder
     def _snapshot_chunk_received(self, content: bytes) -> Deferred[AmpValues]:
         response: Deferred[AmpValues] = Deferred()
-        # The stream may decline the chunk and close the connection in one step.
+        # Process the chunk only after AMP holds the response Deferred. Otherwise, if
+        # the chunk is rejected and the connection closed at once, the error would never
+        # be sent.
         self.after_dispatch(partial(self._snapshot().add_chunk, content, response))
         return response
 

@@ -38,12 +38,16 @@ REJECTIONS_REMEMBERED_MAX = 256
 
 RETURNS_MAX = 2
 """
-How often a replaced peer process may reconnect before it is reported as a duplicate.
-Some are tolerated because its earlier connections can arrive late.
+How many times a peer's earlier process may reconnect before a duplicate is reported.
+
+A few reconnections are tolerated, because connections that a process opened before it
+exited can arrive late.
 """
 
 RETURNS_LOGGED = 100
-"""The number of times that duplicate members displace each other per log message."""
+"""
+While two processes run as the same member, log an error every this many reconnections.
+"""
 
 REMOTES_MAX = 16
 """The maximum number of connected peers that are not in the local member list."""
@@ -106,12 +110,14 @@ class PeerListener:
         self._connections: set[InboundConnection] = set()
         self._awaiting_hello: dict[InboundConnection, None] = {}
         self._incoming: dict[int, InboundConnection] = {}
-        self._remotes: set[int] = set()  # Connected members that are not in _peers.
-        # For each member, its recent process IDs (current last), and how often an
-        # earlier process has reconnected.
+        # IDs of connected members that are not in the local member list yet.
+        self._remotes: set[int] = set()
+        # For detecting duplicate members. Maps a member ID to the random IDs of its
+        # recent processes (current last), and how often an earlier process has
+        # reconnected.
         self._processes: dict[int, tuple[list[int], int]] = {}
         self._rejections_logged: dict[str, float] = {}
-        # Totals for connections that have closed.
+        # Bytes received from each member on connections that have since closed.
         self._received_bytes: Counter[int] = Counter()
         self.factory = PeerFactory(self._accept)
 
@@ -183,8 +189,9 @@ class PeerListener:
             and self._bootstrapped is not None
             and hello.expected_directory_id not in {UNKNOWN, ours.directory_id}
         ):
-            # This member has no peer to dial, so no rejected Hello could reveal the
-            # data loss.
+            # The sender expects another data directory ID, so this member has lost its
+            # data. Report that here: with no peers to connect to, it would never learn
+            # so from having its own Hello rejected.
             self._bootstrapped(_already_bootstrapped_reason(ours.member_id))
         is_bootstrap = hello.purpose is ConnectionPurpose.BOOTSTRAP
         if self._is_removed(hello.member_id):
@@ -204,7 +211,9 @@ class PeerListener:
         if self._is_recognized(hello) and (peer is not None or self._is_remote(hello)):
             return None
         if peer is not None:
-            peer.dial_now()  # Connect in the other direction instead.
+            # This member cannot verify the peer's data directory ID yet, but the peer
+            # may be able to verify ours, so connect to it instead.
+            peer.dial_now()
         return self._reject_as_unknown(hello)
 
     def _reject_as_unknown(self, hello: HelloFields) -> HelloRejection:
@@ -215,7 +224,9 @@ class PeerListener:
         )
 
     def _has_lost_its_data(self, hello: HelloFields) -> bool:
-        """Return whether the sender's directory ID differs from the one on record."""
+        """
+        Return whether a Hello's sender has a different data directory than on record.
+        """
         if hello.purpose is ConnectionPurpose.BOOTSTRAP:
             return not self._directory_ids.may_bootstrap(
                 hello.member_id, hello.directory_id
@@ -227,11 +238,11 @@ class PeerListener:
 
     def _is_recognized(self, hello: HelloFields) -> bool:
         """
-        Return whether at least one side knows the other's data directory ID.
+        Return whether at least one side of a Hello knows the other's data directory ID.
 
         Of any two members, the one that has applied more of the log knows the other's
-        ID. One of them can therefore always connect, and both use that connection. The
-        check is skipped until this member has published its own ID.
+        ID. A connection can therefore always be verified in one direction, and both
+        members use it. The check is skipped until this member has published its own ID.
         """
         ours = self.identity
         return (
@@ -242,10 +253,11 @@ class PeerListener:
 
     def _is_remote(self, hello: HelloFields) -> bool:
         """
-        Return whether an unknown sender may be a member that was added recently.
+        Return whether to admit a sender that is not in the local member list.
 
-        Such a peer is admitted only while this member has no other leader, which would
-        deliver the current member list.
+        It may be a recently added member that has become the leader. It is admitted
+        only while this member has no other leader, since a leader would bring the
+        member list up to date.
         """
         known = hello.member_id in self._remotes
         return known or (
@@ -265,7 +277,9 @@ class PeerListener:
         return None if connection is None else connection.send_queue
 
     def peers_changed(self) -> None:
-        """Check all connections again after the list of members has changed."""
+        """
+        After a membership change, close connections from removed or replaced members.
+        """
         self._remotes -= self._peers.keys()
         for member_id in tuple(self._remotes):
             if self._is_removed(member_id):
@@ -294,8 +308,8 @@ class PeerListener:
 
     def hello_accepted(self, connection: InboundConnection) -> None:
         """
-        Register a connection whose Hello was accepted; it replaces an older one of the
-        same member.
+        Register a connection whose Hello was accepted, replacing the member's previous
+        one.
         """
         self._awaiting_hello.pop(connection, None)
         if connection.purpose is ConnectionPurpose.MESSAGES:
@@ -345,7 +359,10 @@ class PeerListener:
             )
 
     def message_received(self, connection: InboundConnection, message: Message) -> None:
-        """Deliver a Raft message to the node, provided its sender is still admitted."""
+        """
+        Deliver a Raft message to the node, unless its sender is no longer an accepted
+        peer.
+        """
         if connection.member_id in self._peers or connection.member_id in self._remotes:
             self._deliver(message)
 

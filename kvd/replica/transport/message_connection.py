@@ -36,10 +36,14 @@ from kvd.replica.transport.settings import (
 )
 
 RECEIVED_BYTES = 32 << 10
-"""While batches arrive, a ``Received`` notification is sent after this many bytes."""
+"""
+Send the peer a ``Received`` keepalive after this many bytes of Raft messages.
+
+On a slow link, the peer's pings are stuck behind that data and get no timely response.
+"""
 
 UNREAD_MAX = 100
-"""The maximum number of responses written while the write buffer stays full."""
+"""The most responses written to a full write buffer before the peer is disconnected."""
 
 
 @implementer(IPushProducer)
@@ -64,13 +68,16 @@ class MessageConnection(BoxConnection):
         self._identity = identity
         self._messages = MessageReassembler(settings.message_bytes_max)
         self._unreported_bytes = 0
-        # Not named "paused", because that attribute would stop Twisted's AMP parser.
+        # True while the write buffer is full. It is not named "paused", because
+        # Twisted's AMP parser stops when that attribute is set.
         self.full = False
         self.send_queue: SendQueue | None = None
         self.purpose = ConnectionPurpose.MESSAGES
         self.version = OLDEST_VERSION
-        self._outbound_rpcs = 0  # RPCs sent to the peer that await a response.
-        self._inbound_rpcs = 0  # RPCs from the peer that are being served.
+        # The number of RPCs sent to the peer that await a response.
+        self._outbound_rpcs = 0
+        # The number of RPCs from the peer that are being served.
+        self._inbound_rpcs = 0
         self._unread = 0
 
     # -- Hooks for subclasses ----------------------------------------------------------
@@ -146,7 +153,7 @@ class MessageConnection(BoxConnection):
 
     def call_member(self, kind: bytes, body: bytes) -> Deferred[bytes]:
         """
-        Send a ``Question`` RPC to the peer, and fire with the response body.
+        Send a general-purpose RPC (``Question``), and fire with the response body.
 
         A canceled RPC counts toward the in-flight limit until the peer responds, since
         the peer still works on it.
@@ -204,7 +211,8 @@ class MessageConnection(BoxConnection):
 
     def send_batch(self, piece: Data) -> None:
         """
-        Send up to ``PAYLOAD_BYTES_MAX`` bytes of the message stream in a ``Batch`` box.
+        Send up to ``PAYLOAD_BYTES_MAX`` bytes of Raft messages in one AMP ``Batch``
+        command.
         """
         data = batch_box(piece)
         transport = self.transport
@@ -218,7 +226,9 @@ class MessageConnection(BoxConnection):
             try:
                 sent = transport.socket.send(data)
             except OSError:
-                sent = 0  # The socket is full or broken; the reactor handles both.
+                # The socket is full or broken. Leave the data to Twisted's transport,
+                # which handles both.
+                sent = 0
             data = data[sent:]
         if data:
             transport.write(data)

@@ -152,7 +152,8 @@ class OutboundConnection(MessageConnection):
             ids = decode_initial_members(values["founders"] or values["known"] or b"")
         except PeerError as problem:
             return problem
-        # An older release that is still bootstrapping sends only its own directory ID.
+        # An older release that is still bootstrapping sends no list of initial members,
+        # so use just its own member ID and data directory ID.
         initial_members = InitialMembers(
             ids or {self._expected: values["folder"] or 0}, values["level"] or FIRST
         )
@@ -208,7 +209,8 @@ class OutboundConnection(MessageConnection):
 def _parse_rejection_code(values: AmpValues) -> RejectionCode | None:
     try:
         return RejectionCode(values["refusal"])
-    except ValueError:  # A rejection code from a newer release.
+    # The rejection code is unknown here, so it must come from a newer release.
+    except ValueError:
         return None
 
 

@@ -30,7 +30,9 @@ from kvd.replica.transport.send_queue import SendQueue
 from kvd.replica.transport.settings import PeerSettings
 
 QUIET_ROUNDS = 5
-"""The number of failed rounds over a peer's URLs before the failure is logged."""
+"""
+How many times all of a peer's URLs must fail to connect before a warning is logged.
+"""
 
 
 @attrs.define(kw_only=True, eq=False, slots=False)
@@ -124,7 +126,10 @@ class Peer:
             self.dial_now()
 
     def check_directory_id(self, directory_id: int) -> None:
-        """Disconnect if the peer's handshake had a different data directory ID."""
+        """
+        Disconnect if the data directory ID in the peer's handshake is not
+        ``directory_id``.
+        """
         if self.connection is not None and self.connection.directory_id != directory_id:
             self.connection.drop(DIRECTORY_CHANGED_REASON)
 
@@ -198,7 +203,9 @@ class Peer:
         if not self._running:
             return
         if isinstance(failure.value, CancelledError):
-            self._dial()  # The attempt was canceled by set_urls.
+            # set_urls canceled the connection attempt, so retry at once with the new
+            # URLs.
+            self._dial()
             return
         self._failures += 1
         self._log_failure(failure.getErrorMessage())

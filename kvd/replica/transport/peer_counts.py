@@ -6,7 +6,8 @@ import attrs
 
 from kvd.base.histogram import Histogram, exponential_bounds
 
-ROUND_TRIP_SECONDS = exponential_bounds(0.0001, 16)  # The same buckets as in etcd.
+# Histogram buckets for peer round-trip times, the same as etcd's.
+ROUND_TRIP_SECONDS = exponential_bounds(0.0001, 16)
 
 
 class PeerCounts:

@@ -1,4 +1,4 @@
-"""The bounded send queue of a peer connection, which urgent messages can bypass."""
+"""A peer connection's bounded send queue, which heartbeats and votes can bypass."""
 
 from __future__ import annotations
 
@@ -19,7 +19,9 @@ if TYPE_CHECKING:
 _log: Final = Logger(__name__)
 
 URGENT_WRITES_MAX: Final = 100
-"""The maximum number of urgent messages written while the write buffer stays full."""
+"""
+The most heartbeats and votes that may bypass the queue while the write buffer is full.
+"""
 
 
 class SendQueue:
@@ -74,10 +76,10 @@ class SendQueue:
 
     def enqueue_urgent(self, message: bytes) -> bool:
         """
-        Queue an urgent message, or bypass the queue if the write buffer is full.
+        Queue a heartbeat or vote, or write it at once if the write buffer is full.
 
-        On a slow link, a heartbeat behind megabytes of appends would arrive too late to
-        prevent an election.
+        On a slow link, a heartbeat queued behind megabytes of appends would arrive too
+        late to prevent an election.
 
         :returns: False if the message was dropped.
         """

@@ -13,7 +13,7 @@ OLDEST_VERSION = 2
 """The oldest version of the peer protocol that this release understands."""
 
 RPC_VERSION = 3
-"""The first version of the peer protocol with the ``Question`` RPC."""
+"""The first peer protocol version that has general-purpose RPCs (``Question``)."""
 
 
 @attrs.frozen

@@ -99,7 +99,9 @@ class SnapshotStream:
         self._digest.update(content)
         self._waiting.append((content, response))
         if self._busy:
-            # On a slow link the sender's pings wait behind the rest of the window.
+            # Tell the sender that data is arriving, so that it does not time out. On a
+            # slow link, its pings are stuck behind the snapshot chunks that are still
+            # in flight.
             self._connection.send_one_way(Received, size=len(content))
         self._advance()
 
@@ -203,10 +205,10 @@ class SnapshotStream:
 
     def _on_write_failed(self, failure: Failure, response: Deferred[AmpValues]) -> None:
         """
-        Abort the transfer after a disk error, which the node's next WAL write also
-        hits.
+        Abort the snapshot transfer after a failed disk write.
 
-        A lack of disk space only declines this snapshot.
+        A lack of disk space only rejects this snapshot. After any other disk error, the
+        member's next WAL write fails too, which stops the member.
         """
         self._busy = False
         if isinstance(failure.value, InsufficientDiskSpace):

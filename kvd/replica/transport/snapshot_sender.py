@@ -117,9 +117,10 @@ class SnapshotSender:
                         connection.callRemote(SnapshotChunk, content=chunk)
                     )
                     if not self.sent_bytes:
-                        # A receiver without free space rejects the first chunk and
-                        # closes the connection. More data in flight could hide its
-                        # reason.
+                        # Wait for the first chunk's response before sending more. A
+                        # receiver without free space rejects it and closes the
+                        # connection, and more data in flight could cause a reset that
+                        # hides the error.
                         await self._await_response(unacknowledged.popleft())
                     self.sent_bytes += len(chunk)
             while unacknowledged:

@@ -1,4 +1,8 @@
-"""Sends autopilot's ``Survey`` RPC, and serves it while a process is not a member."""
+"""
+Autopilot's ``Survey`` RPC, with which kvd processes ask each other for their status.
+
+This module sends the RPC, and serves it in a process that has not joined a cluster yet.
+"""
 
 # Relax mypy, because Twisted has no type annotations for amp and Failure.
 # mypy: allow-untyped-calls
@@ -31,9 +35,10 @@ def send_survey(
     connect: Connect, clock: IReactorTime, url: str, body: bytes
 ) -> Deferred[bytes]:
     """
-    Send one ``Survey`` request on a new connection, and fire with the response's body.
+    Send an autopilot status request (``Survey``), and fire with the response body.
 
-    Fails with :class:`PeerError` if the peer declines it or does not respond in time.
+    Each request uses a new connection. Fails with :class:`PeerError` if the peer
+    declines it or does not respond in time.
     """
 
     def request(connection: _Connection) -> Deferred[bytes]:
@@ -61,7 +66,7 @@ def send_survey(
 
 
 class _Connection(BoxConnection):
-    """A connection that carries one ``Survey`` request, and nothing else."""
+    """A connection that carries one autopilot status request, and nothing else."""
 
     def __init__(self, clock: IReactorTime, port: SurveyPort | None = None) -> None:
         super().__init__(clock=clock, settings=_SETTINGS)

@@ -92,7 +92,8 @@ class AmpTransport:
         self._unflushed: set[SendQueue] = set()
         self._unreachable: set[int] = set()
         self._is_flush_scheduled = (
-            # Whether _flush_and_report will run once the pending input has been read.
+            # Whether _flush_and_report is scheduled to run once pending socket input
+            # has been read.
             False
         )
         self._listener = PeerListener(
@@ -122,7 +123,7 @@ class AmpTransport:
         self._events = events
 
     def serve_surveys(self, handler: Callable[[bytes], bytes]) -> None:
-        """Set the function that serves autopilot's ``Survey`` requests."""
+        """Set the function that serves autopilot's status requests (``Survey``)."""
         self._listener.handle_survey = handler
 
     def start(self) -> None:
