@@ -136,8 +136,7 @@ class Log:
 
     def tail(self, last: int, bytes_max: int) -> int:
         """
-        Return the index after which the newest entries up to ``last`` fit in
-        ``bytes_max``.
+        Return the index after which the entries up to ``last`` fit in ``bytes_max``.
 
         The result is the lowest index i for which the entries in (i, last] fit.
         """

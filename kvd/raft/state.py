@@ -198,8 +198,7 @@ class State:
     @property
     def is_established(self) -> bool:
         """
-        True if a majority has recorded on disk that all applied membership changes
-        committed.
+        True if a majority has stored the commit of every applied membership change.
 
         Until then, the vote of a removed member may still be needed.
         """
@@ -237,8 +236,7 @@ class State:
 
     def may_be_led_by(self, member_id: int) -> bool:
         """
-        True if a member that is missing from the local configuration could be the
-        leader.
+        True if a member missing from the local configuration could be the leader.
 
         That is the case if this member already follows it. It is also the case if there
         is no leader and all committed entries are applied, because a membership change

@@ -85,10 +85,7 @@ class Target:
     value: int = 0
 
     def of(self, point: Point) -> int:
-        """
-        Return the time, revision or Raft index of ``point``, whichever this target
-        uses.
-        """
+        """Return the time, revision or index of ``point``, as this target requires."""
         return int(getattr(point, self.field))
 
     def __str__(self) -> str:
@@ -169,8 +166,7 @@ def replay(
     progress: Callable[[int], object] = lambda _: None,
 ) -> State:
     """
-    Rebuild the state at the target from the timeline that :func:`choose_timeline`
-    chose.
+    Rebuild the target state from the timeline that :func:`choose_timeline` chose.
 
     :param progress: called with the number of archive objects (the base snapshot and
         the log segments) replayed so far.

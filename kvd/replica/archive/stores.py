@@ -132,10 +132,7 @@ class DirectoryStore:
 
 
 class BucketStore:
-    """
-    An :class:`ObjectStore` in an S3 bucket, configured by ``AWS_*`` environment
-    variables.
-    """
+    """An :class:`ObjectStore` in S3, configured by ``AWS_*`` environment variables."""
 
     def __init__(self, bucket: str, prefix: str, environ: Mapping[str, str]) -> None:
         self._bucket = bucket
@@ -155,10 +152,7 @@ class BucketStore:
         )
 
     def _credentials_from_file(self) -> S3Config:
-        """
-        Read the AWS shared credentials file, which the obstore library does not
-        support.
-        """
+        """Read the AWS shared credentials file, which the obstore library ignores."""
         environ, parser = self._environ, configparser.RawConfigParser()
         if "AWS_ACCESS_KEY_ID" in environ:
             return {}

@@ -275,8 +275,7 @@ def append_entries(
     point: Point,
 ) -> Link:
     """
-    Upload Raft entries as the segments after ``parent``, and return the last one's
-    link.
+    Upload Raft entries as the segments after ``parent``; return the last one's link.
 
     Without entries, the segment records that the state was still current at a later
     time.

@@ -62,8 +62,7 @@ class BackupSource:
 
     async def current_point(self) -> Point:
         """
-        Wait until the state is safe to back up, and return its revision, index and
-        time.
+        Wait until the state is safe to back up; return its revision, index and time.
 
         The state then has every acknowledged write and no partly applied entry. The
         caller must capture what it needs before it awaits anything else.

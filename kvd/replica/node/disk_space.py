@@ -28,8 +28,7 @@ _ENTRY_BYTES: Final = 200
 
 class RequiredSpace(Enum):
     """
-    The free disk space that a proposal needs: ``disk-reserve-bytes`` divided by the
-    value.
+    The free disk space that a proposal needs: the disk reserve divided by the value.
     """
 
     FLOOR = 1
@@ -48,10 +47,7 @@ class RequiredSpace(Enum):
     """
 
     NOTHING = 0
-    """
-    No free space is required. Used for proposals made once per member start or
-    election.
-    """
+    """No free space is required. For proposals made once per start or election."""
 
 
 _FLOOR, _HALF, _QUARTER = RequiredSpace.FLOOR, RequiredSpace.HALF, RequiredSpace.QUARTER
@@ -173,8 +169,7 @@ class DiskSpaceGuard:
 
     def record_free_space(self, free_bytes: int) -> None:
         """
-        Record the measured free disk space, and log if it crossed
-        ``disk-reserve-bytes``.
+        Record the measured free disk space; log if it crossed ``disk-reserve-bytes``.
         """
         is_low = free_bytes < self._floor_bytes
         if is_low and not self.is_low:

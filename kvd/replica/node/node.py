@@ -433,8 +433,7 @@ class Node:
 
     def read_index(self) -> Deferred[int]:
         """
-        Wait until this member can serve a linearizable read; fire with the applied
-        index.
+        Wait until a linearizable read can be served; fire with the applied index.
 
         By then it has applied everything that was committed at the time of the call, as
         confirmed by a quorum.
@@ -747,8 +746,7 @@ class Node:
 
     def _stop_as_removed(self, reason: str) -> None:
         """
-        Respond to the clients waiting for a member removal, then stop this removed
-        member.
+        Respond to clients that await a member removal, then stop this removed member.
         """
         self.driver.acknowledge_removals(self._raft.applied_index)
         self._on_removed(reason)

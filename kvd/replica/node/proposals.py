@@ -139,8 +139,7 @@ class ProposalTracker:
 
     def has_capacity(self, size: int) -> bool:
         """
-        Return whether ``size`` more bytes fit in the queue of requests not yet
-        proposed.
+        Return whether ``size`` more bytes fit in the queue of unproposed requests.
         """
         return not self._outbox or self._outbox_bytes + size <= self._bytes_max
 
@@ -158,8 +157,7 @@ class ProposalTracker:
 
     def hold(self, message: Propose, *, now: float) -> None:
         """
-        Queue requests that a follower forwarded, to propose them once the leader is
-        settled.
+        Queue requests that a follower forwarded, to propose them to the next leader.
 
         This is used during a leadership transfer. The Raft core has not seen them, so
         the next leader receives each exactly once. Membership changes are not queued,

@@ -34,8 +34,7 @@ COOLDOWN_ELECTIONS: Final = 60
 
 class SlowDiskDetector:
     """
-    Transfers leadership when a quorum of followers writes the WAL much faster than the
-    leader.
+    Transfers leadership when the leader's disk is much slower than a quorum's disks.
 
     The leader applies an entry only once its own copy is durable, so its clients wait
     for its disk even though the followers commit without it.
@@ -68,8 +67,7 @@ class SlowDiskDetector:
 
     def tick(self) -> None:
         """
-        Check whether the last WAL write was slow, and transfer leadership if that
-        persists.
+        Check whether the last WAL write was slow; transfer leadership if many are.
 
         A slow write lasts several ticks, so checking once per tick misses none.
         """

@@ -114,8 +114,7 @@ class Snapshotter:
     @property
     def catchup_bytes(self) -> int:
         """
-        The most bytes of entries kept in memory after a snapshot, for lagging
-        followers.
+        The most bytes of entries kept in memory after a snapshot, for slow followers.
         """
         return max(self._settings.catchup_bytes, self.newest_bytes // 8)
 

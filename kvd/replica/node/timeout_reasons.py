@@ -43,8 +43,7 @@ class TimeoutReasons:
 
     def is_stale(self, *, now: float) -> bool:
         """
-        Return whether requests received now may already have timed out at their
-        clients.
+        Return whether the clients of requests received now may have timed out.
 
         This holds for one election timeout after the process was paused (by SIGSTOP or
         a suspended machine) for longer than the request timeout. Such requests have

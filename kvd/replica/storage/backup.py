@@ -78,8 +78,7 @@ def back_up(
     read: ContentsReader | None = None,
 ) -> Generator[str, None, BackupSummary]:
     """
-    Back up a member's newest valid snapshot and later entries with new member and
-    cluster IDs.
+    Copy a member's newest valid snapshot and later entries, with new IDs, to a backup.
 
     Yields progress messages. The member may be running. A failed backup leaves no files
     behind. After a crash, ``.unfinished`` directories remain, and the next backup

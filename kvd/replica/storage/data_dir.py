@@ -190,8 +190,7 @@ class DataDir:
 
     def write_directory_identity(self, directory_identity: DirectoryIdentity) -> None:
         """
-        Atomically store the data directory's random ID and the initial members, if
-        known.
+        Atomically store the data directory's random ID and any known initial members.
         """
         data = encode_directory_identity(directory_identity)
         replace_file(self._disk, self.directory_id_path, data)

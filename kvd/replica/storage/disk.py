@@ -189,11 +189,9 @@ class _RealFile:
                     written = os.write(self._descriptor, rest)
                     rest = rest[written:]
         except OSError:
-            with (
-                self._add_path_to_errors
-                # Enter the context manager only after an error, so that successful WAL
-                # writes do not pay for it.
-            ):
+            # Enter the context manager only after an error, so that successful WAL
+            # writes do not pay for it.
+            with self._add_path_to_errors:
                 raise
 
     def allocate(self, size: int) -> bool:

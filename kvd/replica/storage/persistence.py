@@ -166,8 +166,7 @@ class Storage:
 
     def has_registered(self, location: str) -> Deferred[bool]:
         """
-        Return whether an earlier start already began registering at a discovery
-        location.
+        Return whether an earlier start began registering at this discovery location.
         """
         return self.run(self._data.has_registration, location)
 
@@ -201,10 +200,7 @@ class Storage:
         return partial(self.load.run_timed, job)
 
     def draft(self, meta: SnapshotMeta, *, own: bool) -> SnapshotDraft:
-        """
-        Begin a new snapshot, to be written to a temporary file. Runs on the disk
-        thread.
-        """
+        """Begin a new snapshot in a temporary file. Runs on the disk thread."""
         return self._snapshots.draft(meta, self._open_wal().identity, own=own)
 
     def publish(self, draft: SnapshotDraft) -> None:

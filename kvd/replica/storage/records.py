@@ -222,8 +222,7 @@ def encode_record(
     *, salt: int, position: int, type_: RecordType, previous: int, body: bytes
 ) -> tuple[bytes, int]:
     """
-    Encode a WAL record, and return it with its header's CRC for the next record to
-    store.
+    Encode a WAL record; return it with its header's CRC, which the next one stores.
     """
     invariant(len(body) <= BODY_BYTES_MAX, "a WAL record must be smaller than 4 GiB")
     header_bytes = _RECORD.pack(
@@ -267,8 +266,7 @@ def resembles_record_header(data: bytes, *, salt: int, previous: int) -> bool:
 
 def find_salt(data: bytes) -> int:
     """
-    Recover the segment header's CRC (the salt) from the first valid record, or return
-    -1.
+    Recover the segment header's CRC (the salt) from any valid record, or return -1.
     """
     for offset in range(len(data) - RECORD_HEADER_BYTES + 1):
         salt, position = _RECORD.unpack_from(data, offset)[:2]

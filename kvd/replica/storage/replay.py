@@ -190,8 +190,7 @@ class WalReplay:
 
     def _supersedes_lost_entries(self, save: SaveRecord) -> bool:
         """
-        Return whether a WAL record makes the entries of a skipped corrupt one
-        unnecessary.
+        Return whether a WAL record makes a skipped corrupt record's entries obsolete.
 
         If the record restarts the log at or before the snapshot, the replay state is
         moved there.

@@ -313,8 +313,7 @@ class SegmentReader:
         self, offset: int, header: RecordHeader | None, *, last: bool
     ) -> CorruptionError | None:
         """
-        Return the error for an invalid WAL record, or None if it is the log's normal
-        end.
+        Return the error for an invalid WAL record, or None at the log's normal end.
 
         A torn write or unused preallocated space counts as a normal end.
         """

@@ -52,8 +52,7 @@ def seal_name(position: Position) -> str:
 
 def sealed_position(names: Iterable[str]) -> Position:
     """
-    Return how far the WAL is known to be fsynced, according to its directory's file
-    names.
+    Return how far the WAL is known to be fsynced, given its directory's file names.
 
     The result is ``START`` if there is no marker file (tail seal).
     """

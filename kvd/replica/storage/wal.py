@@ -259,10 +259,7 @@ class Wal:
             self._allocated_end = 0
 
     def _create_segment(self, *, sequence: int, previous: int) -> tuple[Segment, int]:
-        """
-        Durably create a WAL segment under a temporary name; return it and its header's
-        CRC.
-        """
+        """Durably create a temporary WAL segment; return it and its header's CRC."""
         first_index = self.state.last_index + 1
         header = SegmentHeader(
             member_id=self.identity.member_id,

@@ -216,8 +216,7 @@ class BoxConnection(amp.BinaryBoxProtocol, amp.BoxDispatcher, amp.CommandLocator
 
     def after_dispatch(self, action: Callable[[], object]) -> None:
         """
-        Run an action right after AMP has processed the running responder's return
-        value.
+        Run an action right after AMP has processed the current responder's result.
 
         A responder uses this for anything that must happen after its response is
         written, such as closing the connection.
@@ -252,8 +251,7 @@ class BoxConnection(amp.BinaryBoxProtocol, amp.BoxDispatcher, amp.CommandLocator
 
     def start_ticks(self, interval_seconds: float, silent_max: int) -> None:
         """
-        Call :meth:`tick` periodically; disconnect after ``silent_max`` ticks without
-        data.
+        Call :meth:`tick` periodically; close after ``silent_max`` ticks without data.
         """
         self._silent_ticks = 0
 

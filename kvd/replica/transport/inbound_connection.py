@@ -209,8 +209,7 @@ class InboundConnection(MessageConnection):
 
     def dispatchCommand(self, box: amp.AmpBox) -> Deferred[amp.AmpBox]:
         """
-        Check the protocol version of a connection's first request before parsing the
-        rest.
+        Check the protocol version of a connection's first request before parsing it.
 
         Only its ``newest`` and ``oldest`` version fields are guaranteed to have the
         same form in every version.

@@ -308,8 +308,7 @@ class PeerListener:
 
     def hello_accepted(self, connection: InboundConnection) -> None:
         """
-        Register a connection whose Hello was accepted, replacing the member's previous
-        one.
+        Register a connection whose Hello was accepted, replacing the peer's old one.
         """
         self._awaiting_hello.pop(connection, None)
         if connection.purpose is ConnectionPurpose.MESSAGES:
@@ -359,10 +358,7 @@ class PeerListener:
             )
 
     def message_received(self, connection: InboundConnection, message: Message) -> None:
-        """
-        Deliver a Raft message to the node, unless its sender is no longer an accepted
-        peer.
-        """
+        """Deliver a Raft message to the node, unless its sender is no longer a peer."""
         if connection.member_id in self._peers or connection.member_id in self._remotes:
             self._deliver(message)
 

@@ -211,8 +211,7 @@ class MessageConnection(BoxConnection):
 
     def send_batch(self, piece: Data) -> None:
         """
-        Send up to ``PAYLOAD_BYTES_MAX`` bytes of Raft messages in one AMP ``Batch``
-        command.
+        Send up to ``PAYLOAD_BYTES_MAX`` bytes of Raft messages as one AMP ``Batch``.
         """
         data = batch_box(piece)
         transport = self.transport

@@ -80,8 +80,8 @@ _CHUNK_START: Final = len(_BOX_PREFIX) + _CHUNK_LENGTH.size
 
 def parse_batch_boxes(data: bytes) -> tuple[list[bytes], bytes]:
     """
-    Parse the AMP ``Batch`` boxes at the start of ``data``; return their payloads and
-    the rest.
+    Parse the AMP ``Batch`` boxes that start ``data``; return their payloads and the
+    rest.
 
     Only the exact encoding of :func:`batch_box` is recognized. Other boxes are left for
     Twisted's AMP parser.

@@ -127,8 +127,7 @@ class Peer:
 
     def check_directory_id(self, directory_id: int) -> None:
         """
-        Disconnect if the data directory ID in the peer's handshake is not
-        ``directory_id``.
+        Disconnect if the peer's handshake named another data directory ID than this.
         """
         if self.connection is not None and self.connection.directory_id != directory_id:
             self.connection.drop(DIRECTORY_CHANGED_REASON)

@@ -39,8 +39,7 @@ class BoltReader:
 
     def _read_meta_page(self, at: int) -> tuple[int, int, int] | None:
         """
-        Parse a meta page into (transaction ID, page size, root page), or None if
-        invalid.
+        Parse a meta page into (transaction ID, page size, root page); None if invalid.
         """
         begin = at + bolt.PAGE_HEADER.size
         end = begin + bolt.META_PAGE.size
@@ -74,8 +73,7 @@ class BoltReader:
 
     def _check_no_overlap(self, items: Iterator[_Item]) -> Iterator[_Item]:
         """
-        Yield a bucket's items, raising StorageError if they add up to more than the
-        file.
+        Yield a bucket's items, raising StorageError if they exceed the file's size.
 
         That can happen only if a corrupt file has overlapping items.
         """

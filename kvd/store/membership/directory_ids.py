@@ -94,8 +94,7 @@ class DirectoryIds:
 
     def may_bootstrap(self, member_id: int, folder_id: int) -> bool:
         """
-        True if the local member sees no reason to stop a peer with no data from
-        bootstrapping.
+        True if a peer with no data may bootstrap, as far as the local member knows.
 
         Once the local member has started, the peer must still have its original data
         directory and must never have run in the cluster.

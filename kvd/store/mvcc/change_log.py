@@ -102,8 +102,7 @@ class ChangeMap:
 
     def compact_form(self) -> Changes:
         """
-        Return what the change log stores: the bare change if there is one, else this
-        map.
+        Return what the change log stores: a sole change by itself, or else this map.
         """
         return next(iter(self._parts[0].values())) if self._size == 1 else self
 

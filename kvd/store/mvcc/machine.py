@@ -225,11 +225,9 @@ class V3:
         self._feature_level = feature_level
 
     def apply(self, *, index: int, time_ns: int, body: bytes) -> object:
-        self._store.time_ns = (
-            # Used only to timestamp changes for observers. Lease expiry uses a separate
-            # clock.
-            time_ns
-        )
+        # The time is used only to timestamp changes for observers. Lease expiry uses a
+        # separate clock.
+        self._store.time_ns = time_ns
         if not (self.accounts.enabled or self._alarms):
             plain = parse_put_entry(body)
             if plain is not None and comparison_holds(plain.comparison, self._store):
@@ -292,8 +290,7 @@ class V3:
         steps: Generator[None, None, object], keys: int, size: int = 0
     ) -> object:
         """
-        Apply a cheap request at once, or return an expensive one as an
-        IncrementalApply.
+        Apply a cheap request at once; return an expensive one as an IncrementalApply.
         """
         if _is_short(keys, size):
             return run_to_completion(steps)
@@ -792,8 +789,7 @@ class V3:
 
     def read_txn(self, txn: TxnRequest) -> Generator[None, None, ApplyResult]:
         """
-        Evaluate a read-only transaction's compares at the current revision,
-        incrementally.
+        Incrementally evaluate a read-only transaction at the current revision.
 
         The result lists the range requests of the selected branch, which the caller
         must still evaluate.

@@ -162,8 +162,7 @@ WATCH_COMPACTED: Final = "etcdserver: mvcc: required revision has been compacted
 
 def error_after_write(revision: int, reason: Rejection) -> Rejection:
     """
-    Make the error for a transaction that was applied, but whose response cannot be
-    sent.
+    Make the error for an applied transaction whose response cannot be sent.
 
     The gRPC status of ``reason`` would wrongly tell the client that nothing was
     changed, so it is replaced with ``UNKNOWN``. Clients treat that as an undetermined

@@ -233,8 +233,7 @@ class Store:
 
     def record_deletion(self, key: bytes, record: bytes, change: bytes) -> None:
         """
-        Add a tombstone to a key's history, as part of a write that is not committed
-        yet.
+        Add a tombstone to a key's history, as part of an uncommitted write.
 
         Readers still see the key until the revision is finished and the key is removed
         from ``live``.

@@ -158,8 +158,7 @@ class ExpiryIndex:
         after: tuple[int, str] | None,
     ) -> None:
         """
-        Update a directory's entry in ``_soonest`` after its earliest expiration
-        changed.
+        Update a directory's ``_soonest`` entry after its earliest expiration changed.
         """
         if before != after:
             if before is not None:

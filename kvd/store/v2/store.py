@@ -99,8 +99,7 @@ class Store:
 
     def freeze(self) -> None:
         """
-        Make later writes copy the nodes they change, so that readers keep a stable
-        tree.
+        Make later writes copy the nodes they change, so readers keep a stable tree.
 
         This only starts a new copy-on-write epoch (:mod:`kvd.store.v2.tree`), so it
         takes constant time.

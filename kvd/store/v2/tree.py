@@ -243,8 +243,7 @@ class Directory:
         self, name: str, child: Directory, path: str, links: int
     ) -> None:
         """
-        Store a restored single-child directory as a :class:`DirectoryChain` if
-        possible.
+        Store a restored single-child directory as a ``DirectoryChain`` if possible.
 
         It must extend an existing chain, or end a run of at least ``CHAIN_MIN`` such
         directories.
