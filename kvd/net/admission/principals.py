@@ -7,8 +7,8 @@ The parties that CPU time and memory are charged to.
            |                              `-- flow
            +-- principal "address 10.0.0.7" --- flow
            +-- principal "member" --- flow (work that no client has asked for)
-           `-- unauthenticated --+-- principal "address 10.0.0.8" --- flow
-                                 `-- principal "address 10.0.0.9" --- flow
+           `-- unauthenticated --+-- principal "unauthenticated 10.0.0.8" --- flow
+                                 `-- principal "unauthenticated 10.0.0.9" --- flow
 
 Siblings in this tree get equal shares of the CPU.
 """
