@@ -111,7 +111,9 @@ def choose_timeline(timelines: Sequence[Timeline], target: Target) -> Timeline:
         # lose writes.
         best = max(timelines, key=lambda it: (it.end[:2], it.is_intact, it.end))
         rivals = [it for it in timelines if it.end.time_ns >= best.start.time_ns]
-        # An empty cluster that started after a disaster can overtake the lost one.
+        # Also treat it as ambiguous if this cluster once had an older state than
+        # another timeline had before it. An empty cluster started after a disaster can
+        # reach a higher revision than the lost one, and must not be chosen silently.
         own = [it for it in timelines if it.cluster_id == best.cluster_id]
         for one, other in product(timelines, own):
             if _is_behind(other.start, one.end):
@@ -155,7 +157,7 @@ def _are_different_histories(one: Timeline, other: Timeline) -> bool:
 
 
 def _is_behind(later: Point, earlier: Point) -> bool:
-    """Return whether a point has less history than another, but at a later time."""
+    """Return whether ``later`` has an older state than ``earlier`` despite its time."""
     return later.time_ns > earlier.time_ns + _CLOCK_SKEW_NS and later < earlier
 
 

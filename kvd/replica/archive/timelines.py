@@ -206,7 +206,8 @@ class BaseWriter:
         Mark the base snapshot as complete by uploading its part count and checksum.
         """
         manifest = f"kvd-base 1 {self._parts} {self._checksum.hexdigest()}\n"
-        self._may_be_complete = True  # even if the upload reports a failure
+        # Set this first, since the upload may take effect even if it reports a failure.
+        self._may_be_complete = True
         self._store.put(self.timeline, self.link.name, manifest.encode())
 
     def discard(self) -> None:
@@ -250,7 +251,7 @@ def read_base(
 
 
 def has_all_parts(store: ObjectStore, timeline: Timeline) -> bool:
-    """Return whether a timeline has a base, and no part of it is missing."""
+    """Return whether a timeline has a base snapshot with all of its parts present."""
     if not timeline.chain:
         return False
     manifest = _MANIFEST.fullmatch(store.get(timeline.name, timeline.chain[0].name))
@@ -259,7 +260,7 @@ def has_all_parts(store: ObjectStore, timeline: Timeline) -> bool:
 
 
 def _has_valid_base(store: ObjectStore, timeline: Timeline) -> bool:
-    """Download and verify a base, one part at a time to bound the memory."""
+    """Download a base snapshot one part at a time; return whether it is intact."""
     try:
         deque(read_base(store, timeline, map), maxlen=0)
     except ArchiveError:
@@ -320,10 +321,11 @@ def read_segment(store: ObjectStore, timeline: str, link: Link) -> tuple[Entry, 
 
 def delete_expired(store: ObjectStore, cluster_id: int, cutoff_ns: int) -> None:
     """
-    Delete a cluster's timelines that no restore to ``cutoff_ns`` or later needs.
+    Delete the backup timelines that no restore to ``cutoff_ns`` or later needs.
 
-    A timeline is deleted only if it ended before the cutoff, and a later one with a
-    valid base had started by then. The last backup before an outage therefore survives.
+    Only the given cluster's timelines are considered. One is deleted only if it ended
+    before the cutoff, and a later one with a valid base snapshot had started by then.
+    The last backup before an outage therefore survives.
     """
     has_successor = False
     unverified: list[Timeline] = []
@@ -332,7 +334,8 @@ def delete_expired(store: ObjectStore, cluster_id: int, cutoff_ns: int) -> None:
             continue
         timeline = read_timeline(store, name)
         is_expired = timeline.end.time_ns < cutoff_ns
-        # Verifying a base is expensive, so do it only if a deletion depends on it.
+        # Verifying a base snapshot means downloading it, so do that only when it would
+        # allow an older timeline to be deleted.
         while is_expired and unverified and not has_successor:
             has_successor = _has_valid_base(store, unverified.pop())
         if is_expired and has_successor:

@@ -36,7 +36,11 @@ RETRY_SECONDS: Final = 5.0
 """The retry delay after a base snapshot upload fails, or entry uploads keep failing."""
 MAINTENANCE_SECONDS: Final = 600.0
 PART_SECONDS_MAX: Final = 120.0
-"""The timeout for one part of a base, whose snapshot keeps old history in memory."""
+"""
+The timeout for uploading one part of a base snapshot.
+
+A hung upload must end, because the snapshot keeps compacted history in memory.
+"""
 STOP_SECONDS: Final = 2.0
 # A new base snapshot (a new timeline) is started once the current timeline reaches any
 # of these limits on age, segments and size. They bound the duration of a restore.
@@ -98,17 +102,18 @@ class _Cursor:
 @attrs.define(kw_only=True, eq=False, slots=False)
 class Uploader:
     """
-    Keeps an archive up to date, without ever delaying a write.
+    Keeps the continuous backup up to date, without ever delaying a write.
 
     One task uploads the newly applied entries every second. Another resumes or starts
-    timelines and deletes expired ones. Each has its own thread, so a large base
-    snapshot does not delay the entries. While a base is being uploaded, entries go to
-    both the old timeline and the new one.
+    timelines (a base snapshot and the entries after it), and deletes expired ones. Each
+    has its own thread, so a large base snapshot does not delay the entries. While a
+    base snapshot is being uploaded, entries go to both the old timeline and the new
+    one.
 
     :param is_forced: True after ``force-new-cluster``. The original cluster has the
         same ID and history, and may still be appending to its timeline.
-    :ivar failures: the number of failed attempts.
-    :ivar last_success_ns: the time of the last point that this member has archived.
+    :ivar failures: the number of failed attempts to update the archive.
+    :ivar last_success_ns: the time of the newest state that this member has archived.
     """
 
     _source: BackupSource
@@ -287,8 +292,12 @@ class Uploader:
                 tip, links = timeline.chain[-1], len(timeline.chain)
                 cursor = _Cursor(name, timeline.start, tip, links, has_base=True)
                 self._set_cursors([cursor])
-                self._maintain_at = 0.0  # Check at once that its base is complete.
-            # A timeline with a successor may be that of the original of a forced copy.
+                # Check right away that the resumed timeline's base snapshot is
+                # complete.
+                self._maintain_at = 0.0
+            # Consider only the newest timeline that has a base snapshot. If this
+            # cluster was created with force-new-cluster, the original may still be
+            # appending to an older one.
             if timeline.chain:
                 break
         self._may_resume = term != self._term
@@ -354,7 +363,8 @@ class Uploader:
         was lost.
         """
         part, size = [], 0
-        # No variable holds the snapshot, or a traceback would keep it in memory.
+        # Do not store the snapshot iterator in a variable, or an exception's traceback
+        # would keep the snapshot in memory.
         for chunk in self._source.applier.snapshot():
             part.append(chunk)
             size += len(chunk)
@@ -379,12 +389,13 @@ class Uploader:
 
     async def _clean_up(self, base: BaseWriter) -> None:
         """
-        Free space after a base was abandoned, in case the archive is full.
+        Delete the parts of an abandoned base snapshot, in case the archive is full.
 
-        This also waits for a hung thread, before another snapshot is captured.
+        This also waits for a hung upload thread, before another snapshot is captured.
         """
         self._abandoned = None
-        with suppress(ArchiveError):  # The next base must be tried regardless.
+        # Ignore a failed cleanup, so that it never prevents the next base snapshot.
+        with suppress(ArchiveError):
             await self._base_worker.call(base.discard)
             if self._clock.seconds() >= self._maintain_at:
                 self._maintain_at = self._clock.seconds() + MAINTENANCE_SECONDS

@@ -95,7 +95,9 @@ If more than this has yet to be uploaded, the log is compacted regardless.
 
 RESTORE_CHUNK_BYTES: Final = 1 << 20
 
-_SLOW_APPLY_SECONDS: Final = 0.1  # etcd's default for warning-apply-duration
+# An entry that takes longer to apply counts as slow. This is etcd's default for
+# warning-apply-duration.
+_SLOW_APPLY_SECONDS: Final = 0.1
 
 
 @attrs.frozen
@@ -161,7 +163,8 @@ class Driver:
         self._unfinished: ApplyResult | None = None
         # Time spent so far on the entry that is being applied incrementally.
         self._unfinished_seconds = 0.0
-        self.slow_applies = 0  # entries that took more than _SLOW_APPLY_SECONDS
+        # The number of entries that took more than _SLOW_APPLY_SECONDS to apply.
+        self.slow_applies = 0
         self._is_publishing = False
         # Watchers have received all events up to this Raft index.
         self._published_index = 0

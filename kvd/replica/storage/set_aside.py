@@ -34,7 +34,7 @@ def set_aside_copies(disk: Disk, directory: str) -> list[str]:
 
 
 def stored_cluster_id(disk: Disk, settings: StorageSettings) -> int | None:
-    """Return the cluster ID of unusable data, or None if that is unreadable too."""
+    """Return the cluster ID in a data directory's identity file; None if unreadable."""
     try:
         data = disk.read(DataDir(disk, settings).identity_path, 0, _IDENTITY_BYTES_MAX)
         return decode_identity(data)[0].cluster_id

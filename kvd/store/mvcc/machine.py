@@ -180,7 +180,8 @@ class V3:
         self.leases: dict[int, Lease] = {}
         self.lease_changes: list[int] | None = None
         self.leases_granted = self.leases_revoked = 0
-        # The operations executed since startup. Snapshots do not include them.
+        # Counts of the operations executed since startup, for metrics. Snapshots do not
+        # include them.
         self.puts = self.deletes = self.ranges = self.txns = 0
         self._lease_sum = 0  # A checksum of all leases.
         self._alarms: dict[tuple[int, int], None] = {}
@@ -751,7 +752,8 @@ class V3:
 
         :returns: None if the request needs the incremental :meth:`find` instead.
         """
-        self.ranges += 1  # Every Range call starts here.
+        # Count Range RPCs here, since each one tries this method first.
+        self.ranges += 1
         return evaluate_short_range(self._store, request)
 
     def find(

@@ -104,7 +104,8 @@ class Transaction:
         self._detached: list[tuple[int, bytes]] = []
         self._key_set_changed = False
         self._step_keys = 0  # The number of keys examined since the last yield.
-        self.puts = self.deletes = self.ranges = 0  # The operations of :meth:`run`.
+        # Counts of the operations that run() has executed, for metrics.
+        self.puts = self.deletes = self.ranges = 0
 
     def _fills_step(self, keys: int) -> bool:
         """Count ``keys`` more examined keys; return True if it is time to yield."""
