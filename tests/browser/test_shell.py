@@ -16,6 +16,7 @@ LINKS = {
     "#/cluster": "m1",
     "#/events?root=v2": "Our orders",
     "#/leases": "Locks and elections",
+    "#/clients": "Heaviest clients",
 }
 
 
