@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from math import inf
-from typing import ClassVar
+from typing import ClassVar, cast
 
 import attrs
 from twisted.internet.defer import Deferred
@@ -54,6 +54,8 @@ class ClusterClient:
     )
 
     def __attrs_post_init__(self) -> None:
+        if isinstance(cast(object, self._auth), str):
+            raise TypeError("auth must be a (user, password) tuple, not a string")
         self.clock: IReactorTime = self._reactor
         self._wire = HttpTransport(
             reactor=self._reactor,

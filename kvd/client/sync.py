@@ -14,7 +14,16 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
-from typing import Any, Concatenate, ParamSpec, Protocol, Self, TypeVar, cast
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Concatenate,
+    ParamSpec,
+    Protocol,
+    Self,
+    TypeVar,
+    cast,
+)
 
 from twisted.internet.defer import Deferred
 
@@ -92,6 +101,16 @@ class _Resource(proxies.Resource[T]):
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         if (call := self._exit(kind)) is not None:
             _run(call)
+
+    # Type checkers must still reject ``async with``.
+    if not TYPE_CHECKING:
+
+        async def __aenter__(self) -> None:
+            # The resource is already acquired, and would be renewed forever.
+            self._dispose_soon()
+            raise TypeError("'async with' needs the Client from kvd.client.aio")
+
+        async def __aexit__(self, *_: object) -> None: ...
 
 
 class Stream(proxies.BaseStream[T], _Resource[Any]):

@@ -132,6 +132,21 @@ def test_blocking_and_asyncio_clients_have_the_same_methods():
         assert blocking == asynchronous, name
 
 
+def test_async_with_on_a_blocking_lock_fails_and_releases_the_lock(client):
+    async def misuse():
+        async with client.lock("misused", ttl=FOREVER):
+            pass
+
+    with pytest.raises(TypeError, match=r"kvd\.client\.aio"):
+        asyncio.run(misuse())
+    client.lock("misused", timeout=WAIT).release()
+
+
+def test_auth_given_as_one_string_is_rejected_with_the_expected_form(settings):
+    with pytest.raises(TypeError, match=r"\(user, password\) tuple"):
+        sync.Client(**settings, auth="root:secret")
+
+
 def test_blocking_client_offers_keys_transactions_leases_and_watches(client):
     watch = client.watch(prefix("k"))
     with client.lease(FOREVER) as lease:
