@@ -61,6 +61,8 @@ def describe(
     if parameters[-1].kind is inspect.Parameter.VAR_KEYWORD:
         parameters[1:] = list(twisted.parameters.values())[1:]
     returns = returns or twisted.return_annotation.removeprefix("Deferred[")[:-1]
+    # Sphinx resolves these names as text, and kvd.testing has a Member too.
+    returns = returns.replace("[Member,", "[kvd.client.Member,")
     signature = inspect.Signature(parameters, return_annotation=returns)
     vars(wrapper)["__signature__"] = signature
     # Clear the annotations, or Sphinx would show them instead of the signature.
