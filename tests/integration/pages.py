@@ -50,6 +50,21 @@ NOT_TYPED: dict[tuple[str, str], str] = {
         ),
     ): "example.com has no such records; test_namespaces.py has a name server",
     (
+        "docs/clusters.rst",
+        (
+            "etcdctl --endpoints http://10.0.0.9:2379 "
+            "put /_etcd/registry/my-cluster-2/_config/size 3"
+        ),
+    ): "uses an example address",
+    (
+        "docs/clusters.rst",
+        (
+            "kvd --discovery-endpoints http://10.0.0.9:2379 "
+            "--discovery-token my-cluster-2 ..."
+        ),
+    ): "uses an example address",
+    ("docs/kubernetes.rst", "kvctl move --only 3 \\"): "needs a Kubernetes cluster",
+    (
         "docs/differences.rst",
         (
             "etcdctl backup --data-dir etcd-1.etcd --backup-dir backup "

@@ -44,11 +44,20 @@ async def main(reactor):
 react(main)
 """
 
+BLOCKING = """
+import subprocess, sys
+from kvd.client.sync import Client
+
+with Client([sys.argv[1]]) as client, client.lock(sys.argv[2]):
+    subprocess.run(["sh", "critical.sh"], check=True)
+"""
+
 PYTHON = shlex.quote(sys.executable)
 KVCTL = f"{PYTHON} -m kvd.cli.kvctl --endpoints $URL"
 CONTENDERS = {
     "etcdctl": "ETCDCTL_API=3 etcdctl --endpoints $URL lock $LOCK -- sh critical.sh",
     "v3 recipe": f"{PYTHON} v3.py $URL $LOCK",
+    "blocking client": f"{PYTHON} blocking.py $URL $LOCK",
     "v2 recipe": f"{PYTHON} v2.py $URL $LOCK",
     "kvctl": (
         f"until {KVCTL} mk --ttl 600 $LOCK $$; do touch rejected; sleep 0.2; done; "
@@ -72,7 +81,7 @@ def server(tmp_path):
 @pytest.mark.parametrize(
     "names",
     [
-        ("etcdctl", "etcdctl", "v3 recipe", "v3 recipe"),
+        ("etcdctl", "etcdctl", "v3 recipe", "v3 recipe", "blocking client"),
         ("v2 recipe",) * 3,
         ("kvctl",) * 2,
     ],
@@ -84,6 +93,7 @@ def test_documented_lock_examples_allow_one_holder_at_a_time(
     (tmp_path / "critical.sh").write_text(CRITICAL_SECTION)
     (tmp_path / "v2.py").write_text(RECIPE.format(package="kvd.client"))
     (tmp_path / "v3.py").write_text(RECIPE.format(package="kvd.client.v3"))
+    (tmp_path / "blocking.py").write_text(BLOCKING)
     journal = tmp_path / "journal"
     journal.touch()
 
@@ -124,4 +134,8 @@ def test_docs_do_not_show_the_unsafe_locks_of_third_party_python_clients():
     """The context managers of etcd3gw and aetcd ignore a failed acquisition."""
     pages = [ROOT / "README.rst", *(ROOT / "docs").rglob("*.rst")]
     untested = re.compile(r"\.lock\(|\betcd\w*\.Lock\(")
-    assert [page.name for page in pages if untested.search(page.read_text())] == []
+    with_locks = [page for page in pages if untested.search(page.read_text())]
+    # These two pages show the lock of kvd's own client, which is tested above.
+    assert {page.name for page in with_locks} == {"README.rst", "client-wrappers.rst"}
+    for page in with_locks:
+        assert not re.search(r"(import|from) (etcd3|aetcd)", page.read_text())

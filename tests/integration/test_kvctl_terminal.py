@@ -137,7 +137,7 @@ def test_password_prompts_do_not_echo_input(server, program):
     output = "Password: \r\nInsufficient credentials\r\n"
     if program is KVCTL:  # kvctl adds a hint, but only on a terminal
         output += (
-            "hint: use --username to authenticate as a user with the root role\r\n"
+            "hint: use --username to authenticate as a v2 user with the root role\r\n"
         )
     assert shown == (output, 1)
     assert run_with_prompts(server, program, "-u root auth disable", own)[1] == 0

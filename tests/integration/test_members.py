@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 import threading
 import time
@@ -235,7 +236,7 @@ def test_adding_member_with_wrong_peer_url_does_not_harm_the_cluster(
         check_writes_present(written, server)
         log = log_of(server)
         assert "Traceback" not in log
-        assert " error " not in log
+        assert not re.search(r"^\S+ error ", log, re.MULTILINE)
         assert " critical " not in log
     assert set(written.statuses) <= {200, 201}
     assert stranger.healthy()

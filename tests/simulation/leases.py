@@ -130,7 +130,7 @@ class LeaseWorld(World):
             node,
             self._store,
             clock,
-            factories={
+            parts={
                 "after_reading": context.after_reading,
                 "randbelow": self.random.randrange,
             },

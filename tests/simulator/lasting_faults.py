@@ -316,7 +316,7 @@ class AvailabilityChecker:
                 run.node,
                 run.v3,
                 run.process,
-                factories={"after_reading": run.after_reading},
+                parts={"after_reading": run.after_reading},
                 election_timeout=election_timeout,
             )
             renewals = LeaseRequestBatcher(context, "renew")

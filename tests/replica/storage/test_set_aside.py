@@ -1,5 +1,6 @@
 """Setting data aside keeps every file, and never leaves usable leftovers."""
 
+import errno
 from itertools import count
 from random import Random
 
@@ -66,3 +67,34 @@ def test_cluster_id_of_quarantined_data_is_known_unless_its_identity_is_unreadab
     assert stored_cluster_id(disk, SETTINGS) is None
     disk.create("/data/member/identity").append(b"garbage")
     assert stored_cluster_id(disk, SETTINGS) is None
+
+
+def test_unrelated_files_in_the_wal_directory_stay_where_they_are():
+    disk = add_member(SimulatedDisk(Random(0)))
+    disk.create("/wal/notes.txt").sync()
+    set_aside(disk, SETTINGS, "corrupt")
+    assert disk.exists("/wal/notes.txt")
+    assert disk.list("/wal/set-aside/1") == ["1.wal", "2.wal"]
+
+
+def test_disk_error_is_reported_as_a_storage_error(monkeypatch):
+    disk = add_member(SimulatedDisk(Random(0)))
+
+    def fail(*_paths):
+        raise OSError(errno.EIO, "Input/output error")
+
+    monkeypatch.setattr(SimulatedDisk, "rename", fail)
+    with pytest.raises(StorageError, match="Input/output error"):
+        set_aside(disk, SETTINGS, "corrupt")
+    assert disk.exists("/data/member/identity")
+
+
+def test_data_without_a_separate_wal_directory_is_moved_in_one_piece():
+    disk = SimulatedDisk(Random(0))
+    settings = StorageSettings(data_dir="/data")
+    data = DataDir(disk, settings)
+    data.open()
+    data.write_identity(Identity(1, 2))
+    data.release()
+    assert "identity" in disk.list(set_aside(disk, settings, "corrupt"))
+    assert DataDir(disk, settings).open() is None
