@@ -27,6 +27,8 @@ from tests.fuzzer.planted import BUGS, plant
 from tests.fuzzer.search import SCORES, Finding, Search
 
 _REPORT_SECONDS = 60
+# A search for planted bugs does not report hangs, so it can abandon slow cases.
+_PLANTED_CASE_SECONDS = 3
 _COUNTED_SCORES = ("iteration", "latency", "ledger")  # the heap is not deterministic
 
 
@@ -151,7 +153,7 @@ def _search_for_planted(member: Member, options: argparse.Namespace) -> int:
     missing = {BUGS[bug][1]: bug for bug in options.plant}
 
     def measure(case: dict, bugs: Iterable[str] = missing.values()) -> runner.Outcome:
-        return runner.measure(member, case, partial(plant, bugs))
+        return runner.measure(member, case, partial(plant, bugs), _PLANTED_CASE_SECONDS)
 
     def is_due_to_bug(suspect: Finding) -> bool:
         kind, case = suspect.kind, suspect.case

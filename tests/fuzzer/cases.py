@@ -3,7 +3,8 @@ Generates and mutates cases, and encodes their requests.
 
 A case is JSON: a number of connections, and a list of steps that each of them takes.
 The generator knows the API's schema, the HTTP frames and the keys in the store. It
-knows no attack: every choice is independent, and sizes and counts are log-uniform.
+knows no attack: any request can be repeated, and interrupted at any stage, and sizes
+and counts range over orders of magnitude.
 
 A message is a list of ``[field, repetitions, value]``. A value is a number, a message,
 or a text ``{"prefix", "size", "unique"}``. A field that is a number is unknown to the
@@ -39,7 +40,7 @@ _SERVICE_WEIGHTS = [
 ]
 _GATEWAY_PATHS = {method.path: path for path, method in gateway._METHODS.items()}
 _PREFIXES = ("", "\0", "a", "b", "c", "d", "e", "z")  # see ``runner.STORE``
-_V2_PATHS = ("/v2/stats/store", "/v2/members", "/v2/auth/users", "/metrics", "/health")
+V2_PATHS = ("/v2/stats/store", "/v2/members", "/v2/auth/users", "/metrics", "/health")
 _V2_FLAGS = ("recursive", "sorted", "wait", "dir", "quorum", "stream", "refresh")
 _V2_NUMBERS = ("ttl", "waitIndex", "prevIndex")
 
@@ -125,6 +126,19 @@ def _mutate_message(random: Random, descriptor, message: list) -> None:
         entry[2]["size"] = _rescale(random, entry[2]["size"], MESSAGE_BYTES_MAX)
     else:
         entry[2] = _field(random, field, 2)[2]
+
+
+def _enlarge_message(random: Random, descriptor, message: list) -> None:
+    """Multiply the repetitions of one field, preferring those declared as repeated."""
+    lists = [field for field in descriptor.fields if _is_repeated(field)]
+    if lists:
+        field = random.choice(lists)
+        if all(entry[0] != field.name for entry in message):
+            message.append(_field(random, field, 2))
+        message = [entry for entry in message if entry[0] == field.name]
+    if message:
+        entry = random.choice(message)
+        entry[1] = min(entry[1] * 2 * _scale(random, 32), 1 << 16)
 
 
 def _rescale(random: Random, number: int, limit: int) -> int:
@@ -254,7 +268,8 @@ _COMMON = {
     "settle": _choice(True, True, False),
 }
 _REQUEST = {
-    "count": lambda random: _scale(random, 1 << 12),
+    # Few requests do no more harm than many, so high counts are preferred.
+    "count": lambda random: max(_scale(random, 1 << 12), _scale(random, 1 << 12)),
     "until": _choice(*STAGES, "end", "end"),
     "http2": _choice(True, False),
     "chunk": lambda random: _sometimes(random, 0.2, 1 << 14),
@@ -274,7 +289,7 @@ _GENES = {
         **_REQUEST,
         "api": _choice("v2"),
         "verb": _choice("GET", "GET", "GET", "PUT", "PUT", "POST", "DELETE", "HEAD"),
-        "path": lambda random: random.choice(("",) * 20 + _V2_PATHS),
+        "path": lambda random: random.choice(("",) * 20 + V2_PATHS),
         "key": _text,
         "depth": lambda random: _sometimes(random, 0.1, 1 << 12),
         "query": _v2_query,
@@ -300,7 +315,8 @@ _GENES = {
     "wait": {"seconds": lambda random: _scale(random, 20_000) / 1000},
 }
 _KIND_WEIGHTS = (10, 3, 5, 1, 2, 1, 3, 1, 1)
-_PATIENCE = (1, 1, 1, 4)  # multiplies the member's time for each step
+_PATIENCE_MAX = 4  # multiplies the member's time for each step
+_DELIVERY = (*_COMMON, *_REQUEST)  # the genes that do not depend on what is requested
 _LIMITS = {"count": 1 << 14, "messages": 1 << 16, "value": 4 * MESSAGE_BYTES_MAX}
 
 
@@ -321,15 +337,38 @@ def request_step(kind: str, **genes) -> dict:
     return {"do": kind, "http2": False, "messages": 1, **plain, **genes}
 
 
+def _request(random: Random) -> dict:
+    return _step(random, random.choices(("v3", "v2"), _KIND_WEIGHTS[:2])[0])
+
+
+def _interrupt(random: Random, steps: list[dict], at: int) -> None:
+    """
+    Stop all requests of a step at a random stage, and then end or reset them together.
+
+    This regroups the frames by stage instead of by request. Independent steps rarely do
+    so, because they must agree on the connections and the streams.
+    """
+    request = steps[at]
+    request["until"] = random.choice(STAGES[:-1])
+    sequel = {name: request[name] for name in _COMMON}
+    sequel |= {"every": 1, "reverse": _SHARE["reverse"](random)}
+    sequel |= {"do": "continue", "until": "end"}
+    if random.random() < 0.2:
+        sequel["do"] = "reset"
+    steps.insert(at + 1, sequel)
+
+
 def generate(random: Random) -> dict:
-    """Return a random case with at least one request."""
-    steps = [_step(random) for _ in range(random.randrange(4))]
-    first = _step(random, random.choices(("v3", "v2"), _KIND_WEIGHTS[:2])[0])
-    steps.insert(random.randrange(min(len(steps), 1) + 1), first)
+    """Return a short random case with at least one request."""
+    steps = [_step(random) for _ in range(random.randrange(3))]
+    at = random.randrange(min(len(steps), 1) + 1)
+    steps.insert(at, _request(random))
+    if random.random() < 0.5:
+        _interrupt(random, steps, at)
     return {
         "connections": _sometimes(random, 0.3, 256, 1),
         "addresses": random.choice((1, 1, 256)),
-        "patience": random.choice(_PATIENCE),
+        "patience": 1,  # Only cases that show promise get more time.
         "steps": steps,
     }
 
@@ -349,13 +388,33 @@ def _mutate_step(random: Random, step: dict) -> None:
         step[name] = genes[name](random)
 
 
+def _mutate_requests(random: Random, case: dict, at: int) -> None:
+    """Change what a step requests, how often, or in which order its frames are sent."""
+    steps, choice = case["steps"], random.random()
+    step = steps[at]
+    if choice < 0.3 and step["do"] == "v3":
+        descriptor = METHODS[step["method"]].request.DESCRIPTOR
+        _enlarge_message(random, descriptor, step["message"])
+    elif choice < 0.6:
+        steps[at] = _request(random) | {name: step[name] for name in _DELIVERY}
+    elif choice < 0.8:
+        # Without more time, the member would not get to the steps that follow.
+        step["count"] = min(step["count"] * random.choice((2, 4)), _LIMITS["count"])
+        case["patience"] = min(2 * case["patience"], _PATIENCE_MAX)
+    else:
+        _interrupt(random, steps, at)
+
+
 def mutate(random: Random, case: dict, other: dict) -> dict:
     """Return a copy of a case with a few changes, which may borrow from ``other``."""
     case = copy.deepcopy(case)
     steps = case["steps"]
     for _ in range(_scale(random, 4)):
         choice, at = random.random(), random.randrange(len(steps))
-        if choice < 0.55:
+        requests = [index for index, step in enumerate(steps) if "api" in step]
+        if requests and random.random() < 0.5:
+            _mutate_requests(random, case, random.choice(requests))
+        elif choice < 0.55:
             _mutate_step(random, steps[at])
         elif choice < 0.72:
             steps.insert(random.randrange(len(steps) + 1), _step(random))
@@ -368,7 +427,7 @@ def mutate(random: Random, case: dict, other: dict) -> dict:
         else:
             case["connections"] = _rescale(random, case["connections"], 256)
             case["addresses"] = random.choice((1, 256))
-            case["patience"] = random.choice(_PATIENCE)
+            case["patience"] = _scale(random, _PATIENCE_MAX)
     del steps[STEPS_MAX:]
     return case
 

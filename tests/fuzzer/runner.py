@@ -19,7 +19,7 @@ from twisted.logger import globalLogPublisher
 
 from kvd.base.process import host
 from kvd.base.process.gc_pauses import YOUNG_MAX
-from tests.fuzzer.cases import Encoder, request_step
+from tests.fuzzer.cases import V2_PATHS, Encoder, request_step
 from tests.fuzzer.clients import Http1Client, Http2Client, Requests
 from tests.fuzzer.member import BUDGET_BYTES, Member, Socket
 
@@ -288,9 +288,10 @@ def prepare(clock) -> Member:
         steps.append(
             request_step("v2", key=key, value=size, count=min(count, 500), **v2)
         )
-    # A real member imports Klein in the background after it has started.
-    v2 |= {"verb": "GET", "path": "/version"}
-    steps.append(request_step("v2", key=key, **v2))
+    # These requests import modules. A real member does that once, but every case would
+    # do it again, and the search would climb on that cost.
+    for path in V2_PATHS:
+        steps.append(request_step("v2", key=key, **v2 | {"verb": "GET", "path": path}))
     run = Run(member, {"connections": 1, "addresses": 1, "steps": steps})
     run.step_seconds = 60.0
     run.play()
@@ -323,17 +324,23 @@ def measure_here(member: Member, case: dict) -> Outcome:
     return attrs.evolve(outcome, error=errors[0])
 
 
-def measure(member: Member, case: dict, plant: Callable = lambda: None) -> Outcome:
+def measure(
+    member: Member,
+    case: dict,
+    plant: Callable = lambda: None,
+    cpu_seconds: int = _HUNG_SECONDS,
+) -> Outcome:
     """
     Run a case in a child process, so that each one starts from the same state.
 
     :param plant: called first, to plant a bug.
+    :param cpu_seconds: the CPU time after which the case counts as hung.
     """
     reader, writer = os.pipe()
     child = os.fork()
     if not child:
         try:
-            resource.setrlimit(resource.RLIMIT_CPU, (_HUNG_SECONDS, _HUNG_SECONDS))
+            resource.setrlimit(resource.RLIMIT_CPU, (cpu_seconds, cpu_seconds))
             resource.setrlimit(resource.RLIMIT_DATA, (3 << 30, 3 << 30))
             signal.signal(signal.SIGINT, signal.SIG_DFL)
             plant()

@@ -18,6 +18,9 @@ from tests.fuzzer.runner import Outcome
 SCORES = ("iteration", "latency", "retained", "unaccounted", "amplification")
 _FORK_SECONDS = 0.02  # the cost of a case besides the member's work
 _FRESH_NICHES = 20  # the kinds of requests to have seen before the climbing starts
+_BREAKTHROUGH = 1.2  # the factor by which a case must beat the record to get a burst
+_BURST_CASES = 12
+_TIMES = ("iteration", "latency")
 _CONFIRMATIONS = 2  # A busy machine can inflate the CPU time of a single run.
 
 
@@ -62,22 +65,33 @@ class Search:
         # Generated and mutated cases get equal time. The former are much cheaper,
         # because most of them are harmless.
         self._fresh_lead_seconds = 0.0
+        self._burst: list[str] = []  # the scores whose best cases are mutated next
         self.count = 0
 
     def _parent(self) -> dict:
         """Choose a score, and then a case, preferring those that rank high."""
         elites = self.best[self._random.choice(list(self.best))].values()
         ranked = sorted(elites, key=lambda elite: -elite[0])
-        return ranked[int(len(ranked) * self._random.random() ** 3)][1]
+        return ranked[int(len(ranked) * self._random.random() ** 4)][1]
+
+    def _record(self, name: str) -> tuple[float, dict]:
+        """Return the highest value of a score, and its case."""
+        elites = self.best[name].values()
+        return max(elites, key=lambda elite: elite[0], default=(0, {}))
 
     def step(self) -> Finding | None:
         """Try one case, and return it if it is a new finding."""
         random = self._random
         self.count += 1
         niches = min(map(len, self.best.values()))
-        is_fresh = niches < _FRESH_NICHES or self._fresh_lead_seconds <= 0
+        self._burst = [name for name in self._burst if name in self.best]
+        is_due = self._fresh_lead_seconds <= 0 and not self._burst
+        is_fresh = niches < _FRESH_NICHES or is_due
         if is_fresh:
             case = cases.generate(random)
+        elif self._burst:
+            _, parent = self._record(self._burst.pop())
+            case = cases.mutate(random, parent, self._parent())
         else:
             case = cases.mutate(random, self._parent(), self._parent())
         outcome = self._measure(case)
@@ -85,15 +99,34 @@ class Search:
         self._fresh_lead_seconds += seconds if is_fresh else -seconds
         if outcome.violations:
             suspects = [Finding(kind, case, outcome) for kind in outcome.violations]
-            return next(filter(None, map(self._investigate, suspects)), None)
+            if finding := next(filter(None, map(self._investigate, suspects)), None):
+                return finding
+            if outcome.error or any(map(self._is_known, suspects)):
+                return None
+        self._keep(case, outcome)
+        return None
+
+    def _keep(self, case: dict, outcome: Outcome) -> None:
+        """Add a case to the niches in which it is the best, unless it is harmful."""
+        scores = outcome.scores
+        times = [name for name in _TIMES if name in self.best]
+        if any(scores[name] > self._record(name)[0] for name in times):
+            # A record that is due to noise would attract mutations forever, and a case
+            # that breaks a limit only on some runs is the best one to climb from.
+            again = self._measure(case).scores
+            scores = {name: min(scores[name], again.get(name, 0)) for name in scores}
+        if Outcome(scores).violations:
+            return
         targets = cases.targets(case)
         for name, elites in self.best.items():
-            value = outcome.scores[name]
+            value = scores[name]
+            if value > _BREAKTHROUGH * self._record(name)[0]:
+                self._burst = [item for item in self._burst if item != name]
+                self._burst += [name] * _BURST_CASES
             # A case competes in one niche, or else a single case would fill them all.
             niche = max(targets, key=lambda item: elites.get(item, (0,))[0], default="")
             if niche not in elites or value > elites[niche][0]:
                 elites[niche] = value, case
-        return None
 
     def _is_known(self, finding: Finding) -> bool:
         if finding.kind == "error":
