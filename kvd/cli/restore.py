@@ -106,7 +106,7 @@ def run(context: Context) -> None:
             state = recover(context, source, target, context.text("timeline"))
         else:
             skip_checksum = context.is_set("skip-hash-check")
-            state = _etcd_state(
+            state = _state_from_v3_store(
                 _read_snapshot(files[0], bump, skip_checksum=skip_checksum)
             )
         _create_data_dir(StorageSettings(data_dir=data_dir, wal_dir=wal_dir), state)
@@ -182,7 +182,7 @@ def _check_single_member(initial_cluster: str) -> None:
         )
 
 
-def _etcd_state(v3: V3) -> State:
+def _state_from_v3_store(v3: V3) -> State:
     """Return a member's replicated state that contains only the given v3 store."""
     auth = Auth()
     applier = Applier([auth, V2(auth=auth), v3], _cluster_without_members())

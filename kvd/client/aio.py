@@ -79,7 +79,7 @@ async def _run(call: Call[T]) -> T:
     return call.result()
 
 
-def _request(
+def _wrap_request(
     method: Callable[Concatenate[Any, P], Deferred[T]],
 ) -> Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]:
     """Wrap a method of the Twisted client as a coroutine with the same arguments."""
@@ -89,20 +89,20 @@ def _request(
     ) -> T:
         return await _run(self._request(lambda target: method(target, *args, **kwargs)))
 
-    return proxies.describe(request, method)
+    return proxies.copy_signature(request, method)
 
 
-class _Wait(Protocol[T_co]):
+class _MethodWithTimeout(Protocol[T_co]):
     def __call__(self, timeout: float | None = None) -> Coroutine[Any, Any, T_co]: ...
 
 
-def _wait(method: Callable[[Any], Deferred[T]]) -> _Wait[T]:
+def _wrap_with_timeout(method: Callable[[Any], Deferred[T]]) -> _MethodWithTimeout[T]:
     """Wrap a method of the Twisted client as a coroutine, adding a timeout."""
 
     async def wait(self: proxies.Proxy[Any], timeout: float | None = None) -> T:
         return await _run(self._wait(method, timeout))
 
-    return cast(_Wait[T], proxies.describe(wait, method))
+    return cast(_MethodWithTimeout[T], proxies.copy_signature(wait, method))
 
 
 class _Resource(proxies.Resource[T]):
@@ -178,7 +178,7 @@ class Stream(proxies.BaseStream[T], _Resource[Any]):
 class Watch(Stream[v3.Change]):
     """A stream of changes to keys. Create one with :meth:`Client.watch`."""
 
-    start = _wait(v3.Watch.start)
+    start = _wrap_with_timeout(v3.Watch.start)
 
     async def __aenter__(self) -> Self:
         await self.start()
@@ -221,7 +221,9 @@ class Held(proxies.BaseHeld[Any], _Resource[Any]):
     async def __aenter__(self) -> Self:
         self._enter()
         self._scope = await asyncio.timeout(None).__aenter__()
-        on_lost = partial(_call_soon, asyncio.get_running_loop(), self._interrupt)
+        on_lost = partial(
+            _call_soon, asyncio.get_running_loop(), self._cancel_block_if_lost
+        )
         self._session.thread.submit(
             lambda: self._object.when_lost().addCallback(lambda _: on_lost())
         )
@@ -240,7 +242,7 @@ class Held(proxies.BaseHeld[Any], _Resource[Any]):
         if lost is not None and kind is None:
             raise lost
 
-    def _interrupt(self) -> None:
+    def _cancel_block_if_lost(self) -> None:
         if self._scope is not None and (lost := self._find_loss()) is not None:
             self._interruption = lost
             self._scope.reschedule(0)
@@ -283,7 +285,7 @@ class Entered(Held):
 class Election(proxies.Recipe[recipes.Election]):
     """A leader election. Create one with :meth:`Client.election`."""
 
-    leader = _wait(recipes.Election.leader)
+    leader = _wrap_with_timeout(recipes.Election.leader)
 
     def campaign(self, name: str, timeout: float | None = None) -> Opening[Held]:
         """Wait to become the leader under a name. To resign, release the result."""
@@ -297,10 +299,10 @@ class Election(proxies.Recipe[recipes.Election]):
 class Queue(proxies.Recipe[recipes.Queue]):
     """An at-least-once work queue. Create one with :meth:`Client.queue`."""
 
-    put = _request(recipes.Queue.put)
-    items = _wait(recipes.Queue.items)
-    failed = _wait(recipes.Queue.failed)
-    discard = _request(recipes.Queue.discard)
+    put = _wrap_request(recipes.Queue.put)
+    items = _wrap_with_timeout(recipes.Queue.items)
+    failed = _wrap_with_timeout(recipes.Queue.failed)
+    discard = _wrap_request(recipes.Queue.discard)
 
     def take(self, timeout: float | None = None) -> Opening[Claim]:
         """Wait for an item in the queue, and claim it."""
@@ -310,17 +312,17 @@ class Queue(proxies.Recipe[recipes.Queue]):
 class Counter(proxies.Recipe[recipes.Counter]):
     """An atomic counter. Create one with :meth:`Client.counter`."""
 
-    value = _request(recipes.Counter.value)
-    add = _request(recipes.Counter.add)
+    value = _wrap_request(recipes.Counter.value)
+    add = _wrap_request(recipes.Counter.add)
 
 
 class Barrier(proxies.Recipe[recipes.Barrier]):
     """A barrier that processes wait at. Create one with :meth:`Client.barrier`."""
 
-    block = _wait(recipes.Barrier.block)
-    release = _wait(recipes.Barrier.release)
-    is_blocked = _wait(recipes.Barrier.is_blocked)
-    wait = _wait(recipes.Barrier.wait)
+    block = _wrap_with_timeout(recipes.Barrier.block)
+    release = _wrap_with_timeout(recipes.Barrier.release)
+    is_blocked = _wrap_with_timeout(recipes.Barrier.is_blocked)
+    wait = _wrap_with_timeout(recipes.Barrier.wait)
 
 
 class DoubleBarrier(proxies.Recipe[recipes.DoubleBarrier]):
@@ -334,9 +336,9 @@ class DoubleBarrier(proxies.Recipe[recipes.DoubleBarrier]):
 class Registration(proxies.BaseRegistration, _Resource[recipes.Registration]):
     """Keeps a service instance registered. Leaving ``async with`` unregisters it."""
 
-    wait_lost = _wait(recipes.Registration.when_lost)
-    wait_registered = _wait(recipes.Registration.when_registered)
-    stop = _request(recipes.Registration.stop)
+    wait_lost = _wrap_with_timeout(recipes.Registration.when_lost)
+    wait_registered = _wrap_with_timeout(recipes.Registration.when_registered)
+    stop = _wrap_request(recipes.Registration.stop)
 
 
 class Instances(proxies.BaseInstances, _Resource[Any]):
@@ -395,14 +397,14 @@ class Client(proxies.BaseClient):
     process, it opens new connections. ``async with`` closes it.
     """
 
-    get = _request(v3.Client.get)
-    range = _request(v3.Client.range)
-    put = _request(v3.Client.put)
-    delete = _request(v3.Client.delete)
-    txn = _request(v3.Client.txn)
-    compact = _request(v3.Client.compact)
-    members = _request(v3.Client.members)
-    call = _request(v3.Client.call)
+    get = _wrap_request(v3.Client.get)
+    range = _wrap_request(v3.Client.range)
+    put = _wrap_request(v3.Client.put)
+    delete = _wrap_request(v3.Client.delete)
+    txn = _wrap_request(v3.Client.txn)
+    compact = _wrap_request(v3.Client.compact)
+    members = _wrap_request(v3.Client.members)
+    call = _wrap_request(v3.Client.call)
 
     election = proxies.recipe_factory(Election, recipes.Election)
     queue = proxies.recipe_factory(Queue, recipes.Queue)

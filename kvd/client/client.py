@@ -327,7 +327,7 @@ class Client(ClusterClient):
 
     def version(self, endpoint: str | None = None) -> Deferred[Version]:
         """Get the server and cluster versions from a member."""
-        return self._query(Request("GET", "/version"), parse_version, endpoint)
+        return self._query_endpoint(Request("GET", "/version"), parse_version, endpoint)
 
     def health(self, endpoint: str | None = None) -> Deferred[bool]:
         """
@@ -336,7 +336,7 @@ class Client(ClusterClient):
         :raises NoResponse: the member is unreachable.
         """
         request = Request("GET", "/health", final=frozenset({503}))
-        return self._query(request, parse_health, endpoint)
+        return self._query_endpoint(request, parse_health, endpoint)
 
     def stats(
         self, what: str = "self", endpoint: str | None = None
@@ -351,7 +351,7 @@ class Client(ClusterClient):
             raise ValueError(
                 f"unknown statistics {what!r}; expected self, store or leader"
             )
-        return self._query(
+        return self._query_endpoint(
             Request("GET", f"/v2/stats/{what}"), parse_document, endpoint
         )
 
@@ -363,7 +363,7 @@ class Client(ClusterClient):
     def _write(self, key: Text, **fields: Field) -> Deferred[Response]:
         return self._send(write_request(key, method="PUT", **fields))
 
-    def _query(
+    def _query_endpoint(
         self, request: Request, parse: Callable[[RawResponse], T], endpoint: str | None
     ) -> Deferred[T]:
         only = () if endpoint is None else (normalize_endpoint(endpoint),)

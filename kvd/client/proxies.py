@@ -42,7 +42,7 @@ AnyRecipe = TypeVar("AnyRecipe", bound="Recipe[Any]")
 _INHERITED = "it was created before a fork, and belongs to the parent process"
 
 
-def describe(
+def copy_signature(
     wrapper: F, original: Callable[..., object], returns: str | None = None
 ) -> F:
     """
@@ -192,14 +192,14 @@ class BaseClient(Proxy[v3.Client]):
         if timeout != 0:
             return self._open(kind, lambda _: lock.acquire(), timeout)
 
-        def require(held: recipes.Held | None) -> recipes.Held:
+        def require_acquired(held: recipes.Held | None) -> recipes.Held:
             if held is None:
                 raise TimeoutError(f"another client holds the lock {path!r}")
             return held
 
         return self._open(
             kind,
-            lambda _: lock.try_acquire().addCallback(require),
+            lambda _: lock.try_acquire().addCallback(require_acquired),
             self._limits.request_seconds,
         )
 
@@ -248,7 +248,7 @@ def recipe_factory(
     def create(self: BaseClient, /, *args: P.args, **kwargs: P.kwargs) -> AnyRecipe:
         return kind(self, lambda client: original(client, *args, **kwargs))
 
-    return describe(create, original, kind.__name__)
+    return copy_signature(create, original, kind.__name__)
 
 
 class Resource(Proxy[X]):

@@ -70,7 +70,7 @@ def _run(call: Call[T]) -> T:
         raise
 
 
-def _request(
+def _wrap_request(
     method: Callable[Concatenate[Any, P], Deferred[T]],
 ) -> Callable[Concatenate[Any, P], T]:
     """Wrap a Twisted client method as a blocking method with the same arguments."""
@@ -78,20 +78,20 @@ def _request(
     def request(self: proxies.Proxy[Any], /, *args: P.args, **kwargs: P.kwargs) -> T:
         return _run(self._request(lambda target: method(target, *args, **kwargs)))
 
-    return proxies.describe(request, method)
+    return proxies.copy_signature(request, method)
 
 
-class _Wait(Protocol[T_co]):
+class _MethodWithTimeout(Protocol[T_co]):
     def __call__(self, timeout: float | None = None) -> T_co: ...
 
 
-def _wait(method: Callable[[Any], Deferred[T]]) -> _Wait[T]:
+def _wrap_with_timeout(method: Callable[[Any], Deferred[T]]) -> _MethodWithTimeout[T]:
     """Wrap an argumentless Twisted client method as a blocking one with a timeout."""
 
     def wait(self: proxies.Proxy[Any], timeout: float | None = None) -> T:
         return _run(self._wait(method, timeout))
 
-    return cast(_Wait[T], proxies.describe(wait, method))
+    return cast(_MethodWithTimeout[T], proxies.copy_signature(wait, method))
 
 
 class _Resource(proxies.Resource[T]):
@@ -217,7 +217,7 @@ class Entered(Held):
 class Election(proxies.Recipe[recipes.Election]):
     """A leader election. Create one with :meth:`Client.election`."""
 
-    leader = _wait(recipes.Election.leader)
+    leader = _wrap_with_timeout(recipes.Election.leader)
 
     def campaign(self, name: str, timeout: float | None = None) -> Held:
         """Wait to become the leader under a name. To resign, release the result."""
@@ -231,10 +231,10 @@ class Election(proxies.Recipe[recipes.Election]):
 class Queue(proxies.Recipe[recipes.Queue]):
     """An at-least-once work queue. Create one with :meth:`Client.queue`."""
 
-    put = _request(recipes.Queue.put)
-    items = _wait(recipes.Queue.items)
-    failed = _wait(recipes.Queue.failed)
-    discard = _request(recipes.Queue.discard)
+    put = _wrap_request(recipes.Queue.put)
+    items = _wrap_with_timeout(recipes.Queue.items)
+    failed = _wrap_with_timeout(recipes.Queue.failed)
+    discard = _wrap_request(recipes.Queue.discard)
 
     def take(self, timeout: float | None = None) -> Claim:
         """Wait for an item in the queue, and claim it."""
@@ -244,17 +244,17 @@ class Queue(proxies.Recipe[recipes.Queue]):
 class Counter(proxies.Recipe[recipes.Counter]):
     """An atomic counter. Create one with :meth:`Client.counter`."""
 
-    value = _request(recipes.Counter.value)
-    add = _request(recipes.Counter.add)
+    value = _wrap_request(recipes.Counter.value)
+    add = _wrap_request(recipes.Counter.add)
 
 
 class Barrier(proxies.Recipe[recipes.Barrier]):
     """A barrier that processes wait at. Create one with :meth:`Client.barrier`."""
 
-    block = _wait(recipes.Barrier.block)
-    release = _wait(recipes.Barrier.release)
-    is_blocked = _wait(recipes.Barrier.is_blocked)
-    wait = _wait(recipes.Barrier.wait)
+    block = _wrap_with_timeout(recipes.Barrier.block)
+    release = _wrap_with_timeout(recipes.Barrier.release)
+    is_blocked = _wrap_with_timeout(recipes.Barrier.is_blocked)
+    wait = _wrap_with_timeout(recipes.Barrier.wait)
 
 
 class DoubleBarrier(proxies.Recipe[recipes.DoubleBarrier]):
@@ -268,9 +268,9 @@ class DoubleBarrier(proxies.Recipe[recipes.DoubleBarrier]):
 class Registration(proxies.BaseRegistration, _Resource[recipes.Registration]):
     """Keeps a service instance registered. Leaving a ``with`` block unregisters it."""
 
-    wait_lost = _wait(recipes.Registration.when_lost)
-    wait_registered = _wait(recipes.Registration.when_registered)
-    stop = _request(recipes.Registration.stop)
+    wait_lost = _wrap_with_timeout(recipes.Registration.when_lost)
+    wait_registered = _wrap_with_timeout(recipes.Registration.when_registered)
+    stop = _wrap_request(recipes.Registration.stop)
 
 
 class Instances(proxies.BaseInstances, _Resource[Any]):
@@ -325,14 +325,14 @@ class Client(proxies.BaseClient):
     A ``with`` block closes it.
     """
 
-    get = _request(v3.Client.get)
-    range = _request(v3.Client.range)
-    put = _request(v3.Client.put)
-    delete = _request(v3.Client.delete)
-    txn = _request(v3.Client.txn)
-    compact = _request(v3.Client.compact)
-    members = _request(v3.Client.members)
-    call = _request(v3.Client.call)
+    get = _wrap_request(v3.Client.get)
+    range = _wrap_request(v3.Client.range)
+    put = _wrap_request(v3.Client.put)
+    delete = _wrap_request(v3.Client.delete)
+    txn = _wrap_request(v3.Client.txn)
+    compact = _wrap_request(v3.Client.compact)
+    members = _wrap_request(v3.Client.members)
+    call = _wrap_request(v3.Client.call)
 
     election = proxies.recipe_factory(Election, recipes.Election)
     queue = proxies.recipe_factory(Queue, recipes.Queue)

@@ -128,7 +128,7 @@ class InProcessResponse:
         """
         self._in_request_call = False
         if self._result is not None:
-            self._clock.callLater(0, self._fire)
+            self._clock.callLater(0, self._fire_deferred)
 
     # -- ResponseSink ------------------------------------------------------------------
 
@@ -149,12 +149,12 @@ class InProcessResponse:
     def write_chunk(self, chunk: bytes) -> None:
         """Deliver a chunk of a streamed response body."""
         self._chunks.append(chunk)
-        self._deliver()
+        self._deliver_body_chunks()
 
     def finish(self) -> None:
         """Finish a streamed response body."""
         self._reason = Failure(ResponseDone())
-        self._deliver()
+        self._deliver_body_chunks()
 
     def reject(self, why: str) -> None:
         """Fail a request that the member has not started to process."""
@@ -166,7 +166,7 @@ class InProcessResponse:
             self._set_outcome(Failure(ResponseLostError(STOPPED)))
         else:
             self._reason = Failure(ConnectionLost(STOPPED))
-            self._deliver()
+            self._deliver_body_chunks()
 
     # -- IResponse ---------------------------------------------------------------------
 
@@ -176,7 +176,7 @@ class InProcessResponse:
         # This response acts as a read-only transport for its body.
         protocol.makeConnection(cast(Any, self))
         self.call.resume()
-        self._deliver()
+        self._deliver_body_chunks()
 
     def setPreviousResponse(self, response: IResponse) -> None:
         """Do nothing: redirects are not followed here."""
@@ -197,7 +197,7 @@ class InProcessResponse:
         self.call.cancel()
         if self._reason is None:
             self._reason = Failure(ConnectionDone())
-            self._clock.callLater(0, self._deliver)
+            self._clock.callLater(0, self._deliver_body_chunks)
 
     abortConnection = loseConnection
 
@@ -215,9 +215,9 @@ class InProcessResponse:
         """
         self._result = result
         if not self._in_request_call:
-            self._fire()
+            self._fire_deferred()
 
-    def _fire(self) -> None:
+    def _fire_deferred(self) -> None:
         if not self.outcome.called:
             # The result may be a Failure, which makes the Deferred fail.
             self.outcome.callback(cast(Any, self._result))
@@ -228,7 +228,7 @@ class InProcessResponse:
         if not has_started:
             outcome.errback(RequestNotSentError(_NOT_SERVING))
 
-    def _deliver(self) -> None:
+    def _deliver_body_chunks(self) -> None:
         protocol = self._protocol
         if protocol is None:
             return

@@ -20,12 +20,12 @@ _FREE_BYTES = 1 << 40
 _CALLS_IN_JOB = 4
 
 
-def _split(path: str) -> tuple[str, str]:
+def _split_path(path: str) -> tuple[str, str]:
     directory, _, name = path.rpartition("/")
     return directory or "/", name
 
 
-def _whole_sectors(offset: int, size: int) -> int:
+def _round_down_to_sector(offset: int, size: int) -> int:
     """Round the size of a write at ``offset`` down to end at a sector boundary."""
     return max(0, size - (offset + size) % SECTOR_BYTES)
 
@@ -79,31 +79,31 @@ class SimulatedDisk:
         return SimulatedFile(self, inode)
 
     def append_to(self, path: str) -> SimulatedFile:
-        inode = self._inode(path)
+        inode = self._find_inode(path)
         inode.seek_to_end()
         return SimulatedFile(self, inode)
 
     def size(self, path: str) -> int:
-        return self._inode(path).size
+        return self._find_inode(path).size
 
     def read(self, path: str, offset: int, size: int) -> bytes:
-        return self.read_from(self._inode(path), offset, size)
+        return self.read_from(self._find_inode(path), offset, size)
 
     def open_for_reading(self, path: str) -> SimulatedOpenFile:
-        return SimulatedOpenFile(self, self._inode(path))
+        return SimulatedOpenFile(self, self._find_inode(path))
 
     def read_from(self, inode: Inode, offset: int, size: int) -> bytes:
         self._check_alive()
         return inode.read(offset, size)
 
     def truncate(self, path: str, size: int) -> None:
-        inode = self._inode(path, changes=True)
+        inode = self._find_inode(path, changes=True)
         if size > inode.size:
             raise ValueError("truncate cannot extend a file")
         self._truncate_and_sync(inode, size)
 
     def drop_cache(self, path: str) -> None:
-        inode = self._inode(path)
+        inode = self._find_inode(path)
         if inode.unsyncable:
             self._tear_unsynced_data(inode)
         self._mark_durable(inode)
@@ -112,8 +112,11 @@ class SimulatedDisk:
         if old in self._directories:
             self._rename_directory(old, new)
             return
-        inode = self._inode(old, changes=True)
-        (old_directory, old_name), (new_directory, new_name) = _split(old), _split(new)
+        inode = self._find_inode(old, changes=True)
+        (old_directory, old_name), (new_directory, new_name) = (
+            _split_path(old),
+            _split_path(new),
+        )
         target = self._directory(new_directory, new)
         if old_directory == new_directory:
             target.change({old_name: None, new_name: inode})
@@ -140,13 +143,13 @@ class SimulatedDisk:
             raise OSError(errno.ENOTEMPTY, "directory not empty", path)
 
     def remove(self, path: str) -> None:
-        self._inode(path, changes=True)
-        directory, name = _split(path)
+        self._find_inode(path, changes=True)
+        directory, name = _split_path(path)
         self._directories[directory].change({name: None})
 
     def exists(self, path: str) -> bool:
         self._check_alive()
-        directory, name = _split(path)
+        directory, name = _split_path(path)
         return path in self._directories or (
             directory in self._directories
             and name in self._directories[directory].names
@@ -180,7 +183,7 @@ class SimulatedDisk:
 
     def lock(self, path: str) -> SimulatedLock:
         self._check_alive()
-        directory, name = _split(path)
+        directory, name = _split_path(path)
         if path in self.locked:
             raise BlockingIOError(errno.EAGAIN, "locked", path)
         parent = self._directory(directory, path)
@@ -204,7 +207,7 @@ class SimulatedDisk:
             # The power fails during the write, so only part of it is stored.
             written = self._random.randint(0, len(data))
             if written < min(len(data), inode.preallocated):
-                written = _whole_sectors(len(inode.data), written)
+                written = _round_down_to_sector(len(inode.data), written)
             inode.append(data[:written])
             raise
         inode.append(data)
@@ -257,7 +260,7 @@ class SimulatedDisk:
                 directory.names = dict(directory.durable)
                 directory.steps.clear()
         self.undone += undone
-        tears = list(map(self._tear_unsynced_data, self._inodes()))
+        tears = list(map(self._tear_unsynced_data, self._all_inodes()))
         self.torn += any(tears)
         self._restart()
 
@@ -305,29 +308,31 @@ class SimulatedDisk:
         else:
             kept = self._random.randint(0, unsynced)
         if kept < unsynced and inode.synced_size > inode.synced:
-            kept = _whole_sectors(inode.synced, kept)
+            kept = _round_down_to_sector(inode.synced, kept)
         del inode.data[inode.synced + kept :]
         if inode.preallocated and inode.synced_size == inode.synced:
             # The preallocation was not fsynced either, so it may also be lost.
             inode.preallocated = self._random.choice((0, inode.preallocated))
             if inode.preallocated and kept < unsynced:
-                del inode.data[inode.synced + _whole_sectors(inode.synced, kept) :]
+                del inode.data[
+                    inode.synced + _round_down_to_sector(inode.synced, kept) :
+                ]
         elif inode.synced_size > inode.synced:
             # In preallocated space the file keeps its length, and any sector may be
             # missing.
             missing = self._random.choice((0, self._random.randint(0, kept)))
-            missing = _whole_sectors(inode.synced, missing)
+            missing = _round_down_to_sector(inode.synced, missing)
             inode.data[inode.synced : inode.synced + missing] = bytes(missing)
             inode.preallocated = max(0, inode.synced_size - len(inode.data))
         elif kept < unsynced and self._random.randrange(8) < _ZEROS_IN_8:
             # The file's new length reached the disk, but its data did not.
-            del inode.data[inode.synced + _whole_sectors(inode.synced, kept) :]
+            del inode.data[inode.synced + _round_down_to_sector(inode.synced, kept) :]
             inode.data += bytes(inode.synced + unsynced - len(inode.data))
         inode.synced = len(inode.data)
         inode.synced_size = inode.size
         return 0 < kept < unsynced
 
-    def _inodes(self) -> Iterator[Inode]:
+    def _all_inodes(self) -> Iterator[Inode]:
         for directory in self._directories.values():
             yield from directory.names.values()
 
@@ -360,10 +365,10 @@ class SimulatedDisk:
         self._check_alive()
         if changes:
             self._start_mutation()
-        directory, name = _split(path)
+        directory, name = _split_path(path)
         return self._directory(directory, path), name
 
-    def _inode(self, path: str, *, changes: bool = False) -> Inode:
+    def _find_inode(self, path: str, *, changes: bool = False) -> Inode:
         directory, name = self._resolve_parent(path, changes=changes)
         inode = directory.names.get(name)
         if inode is None:

@@ -132,20 +132,20 @@ class Pipe:
         self._in_flight_bytes -= size
         if self._blocked and self._in_flight_bytes <= IN_FLIGHT_BYTES_MAX // 2:
             self._blocked = False
-            self.process.after(0, self._produce)
+            self.process.after(0, self._resume_producer)
 
-    def _produce(self) -> None:
+    def _resume_producer(self) -> None:
         if self._producer is None or self.disconnected or self._blocked:
             return
         self._producer.resumeProducing()
         if not self._streaming:
-            self._pull()
+            self._schedule_pull_producer()
 
-    def _pull(self) -> None:
+    def _schedule_pull_producer(self) -> None:
         if self._in_flight_bytes > IN_FLIGHT_BYTES_MAX:
             self._blocked = True
         else:
-            self.process.after(0, self._produce)
+            self.process.after(0, self._resume_producer)
 
     # Any, because Twisted's producers have no common type.
     def registerProducer(self, producer: Any, streaming: bool) -> None:  # noqa: ANN401
@@ -156,12 +156,12 @@ class Pipe:
             return
         self._producer, self._streaming = producer, streaming
         if not streaming:
-            self._pull()
+            self._schedule_pull_producer()
 
     def unregisterProducer(self) -> None:
         self._producer, self._streaming, self._blocked = None, False, False
         if self.disconnecting and not self._sent_eof:
-            self._finish()
+            self._finish_closing()
 
     # -- Closing -----------------------------------------------------------------------
 
@@ -169,9 +169,9 @@ class Pipe:
         if not self.disconnecting and not self.disconnected:
             self.disconnecting = True
             if self._producer is None:
-                self._finish()
+                self._finish_closing()
 
-    def _finish(self) -> None:
+    def _finish_closing(self) -> None:
         self._send_eof()
         self.process.after(0, self.end, ConnectionDone())
 

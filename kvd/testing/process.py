@@ -196,7 +196,7 @@ class MemberProcess:
         if status != HTTPStatus.OK:
             raise ServerFailed(f"the keys cannot be listed: {status} {body!r}")
         for node in json.loads(body)["node"].get("nodes", []):
-            self._remove(node["key"])
+            self._delete_v2_key(node["key"])
         for lease in self._call_v3("lease/leases").get("leases", []):
             self._call_v3("lease/revoke", ID=lease["ID"])
         self._call_v3("kv/deleterange", key=_ZERO, range_end=_ZERO)
@@ -216,7 +216,7 @@ class MemberProcess:
             )
         return cast(dict[str, Any], json.loads(body))
 
-    def _remove(self, key: str) -> None:
+    def _delete_v2_key(self, key: str) -> None:
         path = f"{_KEYS}{quote(key.strip('/'))}?recursive=true"
         status, _, body = self._started_server().fetch(path, "DELETE")
         if status not in {HTTPStatus.OK, HTTPStatus.NOT_FOUND}:

@@ -83,10 +83,13 @@ class SimulatedWorker:
         syncs = self._disk.syncs - syncs
         seconds = self._disk.sync_seconds * max(0.0, syncs - 0.5)
         self._process.after(
-            seconds * (0.5 + self._random.random()), self._report, callback, result
+            seconds * (0.5 + self._random.random()),
+            self._report_result,
+            callback,
+            result,
         )
 
-    def _report(self, callback: Callable[[Any], None], result: object) -> None:
+    def _report_result(self, callback: Callable[[Any], None], result: object) -> None:
         if self._jobs:
             self._schedule_next_job()
         else:

@@ -264,7 +264,7 @@ class Run:
         return self._wal_bytes() * _STORED_BYTES_PER_WAL_BYTE + v3_bytes
 
     def _wal_bytes(self) -> int:
-        return sum([inode.size for inode in self._member.disk._inodes()])
+        return sum([inode.size for inode in self._member.disk._all_inodes()])
 
 
 def prepare(clock) -> Member:

@@ -72,7 +72,7 @@ class FaultyDisk(SimulatedDisk):
     @property
     def used(self) -> int:
         """The total size of all files in bytes."""
-        return sum(inode.size for inode in self._inodes())
+        return sum(inode.size for inode in self._all_inodes())
 
     def _restart(self) -> None:
         super()._restart()

@@ -71,7 +71,7 @@ def _download(context: Context, what: str) -> _Download:
 
 
 @contextmanager
-def _reporting_errors() -> Iterator[None]:
+def _as_command_error() -> Iterator[None]:
     try:
         yield
     except (ArchiveError, StorageError, UpgradeRequired) as error:
@@ -81,13 +81,13 @@ def _reporting_errors() -> Iterator[None]:
 def save(context: Context) -> None:
     """Save the cluster's complete state to a file or an archive."""
     (where,) = context.arguments(1, "Error: expected one file name or URL")
-    with _reporting_errors(), progress_bar(context, "saving", None) as progress:
+    with _as_command_error(), progress_bar(context, "saving", None) as progress:
         store = open_store(where) if "://" in where else None
         cluster_id, point, received = _download(context, "snapshot")
 
-        def parts() -> Iterator[bytes]:
+        def upload_parts() -> Iterator[bytes]:
             part, size = bytearray(), 0
-            for chunk in _verified(received):
+            for chunk in _verify_chunks(received):
                 part += chunk
                 size += len(chunk)
                 progress(size, None, f"saved {size >> 20} MiB")
@@ -98,28 +98,28 @@ def save(context: Context) -> None:
 
         if store is None:
             try:
-                write_atomically(Path(where), parts())
+                write_atomically(Path(where), upload_parts())
             except OSError as error:
                 raise CommandError(f"Error: {where}: {error.strerror}") from None
         else:
             nonce = secrets.randbits(32)
             base = BaseWriter(store, point, cluster_id=cluster_id, nonce=nonce)
-            for part in parts():
+            for part in upload_parts():
                 base.write([part])
             base.finish()
     context.print_lines(f"saved the state of {point} to {where}")
 
 
-def _verified(chunks: Iterator[bytes]) -> Iterator[bytes]:
+def _verify_chunks(chunks: Iterator[bytes]) -> Iterator[bytes]:
     """Yield a snapshot's chunks unchanged, and raise ``StorageError`` on a bad CRC."""
     read: list[bytes] = []
 
-    def recorded() -> Iterator[bytes]:
+    def record_chunks() -> Iterator[bytes]:
         for chunk in chunks:
             read.append(chunk)
             yield chunk
 
-    for section in SectionReader(recorded()).sections():
+    for section in SectionReader(record_chunks()).sections():
         for _ in section.chunks:
             yield from read
             read.clear()
@@ -131,7 +131,7 @@ def list_timelines(context: Context) -> None:
     List an archive's timelines (snapshot plus log) and the range each can restore.
     """
     (url,) = context.arguments(1, "Error: expected the URL of one archive")
-    with _reporting_errors():
+    with _as_command_error():
         timelines = _read_timelines(open_store(url))
     rows = [("TIMELINE", "FROM", "TO", "STATE")]
     for timeline in timelines:
@@ -163,7 +163,7 @@ def verify(context: Context) -> int:
     Unless ``--offline`` is given, also compare the archive with the running cluster.
     """
     (url,) = context.arguments(1, "Error: expected the URL of one archive")
-    with _reporting_errors():
+    with _as_command_error():
         store, status = open_store(url), 0
         if not context.is_set("offline"):
             try:
@@ -180,7 +180,7 @@ def verify(context: Context) -> int:
                 context.print_lines(f"timeline {timeline.name} has no base snapshot")
                 continue
             try:
-                _replay(context, store, timeline, LATEST)
+                _replay_timeline(context, store, timeline, LATEST)
             except ArchiveError as error:
                 context.warn(f"Error: {error}")
                 status = 1
@@ -209,13 +209,15 @@ def _compare_with_cluster(context: Context, store: ObjectStore) -> None:
             "; check its backup-url, or pass --offline to skip the comparison"
         )
     timeline = max(covering, key=lambda it: it.end.time_ns)
-    state = _replay(context, store, timeline, Target("log_index", point.log_index))
+    state = _replay_timeline(
+        context, store, timeline, Target("log_index", point.log_index)
+    )
     if run_to_completion(state.applier.checksum()) != expected:
         raise ArchiveError(f"{timeline.name} differs from the cluster at {point}")
     context.print_lines(f"the archive matches the cluster at {point}: {expected.hex()}")
 
 
-def _replay(
+def _replay_timeline(
     context: Context, store: ObjectStore, timeline: Timeline, target: Target
 ) -> State:
     with progress_bar(context, timeline.name, len(timeline.chain)) as progress:
@@ -234,7 +236,7 @@ def recover(context: Context, source: str, target: Target, timeline: str) -> Sta
     if "://" in source:
         store = open_store(source)
         chosen = choose_timeline(_read_timelines(store, timeline), target)
-        state = _replay(context, store, chosen, target)
+        state = _replay_timeline(context, store, chosen, target)
         reached = chosen.end if target == LATEST else target
         context.print_lines(f"restored timeline {chosen.name} to {reached}")
         return state

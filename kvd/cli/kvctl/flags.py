@@ -122,7 +122,7 @@ def parse(
     values = {flag.name: flag.default_value for flag in flags} | dict(before or {})
     rest = list(words)
 
-    def needs_text(name: str) -> bool:
+    def takes_value(name: str) -> bool:
         if name not in known:
             raise undefined_flag_error(name)
         return bool(known[name].placeholder)
@@ -132,7 +132,7 @@ def parse(
             del rest[0]
             break
         try:
-            name, text = pop_flag(rest, needs_text)
+            name, text = pop_flag(rest, takes_value)
         except FlagError as error:
             raise CommandError(str(error)) from None
         flag = known[name]

@@ -89,14 +89,14 @@ def _read_key(context: Context, key: str, *, recursive: bool) -> KeysResponse:
         raise
 
 
-def _get(context: Context) -> None:
+def _get_command(context: Context) -> None:
     response = _read_key(context, key_argument(context), recursive=False)
     if response.node.is_dir:
         raise CommandError(f"{response.node.key}: is a directory")
     print_response(context, response)
 
 
-def _ls(context: Context) -> None:
+def _ls_command(context: Context) -> None:
     key = context.args[0] if context.args else "/"
     is_tree = context.is_set("tree") or context.is_set("values")
     response = _read_key(context, key, recursive=is_tree or context.is_set("recursive"))
@@ -122,11 +122,11 @@ def print_tree(context: Context, node: Node) -> None:
         context.print_lines(line)
 
 
-def _set(context: Context) -> None:
+def _set_command(context: Context) -> None:
     _write_key(context, _compare_condition(context, "swap-with"))
 
 
-def _mk(context: Context) -> None:
+def _mk_command(context: Context) -> None:
     if context.is_set("in-order"):
         _write_key(context, {}, "POST")
     else:
@@ -149,7 +149,7 @@ def _write_directory(context: Context, **query: str) -> None:
         print_response(context, response)
 
 
-def _rm(context: Context) -> None:
+def _rm_command(context: Context) -> None:
     query = {name: "true" for name in ("dir", "recursive") if context.is_set(name)}
     _delete_key(context, query | _compare_condition(context, "with"))
 
@@ -181,13 +181,13 @@ def _compare_condition(context: Context, flags: str) -> dict[str, str]:
 
 
 HANDLERS: Final[dict[str, CommandHandler]] = {
-    "get": _get,
-    "ls": _ls,
-    "mk": _mk,
+    "get": _get_command,
+    "ls": _ls_command,
+    "mk": _mk_command,
     "mkdir": lambda context: _write_directory(context, prevExist="false"),
-    "rm": _rm,
+    "rm": _rm_command,
     "rmdir": lambda context: _delete_key(context, {"dir": "true"}),
-    "set": _set,
+    "set": _set_command,
     "setdir": _write_directory,
     "update": lambda context: _write_key(context, {"prevExist": "true"}),
     "updatedir": lambda context: _write_directory(context, prevExist="true"),

@@ -102,14 +102,14 @@ class MemberSurvey:
     def observe(self, found: DiscoveredCluster) -> list[Observation]:
         """Fetch each member's status and metrics, in member list order."""
 
-        def observe_member(member: Member) -> Observation:
+        def survey_member(member: Member) -> Observation:
             endpoint = found.endpoints.get(member.member_id)
             if endpoint is not None:
-                return self._observe_member(member, endpoint)
+                return self._fetch_member_status(member, endpoint)
             errors = filter(None, map(found.errors.get, member.client_urls))
             return unreachable_observation(member, errors, at_seconds=self._clock())
 
-        return self._jobs.map(observe_member, found.members)
+        return self._jobs.map(survey_member, found.members)
 
     def _query_all(
         self, query: Callable[[str], Out], urls: Iterable[str], errors: dict[str, str]
@@ -148,7 +148,7 @@ class MemberSurvey:
             raise InvalidResponse(f"{url} did not report its member ID")
         return member_id
 
-    def _observe_member(self, member: Member, url: str) -> Observation:
+    def _fetch_member_status(self, member: Member, url: str) -> Observation:
         """
         Fetch one member's status, omitting failed queries and recording the first
         error.

@@ -46,7 +46,7 @@ class Membership:
 
     def members(self) -> list[Member]:
         """Return all members, sorted by ID."""
-        return self._call(
+        return self._call_v3_or_v2(
             lambda: parse_members(self._read_v3("cluster/member/list")),
             lambda: parse_members(self._send_v2("GET")),
             user="user",
@@ -59,14 +59,14 @@ class Membership:
             leader = self._read_v3("maintenance/status").get("leader")
             return f"{leader:x}" if leader and isinstance(leader, int) else ""
 
-        return self._call(
+        return self._call_v3_or_v2(
             through_v3, lambda: parse_member(self._send_v2("GET", "leader")).member_id
         )
 
     def add(self, peer_urls: Sequence[str]) -> Member:
         """Add a member, and return it with its new ID."""
         message = {"peerURLs": peer_urls}
-        added = self._call(
+        added = self._call_v3_or_v2(
             lambda: documents.field(self._change_v3("add", message), "member", dict),
             lambda: self._send_v2("POST", "", message),
         )
@@ -75,7 +75,7 @@ class Membership:
     def update(self, member: Member, peer_urls: Sequence[str]) -> None:
         """Replace a member's peer URLs."""
         message = {"peerURLs": peer_urls}
-        self._call(
+        self._call_v3_or_v2(
             lambda: self._change_v3("update", {**_id_field(member), **message}),
             lambda: self._send_v2("PUT", member.member_id, message),
         )
@@ -83,7 +83,7 @@ class Membership:
     def remove(self, member: Member) -> None:
         """Remove a member. It is not an error if the member is already gone."""
         try:
-            self._call(
+            self._call_v3_or_v2(
                 lambda: self._change_v3("remove", _id_field(member)),
                 lambda: self._send_v2("DELETE", member.member_id),
             )
@@ -92,7 +92,7 @@ class Membership:
             if not is_gone and not str(error).endswith(_MEMBER_NOT_FOUND):
                 raise
 
-    def _call(
+    def _call_v3_or_v2(
         self,
         through_v3: Callable[[], T],
         through_v2: Callable[[], T],

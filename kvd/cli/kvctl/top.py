@@ -266,10 +266,10 @@ def _show_live(context: Context, tables: Iterator[Screen | str]) -> None:
     live = Live(console=console, auto_refresh=False, screen=False)
     with suppress(KeyboardInterrupt), live:
         for found in tables:
-            live.update(_render(found, console.width), refresh=True)
+            live.update(_render_screen(found, console.width), refresh=True)
 
 
-def _render(found: Screen | str, width: int) -> Group | Text:
+def _render_screen(found: Screen | str, width: int) -> Group | Text:
     from rich.console import Group  # noqa: PLC0415 -- on a terminal only
     from rich.table import Table  # noqa: PLC0415
     from rich.text import Text  # noqa: PLC0415

@@ -62,13 +62,14 @@ class ClientSurvey:
         """
         members = [one for one in found.members if one.member_id in found.endpoints]
         reports = self._jobs.map(
-            lambda member: self._fetch(found, member.member_id, member.shown), members
+            lambda member: self._fetch_clients(found, member.member_id, member.shown),
+            members,
         )
         rows = [row for report in reports if isinstance(report, list) for row in report]
         notes = [report for report in reports if isinstance(report, str)]
         return [*format_clients(rows, self._sort), *dict.fromkeys(notes)]
 
-    def _fetch(
+    def _fetch_clients(
         self, found: DiscoveredCluster, member_id: str, name: str
     ) -> list[ClientRow] | str:
         """Return a member's clients, or a note that says why they are not shown."""

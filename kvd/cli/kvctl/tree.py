@@ -41,13 +41,13 @@ def draw_tree(node: Node, style: TreeStyle, *, values: bool = False) -> Iterator
 
     :param values: True to also show the start of each value.
     """
-    yield _label(node.key or "/", node, style, values=values)
+    yield _node_label(node.key or "/", node, style, values=values)
     stack = [(child, "", last) for child, last in _children_reversed(node)]
     while stack:
         child, indent, last = stack.pop()
         name = child.key.rpartition("/")[2]
         branch = style.last if last else style.branch
-        yield indent + branch + _label(name, child, style, values=values)
+        yield indent + branch + _node_label(name, child, style, values=values)
         below = indent + (style.nothing if last else style.through)
         stack.extend(
             (grandchild, below, end) for grandchild, end in _children_reversed(child)
@@ -62,7 +62,7 @@ def _children_reversed(node: Node) -> list[tuple[Node, bool]]:
     return [(child, position == 0) for position, child in enumerate(reversed(nodes))]
 
 
-def _label(name: str, node: Node, style: TreeStyle, *, values: bool) -> str:
+def _node_label(name: str, node: Node, style: TreeStyle, *, values: bool) -> str:
     shown = printable(name)
     if node.is_dir:
         return shown if shown.endswith("/") else f"{shown}/"

@@ -240,12 +240,12 @@ class WhenLeader(MultiService):
         """Rearm the watchdog at short intervals while this process is the leader."""
         seconds = self._settings.margin_seconds * 3 / 4
 
-        def check() -> None:
+        def check_leadership() -> None:
             if held.is_held:
                 self._guard.arm(seconds)
 
         checks = Timers(self._reactor, partial(self._log.failure, "looking"))
-        checks.every(seconds / _CHECKS_PER_TIMEOUT, check, now=True)
+        checks.every(seconds / _CHECKS_PER_TIMEOUT, check_leadership, now=True)
         return checks
 
     def _start(self, token: int) -> bool:

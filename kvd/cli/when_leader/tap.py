@@ -118,8 +118,10 @@ class Options(usage.Options):
                 (self[name] or "").encode()
             except UnicodeEncodeError:
                 raise usage.UsageError(f"--{name} must be valid UTF-8") from None
-        ttl = self._number("ttl")
-        margin_seconds = ttl / 5 if self["margin"] is None else self._number("margin")
+        ttl = self._number_option("ttl")
+        margin_seconds = (
+            ttl / 5 if self["margin"] is None else self._number_option("margin")
+        )
         if self["api"] not in _CLIENTS:
             raise usage.UsageError(f"--api must be 2 or 3, not {self['api']!r}")
         settings = Settings(
@@ -134,7 +136,7 @@ class Options(usage.Options):
                 cert_file=self["cert-file"],
                 key_file=self["key-file"],
             ),
-            auth=self._auth(),
+            auth=self._read_credentials(),
         )
         Endpoints(settings.endpoints, settings.limits)
         ClientTlsPolicy(settings.tls)
@@ -145,7 +147,7 @@ class Options(usage.Options):
             )
         return settings
 
-    def _number(self, name: str) -> float:
+    def _number_option(self, name: str) -> float:
         try:
             number = float(self[name])
         except ValueError:
@@ -154,7 +156,7 @@ class Options(usage.Options):
             raise usage.UsageError(f"--{name} must be a number, not {self[name]!r}")
         return number
 
-    def _auth(self) -> tuple[str, str] | None:
+    def _read_credentials(self) -> tuple[str, str] | None:
         user, path = self["username"], self["password-file"]
         if user is None and path is None:
             return None

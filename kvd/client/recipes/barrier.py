@@ -11,10 +11,10 @@ from twisted.internet.defer import Deferred
 
 from kvd.client.ownership import Held, with_cleanup
 from kvd.client.recipes.directory import DirectoryView
-from kvd.client.recipes.keys import Tree, tree_of, wait_for_change
+from kvd.client.recipes.keys import Tree, key_interface_of, wait_for_change
 from kvd.client.recipes.lock import Ticket, TicketedDirectory
 from kvd.client.recipes.register import ABSENT, AmbiguousWrite, KeyState, Register
-from kvd.client.recipes.renewed_key import KeyLost, unique_text
+from kvd.client.recipes.renewed_key import KeyLost, random_unique_string
 from kvd.client.values import Node
 
 _BLOCKED = "blocked"
@@ -45,9 +45,9 @@ class Barrier:
     .. versionadded:: 1.0
     """
 
-    _client: Tree = attrs.field(converter=tree_of)
+    _client: Tree = attrs.field(converter=key_interface_of)
     _key: str
-    _unique: Callable[[], str] = attrs.field(default=unique_text, kw_only=True)
+    _unique: Callable[[], str] = attrs.field(default=random_unique_string, kw_only=True)
     _register: Register = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:

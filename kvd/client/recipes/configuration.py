@@ -157,7 +157,7 @@ class ConfigWatcher(LiveDirectory, Mapping[str, T]):
                 continue
             names.append(self._setting_name(key))
             self._update_setting(names[-1], node)
-        self._publish(names, view.index)
+        self._publish_settings(names, view.index)
         for name in names:
             if name in self._rejected:
                 self._report_rejected(name)
@@ -176,12 +176,12 @@ class ConfigWatcher(LiveDirectory, Mapping[str, T]):
         else:
             self._valid[name] = value
 
-    def _publish(self, names: Iterable[str], index: int) -> None:
+    def _publish_settings(self, names: Iterable[str], index: int) -> None:
         values = self.settings.values
         changes = [
             Changed(name, values.get(name, Absent.ABSENT), new)
             for name in names
-            if (new := self._value(name)) != values.get(name, Absent.ABSENT)
+            if (new := self._value_or_default(name)) != values.get(name, Absent.ABSENT)
         ]
         if changes:
             values = MappingProxyType({**self._defaults, **self._valid})
@@ -189,7 +189,7 @@ class ConfigWatcher(LiveDirectory, Mapping[str, T]):
         if changes and self._changed is not None:
             call_listener(self._changed, self.settings, tuple(changes))
 
-    def _value(self, name: str) -> T | Absent:
+    def _value_or_default(self, name: str) -> T | Absent:
         return self._valid.get(name, self._defaults.get(name, Absent.ABSENT))
 
     def _report_rejected(self, name: str) -> None:

@@ -9,9 +9,9 @@ from twisted.internet.defer import Deferred
 
 from kvd.base.deprecation import renamed
 from kvd.client.errors import ClientError
-from kvd.client.recipes.keys import Tree, tree_of
+from kvd.client.recipes.keys import Tree, key_interface_of
 from kvd.client.recipes.register import AmbiguousWrite, Register
-from kvd.client.recipes.renewed_key import unique_text
+from kvd.client.recipes.renewed_key import random_unique_string
 
 
 class NotANumber(ClientError):
@@ -52,11 +52,11 @@ class Counter:
     .. versionadded:: 1.0
     """
 
-    _client: Tree = attrs.field(converter=tree_of)
+    _client: Tree = attrs.field(converter=key_interface_of)
     _key: str
     _history_max: int = attrs.field(default=32, kw_only=True)
     _retry_seconds: float = attrs.field(default=10.0, kw_only=True)
-    _unique: Callable[[], str] = attrs.field(default=unique_text, kw_only=True)
+    _unique: Callable[[], str] = attrs.field(default=random_unique_string, kw_only=True)
     _register: Register = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:

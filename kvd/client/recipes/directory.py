@@ -15,7 +15,12 @@ from twisted.logger import Logger
 
 from kvd.client.errors import ClientError, Closed, KeyNotFound, LimitExceeded
 from kvd.client.ownership import with_cleanup
-from kvd.client.recipes.keys import Tree, TreeWatch, normalize_directory, tree_of
+from kvd.client.recipes.keys import (
+    Tree,
+    TreeWatch,
+    key_interface_of,
+    normalize_directory,
+)
 from kvd.client.values import Event, LastEvent, Node, Response
 from kvd.client.watch import Change, Relisted
 
@@ -204,7 +209,7 @@ class LiveDirectory:
     :ivar problem: the error that currently prevents updates, or None.
     """
 
-    _client: Tree = attrs.field(converter=tree_of)
+    _client: Tree = attrs.field(converter=key_interface_of)
     _path: str
     _deep: bool
     _nodes_max: int
@@ -284,7 +289,7 @@ class LiveDirectory:
                 self._client, self._path, deep=self._deep, nodes_max=self._nodes_max
             )
             try:
-                await self._follow(view)
+                await self._follow_changes(view)
             except Closed as problem:
                 # Clear the reference to this coroutine first, or closing would cancel
                 # it.
@@ -308,16 +313,16 @@ class LiveDirectory:
                 self.problem = problem
                 await deferLater(self._client.clock, RETRY_SECONDS)
 
-    async def _follow(self, view: DirectoryView) -> None:
+    async def _follow_changes(self, view: DirectoryView) -> None:
         await view.load()
         self._current_seconds = view.current_seconds
         self.problem = None
-        self._notify(view, None)
+        self._notify_subclass(view, None)
         self._fire_started(None)
         while True:
-            self._notify(view, await view.change())
+            self._notify_subclass(view, await view.change())
 
-    def _notify(self, view: DirectoryView, change: Change | None) -> None:
+    def _notify_subclass(self, view: DirectoryView, change: Change | None) -> None:
         self._is_notifying = True
         try:
             self._apply_change(view, change)

@@ -30,7 +30,7 @@ ClientOrTree: TypeAlias = "Tree | V3Client"
 """A v2 or v3 client, or the v2-style key interface (``Tree``) of one."""
 
 
-def tree_of(client: ClientOrTree) -> Tree:
+def key_interface_of(client: ClientOrTree) -> Tree:
     """Return the key interface of a v2 or v3 client."""
     return client.tree
 

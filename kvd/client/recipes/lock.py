@@ -31,7 +31,7 @@ T = TypeVar("T")
 H = TypeVar("H", bound=Held)
 
 
-class _Busy(ClientError):
+class _LockBusy(ClientError):
     """Another client is ahead in the lock's queue, and the caller will not wait."""
 
 
@@ -86,7 +86,7 @@ class Ticket(RenewedKey):
         """
         Wait until this waiter's key is the oldest in the wait queue.
 
-        :param waits: if False, raise ``_Busy`` instead of waiting.
+        :param waits: if False, raise ``_LockBusy`` instead of waiting.
         :raises KeyLost: this waiter's key no longer exists.
         """
         while True:
@@ -95,13 +95,13 @@ class Ticket(RenewedKey):
             except KeyNotFound:
                 raise KeyLost("the lock's directory was deleted") from None
             nodes = [node for node in listed.node.nodes if not node.dir]
-            if not any(map(self._is_own, nodes)):
+            if not any(map(self._is_own_node, nodes)):
                 raise KeyLost("this client's lock key expired or was deleted")
             before = [node for node in nodes if node.created_index < self.token]
             if not before:
                 return
             if not waits:
-                raise _Busy
+                raise _LockBusy
             last = max(before, key=lambda node: node.created_index)
             # Wait until the key just before ours is removed, or replaced.
             await wait_for_change(
@@ -124,7 +124,7 @@ class Ticket(RenewedKey):
                 self.key = node.key
         await super()._remove_until_expired()
 
-    def _is_own(self, node: Node) -> bool:
+    def _is_own_node(self, node: Node) -> bool:
         return node.key == self.key if self.key else node.value == self._value
 
     async def _find_own_node(self, until_seconds: float = math.inf) -> Node | None:
@@ -136,7 +136,7 @@ class Ticket(RenewedKey):
             )
         except KeyNotFound:
             return None
-        return next(filter(self._is_own, found.node.nodes), None)
+        return next(filter(self._is_own_node, found.node.nodes), None)
 
 
 class TicketedDirectory(RenewedDirectory):
@@ -295,7 +295,7 @@ class Lock(FairLock):
     async def _try_acquire(self) -> Held | None:
         try:
             return await self._acquire(waits=False)
-        except _Busy:
+        except _LockBusy:
             return None
 
     async def __aenter__(self) -> Held:

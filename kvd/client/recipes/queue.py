@@ -194,7 +194,7 @@ class ClaimAttempt:
             return None
         entry, index, is_attempt = counted
         if not is_attempt:
-            await self._set_aside(entry, index)
+            await self._move_to_failed(entry, index)
             return None
         remove = partial(self._remove_item, index)
         item = entry.item(self._node.name)
@@ -236,7 +236,7 @@ class ClaimAttempt:
             seen = await register.read()
         return None
 
-    async def _set_aside(self, entry: ItemRecord, index: int) -> None:
+    async def _move_to_failed(self, entry: ItemRecord, index: int) -> None:
         """
         Move an item that has used all its attempts to the ``failed`` directory.
 
@@ -347,11 +347,11 @@ class Queue(RenewedDirectory):
 
     def items(self) -> Deferred[tuple[Item, ...]]:
         """List all unfinished items, claimed or not, oldest first."""
-        return Deferred.fromCoroutine(self._items("items"))
+        return Deferred.fromCoroutine(self._list_items("items"))
 
     def failed(self) -> Deferred[tuple[Item, ...]]:
         """List the items that were set aside after too many attempts, oldest first."""
-        return Deferred.fromCoroutine(self._items("failed"))
+        return Deferred.fromCoroutine(self._list_items("failed"))
 
     def discard(self, item: Item) -> Deferred[None]:
         """
@@ -363,7 +363,7 @@ class Queue(RenewedDirectory):
         return Deferred.fromCoroutine(delete_if_exists(self._client, key))
 
     async def _put(self, text: str) -> str:
-        if self._size_max is not None and await self._size() >= self._size_max:
+        if self._size_max is not None and await self._count_items() >= self._size_max:
             raise Full(f"the queue is full: it already holds {self._size_max} items")
         entry = ItemRecord(0, 0, self._unique(), text)
         try:
@@ -377,7 +377,7 @@ class Queue(RenewedDirectory):
             return name
         return made.node.name
 
-    async def _size(self) -> int:
+    async def _count_items(self) -> int:
         directories = (self._subdirectory("items"), self._subdirectory("failed"))
         nodes = await list_keys(self._client, self._path, recursive=True)
         return sum(node.key.rpartition("/")[0] in directories for node in nodes)
@@ -438,7 +438,7 @@ class Queue(RenewedDirectory):
         )
         return min(free, key=lambda node: node.created_index, default=None)
 
-    async def _items(self, where: str) -> tuple[Item, ...]:
+    async def _list_items(self, where: str) -> tuple[Item, ...]:
         nodes = await list_keys(self._client, self._subdirectory(where))
         return tuple(
             ItemRecord.read(node.value or "").item(node.name) for node in nodes

@@ -8,12 +8,12 @@ from collections.abc import Callable
 import attrs
 
 from kvd.client.errors import ClientError, CompareFailed, KeyNotFound, NotAFile
-from kvd.client.recipes.keys import Tree, normalize_directory, tree_of
+from kvd.client.recipes.keys import Tree, key_interface_of, normalize_directory
 from kvd.client.recipes.register import ABSENT, AmbiguousWrite, KeyState, Register
 from kvd.client.renewal import KeyRenewal, TtlSettings
 
 
-def unique_text() -> str:
+def random_unique_string() -> str:
     """Generate a random string that is unique across clients."""
     return secrets.token_hex(16)
 
@@ -33,11 +33,11 @@ class RenewedDirectory:
     :raises ValueError: ``ttl`` is too short for the margin.
     """
 
-    _client: Tree = attrs.field(converter=tree_of)
+    _client: Tree = attrs.field(converter=key_interface_of)
     _path: str
     _ttl: int = attrs.field(default=30, kw_only=True)
     _margin_seconds: float | None = attrs.field(default=None, kw_only=True)
-    _unique: Callable[[], str] = attrs.field(default=unique_text, kw_only=True)
+    _unique: Callable[[], str] = attrs.field(default=random_unique_string, kw_only=True)
     _times: TtlSettings = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -60,7 +60,7 @@ class RenewedKey(KeyRenewal):
 
     _missing_reason = "the key expired or was deleted"
 
-    tree: Tree = attrs.field(converter=tree_of)
+    tree: Tree = attrs.field(converter=key_interface_of)
     _value: str
     # The key's latest known modified index.
     _index: int = attrs.field(default=0, init=False)

@@ -13,7 +13,7 @@ from kvd.client.client import Client
 from kvd.client.errors import ClientError, Unacknowledged
 from kvd.client.recipes.keys import delete_if_exists, list_keys, normalize_directory
 from kvd.client.recipes.registry import validate_name
-from kvd.client.recipes.renewed_key import unique_text
+from kvd.client.recipes.renewed_key import random_unique_string
 from kvd.client.recipes.subscription import (
     DurableSubscription,
     Retention,
@@ -71,7 +71,7 @@ class Topic:
     _path: str
     _retain_seconds: int | None = attrs.field(default=3600, kw_only=True)
     _retain_max: int | None = attrs.field(default=None, kw_only=True)
-    _unique: Callable[[], str] = attrs.field(default=unique_text, kw_only=True)
+    _unique: Callable[[], str] = attrs.field(default=random_unique_string, kw_only=True)
     _retention: Retention = attrs.field(init=False)
     _trimming: DeferredLock = attrs.field(factory=DeferredLock, init=False)
     _untrimmed: float = attrs.field(default=inf, init=False)

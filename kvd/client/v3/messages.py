@@ -148,7 +148,7 @@ _COMPARE_TARGETS: Final = {
 _RESULTS: Final = {"=": "EQUAL", "!=": "NOT_EQUAL", ">": "GREATER", "<": "LESS"}
 
 
-def _one_of(
+def _choice_validator(
     words: Mapping[str, str],
 ) -> Callable[[Compare, attrs.Attribute[str], str], None]:
     def check(_: Compare, field: attrs.Attribute[str], value: str) -> None:
@@ -176,9 +176,11 @@ class Compare:
 
     keys: Keys
     field: Literal["version", "create_revision", "mod_revision", "value", "lease"] = (
-        attrs.field(validator=_one_of(_COMPARE_TARGETS))
+        attrs.field(validator=_choice_validator(_COMPARE_TARGETS))
     )
-    result: Literal["=", "!=", ">", "<"] = attrs.field(validator=_one_of(_RESULTS))
+    result: Literal["=", "!=", ">", "<"] = attrs.field(
+        validator=_choice_validator(_RESULTS)
+    )
     value: Text | int
 
 

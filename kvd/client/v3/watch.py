@@ -199,7 +199,7 @@ class Watch(Stream[Change]):
     async def _next(self) -> Change:
         self._check_open()
         if self._following is None and not self._changes.pending:
-            self._following = self._until_closed(self._follow())
+            self._following = self._until_closed(self._watch_with_retries())
             self._following.addErrback(self._on_failure)
         change = await self._changes.get()
         if isinstance(change, BaseException):
@@ -217,7 +217,7 @@ class Watch(Stream[Change]):
         self._following = None
         self._changes.put(cast(BaseException, failure.value))
 
-    async def _follow(self) -> Never:
+    async def _watch_with_retries(self) -> Never:
         """
         Keep reopening the watch stream, resuming after the last received revision.
         """
@@ -320,7 +320,7 @@ class Watch(Stream[Change]):
             list(changes.pop().events) if message.get("fragment") else []
         )
         for change in changes:
-            self._deliver(change)
+            self._deliver_change(change)
         if len(self._changes.pending) >= self._changes_max:
             responses.pause()
         known = int(message["header"]["revision"])
@@ -338,7 +338,7 @@ class Watch(Stream[Change]):
             None if before is None else key_value(before),
         )
 
-    def _deliver(self, change: Change) -> None:
+    def _deliver_change(self, change: Change) -> None:
         if change.revision > (self._received or 0):
             self._backoff.reset()
             self._received = change.revision
@@ -370,4 +370,4 @@ class Watch(Stream[Change]):
         # Forget the last revision and the cluster ID. After a restore from a backup,
         # the keys just read may be older than the changes already delivered.
         self._received = self._cluster_id = None
-        self._deliver(Relisted(kvs, pages[0].revision, unwatched_seconds))
+        self._deliver_change(Relisted(kvs, pages[0].revision, unwatched_seconds))

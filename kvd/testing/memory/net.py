@@ -70,16 +70,16 @@ class MemoryNetwork:
         if connector.host in self.hosts:
             line.carry(self.kernel, self._on_connection_request, connector, line)
         else:
-            self.kernel.after(0, self._refuse, connector, line)
+            self.kernel.after(0, self._refuse_connection, connector, line)
 
-    def _refuse(self, connector: Connector, line: OrderedLink) -> None:
+    def _refuse_connection(self, connector: Connector, line: OrderedLink) -> None:
         refused = error.ConnectionRefusedError(111, "Connection refused")
         line.carry(connector.process, connector.failed, refused)
 
     def _on_connection_request(self, connector: Connector, line: OrderedLink) -> None:
         listening = self.ports.get((connector.host, connector.port))
         if listening is None:
-            self._refuse(connector, line)
+            self._refuse_connection(connector, line)
             return
         server_address = IPv4Address("TCP", connector.host, connector.port)
         client_address = IPv4Address(

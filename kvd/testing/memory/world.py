@@ -85,15 +85,15 @@ class World:
         """
         Advance virtual time, then finish the key expiry and other work that is due.
         """
-        due = self._has_expired_keys_after(seconds)
+        has_due_work = self._has_expired_keys_after(seconds)
         self.run_while(lambda: True, seconds + 1e-6)
-        self.run_while(due, _EXPIRY_SECONDS_MAX)
+        self.run_while(has_due_work, _EXPIRY_SECONDS_MAX)
         self.run_while(self.timeline.has_work_in_flight, _SETTLE_SECONDS_MAX)
 
     def _has_expired_keys_after(self, seconds: float) -> Callable[[], bool]:
         until = self.timeline.now + seconds
 
-        def due() -> bool:
+        def has_due_work() -> bool:
             leader = self.leader()
             if leader is None or leader.parts is None or not leader.is_awake:
                 return False
@@ -101,7 +101,7 @@ class World:
             then_ns = leader.clock.wall_time_ns() - late_ns
             return bool(leader.parts.v2.due(time_ns=then_ns))
 
-        return due
+        return has_due_work
 
     def deliver_disconnects(self) -> None:
         """

@@ -74,7 +74,7 @@ class Volume(SimulatedDisk):
         volume.corrupt_member = self.member_id()
         for name in volume.list(wal_dir):
             if name.endswith(".wal"):
-                volume._inode(f"{wal_dir}/{name}").data[12] ^= 0xFF
+                volume._find_inode(f"{wal_dir}/{name}").data[12] ^= 0xFF
         return volume
 
 

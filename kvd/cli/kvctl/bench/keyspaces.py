@@ -60,12 +60,14 @@ class V3Keys:
             # This read logs in, and reports missing permissions before the benchmark
             # starts.
             self.is_empty()
-        return self._requests("kv/put", count, value=value)
+        return self._build_requests("kv/put", count, value=value)
 
     def reads(self, count: int, *, linearizable: bool) -> list[Request]:
-        return self._requests("kv/range", count, serializable=not linearizable)
+        return self._build_requests("kv/range", count, serializable=not linearizable)
 
-    def _requests(self, method: str, count: int, **fields: object) -> list[Request]:
+    def _build_requests(
+        self, method: str, count: int, **fields: object
+    ) -> list[Request]:
         keys = (f"{self.prefix}/{key}".encode() for key in range(count))
         return [self._gateway.encode(method, {"key": key, **fields}) for key in keys]
 

@@ -82,7 +82,7 @@ def _read_file(path: str) -> bytes | None:
         return None
 
 
-def check_presented(
+def check_member_certificates(
     handshakes: Mapping[str, HandshakeResult], *, now: dt.datetime
 ) -> Iterator[Finding]:
     """Check the certificates that members present on their client ports, by URL."""

@@ -80,7 +80,7 @@ def _check_cluster(context: Context, jobs: JobPool) -> Iterator[Finding]:
     yield from quorum.check_quorum(seen)
     yield from disk.check_members_disks(seen)
     yield from check_backup(seen)
-    yield from clocks.check_clocks(_date_samples(found, cluster, jobs))
+    yield from clocks.check_clocks(_sample_member_clocks(found, cluster, jobs))
     hosts = host_names.advertised_hosts(found.members)
     resolved = {host: jobs.submit(_resolve_host, host) for host in hosts}
     yield from host_names.check_names(found.members, lambda host: resolved[host]())
@@ -148,7 +148,7 @@ def _read_file(path: str) -> bytes:
         return file.read(configuration.FILE_BYTES_MAX + 1)
 
 
-def _date_samples(
+def _sample_member_clocks(
     found: DiscoveredCluster, cluster: Cluster, jobs: JobPool
 ) -> dict[str, list[clocks.DateSample]]:
     """
@@ -157,7 +157,7 @@ def _date_samples(
     The time comes from the ``Date`` header of its responses.
     """
 
-    def samples(endpoint: str) -> list[clocks.DateSample]:
+    def sample_clock(endpoint: str) -> list[clocks.DateSample]:
         taken = []
         for attempt in range(CLOCK_SAMPLES):
             time.sleep(CLOCK_SAMPLE_INTERVAL_SECONDS if attempt else 0)
@@ -169,7 +169,7 @@ def _date_samples(
         return taken
 
     host_names = {member.member_id: member.shown for member in found.members}
-    seen = jobs.map(samples, found.endpoints.values())
+    seen = jobs.map(sample_clock, found.endpoints.values())
     members = (host_names.get(member_id, member_id) for member_id in found.endpoints)
     return dict(zip(members, seen, strict=True))
 
@@ -180,7 +180,9 @@ def _check_server_certificates(
     urls = certificates.https_urls(given)
     shown = jobs.map(lambda url: certificates.handshake(url, files), urls)
     now = datetime.now(UTC)
-    return certificates.check_presented(dict(zip(urls, shown, strict=True)), now=now)
+    return certificates.check_member_certificates(
+        dict(zip(urls, shown, strict=True)), now=now
+    )
 
 
 def _resolve_host(host: str) -> list[str]:

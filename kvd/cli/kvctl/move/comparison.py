@@ -146,11 +146,11 @@ class Comparison:
         elif self._exact and source.revisions != target.revisions:
             self.different.add(key, "revisions or version differ")
         else:
-            self._digest(key).add(source)
+            self._subtree_digest(key).add(source)
             return None
         return source
 
-    def _digest(self, key: bytes) -> Digest:
+    def _subtree_digest(self, key: bytes) -> Digest:
         first, slash, _ = key[1:].partition(b"/")
         name = (key[:1] + first + slash).decode(errors="backslashreplace")
         if not slash:

@@ -85,7 +85,7 @@ class Migration:
                 await migrator.target.write_marker("")
                 raise CommandError("move: --from and --to are the same cluster")
         for migrator in self.migrators:
-            await migrator.choose_method()
+            await migrator.detect_import_support()
 
     async def run(self) -> None:
         """
@@ -105,7 +105,7 @@ class Migration:
             self._clock,
             lambda failure: self._report(f"failed to renew leases: {failure.value}"),
         )
-        timers.every(_TICK_SECONDS, self._tick, now=True)
+        timers.every(_TICK_SECONDS, self._poll_progress, now=True)
         timers.every(_TICK_SECONDS, lambda: Deferred.fromCoroutine(renew()), now=True)
         try:
             await self._copy_leases()
@@ -211,7 +211,7 @@ class Migration:
         for migrator in self.migrators:
             migrator.is_preparing = True
 
-    def _tick(self) -> None:
+    def _poll_progress(self) -> None:
         """Start the switchover if all stores are ready, and report progress."""
         is_wanted = all(it.is_preparing and it.is_ready for it in self.migrators)
         if is_wanted and self._switched_seconds is None:

@@ -197,7 +197,7 @@ class StoreMigrator:
         """True if keys are migrated from v2 to v3 within one running cluster."""
         return isinstance(self.source, MigratedStore)
 
-    async def choose_method(self) -> None:
+    async def detect_import_support(self) -> None:
         """
         Detect whether the target can import keys with their original revisions.
 
@@ -231,7 +231,7 @@ class StoreMigrator:
         if self.imports:
             self.is_ahead = await self.target.import_marker(mark, goal)
             return
-        progress = partial(self._set_task, "raising the revision")
+        progress = partial(self._set_progress_step, "raising the revision")
         padded = goal + self.target.history_length
         self.is_ahead = await pad_revision(self.target, padded, mark, progress)
         self._task = None
@@ -240,7 +240,7 @@ class StoreMigrator:
             # an import cancels all watchers of this running cluster.
             self.is_ahead = await self.target.import_marker(mark, goal)
 
-    def _set_task(self, name: str, done: int, total: int) -> None:
+    def _set_progress_step(self, name: str, done: int, total: int) -> None:
         self._task = name, done, total
 
     async def run(self) -> None:
@@ -263,7 +263,7 @@ class StoreMigrator:
                 await deferLater(self._clock, _EXPIRY_GRACE_SECONDS)
             else:
                 tries = 0
-                await self._follow()
+                await self._follow_changes()
 
     async def is_current(self) -> bool:
         """
@@ -356,13 +356,13 @@ class StoreMigrator:
                 timeline.add(source, target, is_equal=change is None)
         await self._write(batch)
         if not self.imports:
-            await self._restore_order(timeline)
+            await self._restore_revision_order(timeline)
         self._preparations += self.is_preparing
         if only is None:
             is_few = self.full_comparison.count <= self.small_store_keys
             self._always_compares_all = is_few or not self.source.supports_partial_reads
 
-    async def _restore_order(self, timeline: Timeline) -> None:
+    async def _restore_revision_order(self, timeline: Timeline) -> None:
         """
         Rewrite the compared keys that the target lacks or has out of revision order.
         """
@@ -370,7 +370,7 @@ class StoreMigrator:
         # token, so no key may get a lower revision than on the source.
         await self._raise_revision(self.comparison.position)
         stale, steps = timeline.plan(is_ahead=self.is_ahead)
-        await self._replay(stale, steps)
+        await self._replay_writes(stale, steps)
         if self.comparison is self.full_comparison:
             self._ordered_until, _ = await self.target.read_marker()
             return
@@ -378,13 +378,15 @@ class StoreMigrator:
         # change from before the last full comparison, that change is now out of order
         # relative to the unread keys, so all keys must be compared again.
         old = self.full_comparison.position
-        key = timeline.first_rewritten(old, self._ordered_until)
+        key = timeline.find_reordered_key(old, self._ordered_until)
         if key is not None:
             self.comparison.different.add(key, _OUT_OF_ORDER)
         if key is not None or (steps and steps[0].revision <= old):
             self._written = None
 
-    async def _replay(self, stale: Sequence[bytes], steps: Sequence[Step]) -> None:
+    async def _replay_writes(
+        self, stale: Sequence[bytes], steps: Sequence[Step]
+    ) -> None:
         """
         Delete the ``stale`` keys from the target, then replay the writes in ``steps``.
 
@@ -398,7 +400,7 @@ class StoreMigrator:
         for key in stale:
             await self._add_to_batch(batch, (Record(key, None),))
         for first in range(0, len(steps), _READ_AHEAD):
-            self._set_task("writing keys in order", first, len(steps))
+            self._set_progress_step("writing keys in order", first, len(steps))
             chunk = steps[first : first + _READ_AHEAD]
             found = await self.source.find_all(sorted({step.key for step in chunk}))
             records = {record.key: record for record in found}
@@ -442,7 +444,7 @@ class StoreMigrator:
             await deferLater(self._clock, _EXPIRY_GRACE_SECONDS)
         return None
 
-    async def _follow(self) -> None:
+    async def _follow_changes(self) -> None:
         """
         Apply the source's changes since the last comparison to the target.
 

@@ -70,7 +70,7 @@ class Timeline:
             )
             self._steps.append(Step(modified, key, created, False, target_revision))
 
-    def first_rewritten(self, source: int, target: int) -> bytes | None:
+    def find_reordered_key(self, source: int, target: int) -> bytes | None:
         """
         Return a key for which an old source write was applied late, or None.
 

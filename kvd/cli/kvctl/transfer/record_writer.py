@@ -83,7 +83,7 @@ class RecordWriter:
             )
             if existing is None:
                 return Outcome.CREATED
-            if await self._is_same(store, record, existing):
+            if await self._has_same_content(store, record, existing):
                 return Outcome.UNCHANGED
             # Never delete a directory in order to write a key in its place.
             may_replace = existing.key != record.key + b"/"
@@ -98,7 +98,9 @@ class RecordWriter:
         is_skipped = self._otherwise is Outcome.SKIPPED
         return Outcome.SKIPPED if is_skipped else Outcome.CONFLICT
 
-    async def _is_same(self, store: Store, record: Record, existing: Record) -> bool:
+    async def _has_same_content(
+        self, store: Store, record: Record, existing: Record
+    ) -> bool:
         if (record.key, record.is_permanent) != (existing.key, existing.is_permanent):
             return False
         if not existing.lossy or not isinstance(store, V2Store):

@@ -99,7 +99,7 @@ class V2Store:
         if cluster_id:
             await self._side.send(self._side.v2.set, _MARKER, cluster_id)
         else:
-            await self._remove(_MARKER)
+            await self._delete_key(_MARKER)
 
     async def import_marker(self, cluster_id: str, index: int) -> bool:
         """
@@ -109,7 +109,7 @@ class V2Store:
         """
         revisions = Revisions(index, index)
         marker = Record(_MARKER.encode(), cluster_id.encode(), revisions=revisions)
-        return await is_supported(self._import(marker))
+        return await is_supported(self._import_record(marker))
 
     async def compact(self) -> None:
         """Do nothing, because the v2 event history cannot be compacted on request."""
@@ -215,8 +215,8 @@ class V2Store:
         # one.
         expiring = [it for it in records if self.is_directory(it) and it.ttl]
         for directory in expiring:
-            await self._write(directory)
-        await for_each([it for it in records if it not in expiring], self._write)
+            await self._write_record(directory)
+        await for_each([it for it in records if it not in expiring], self._write_record)
 
     async def import_all(self, records: tuple[Record, ...]) -> None:
         """Like :meth:`write`, but keep the indexes of the keys."""
@@ -224,9 +224,9 @@ class V2Store:
         # imported key.
         await self.write(tuple(record for record in records if record.value is None))
         kept = [record for record in records if record.value is not None]
-        await for_each(kept, self._import)
+        await for_each(kept, self._import_record)
 
-    async def _import(self, record: Record) -> None:
+    async def _import_record(self, record: Record) -> None:
         await self._side.send(
             self._side.v2.import_node,
             record.key,
@@ -236,17 +236,19 @@ class V2Store:
             ttl=None if record.ttl is None else max(1, record.ttl),
         )
 
-    async def _write(self, record: Record) -> None:
+    async def _write_record(self, record: Record) -> None:
         if record.value is None:
-            await self._remove(record.key)
+            await self._delete_key(record.key)
             return
         created, modified, _ = record.revisions
         if modified > created and not self.is_directory(record):
             with suppress(KeyNotFound):  # unlike a set, an update keeps createdIndex
-                await self._send(record, self._side.v2.update, self._side.v2.set_dir)
+                await self._send_record(
+                    record, self._side.v2.update, self._side.v2.set_dir
+                )
                 return
         try:
-            await self._send(record, self._side.v2.set, self._side.v2.set_dir)
+            await self._send_record(record, self._side.v2.set, self._side.v2.set_dir)
         except NotAFile:
             if not record.key.endswith(b"/"):
                 raise
@@ -254,9 +256,11 @@ class V2Store:
             if existing is not None and not existing.matches(record):
                 # etcd cannot change this directory's TTL, so delete the directory and
                 # let the next comparison recreate it.
-                await self._remove(record.key)
+                await self._delete_key(record.key)
 
-    async def _send(self, record: Record, to_key: _Write, to_directory: _Write) -> None:
+    async def _send_record(
+        self, record: Record, to_key: _Write, to_directory: _Write
+    ) -> None:
         """
         Write a record with ``to_key``, or with ``to_directory`` if it is a directory.
         """
@@ -267,7 +271,7 @@ class V2Store:
         else:
             await self._side.send(to_key, record.key, record.value, ttl=ttl)
 
-    async def _remove(self, key: Text) -> None:
+    async def _delete_key(self, key: Text) -> None:
         with suppress(KeyNotFound):
             await self._side.send(self._side.v2.delete, key, recursive=True)
 
@@ -277,7 +281,7 @@ class V2Store:
         """
         client = self._side.v2
         try:
-            await self._send(record, client.create, client.mkdir)
+            await self._send_record(record, client.create, client.mkdir)
         # Return the existing key, or retry if it was deleted meanwhile.
         except KeyExists:
             return await self.find(record.key) or await self.create(record)
@@ -292,7 +296,7 @@ class V2Store:
         client = self._side.v2
         is_kept = existing.key == record.key
         to_directory = client.update_dir if is_kept else client.set_dir
-        await self._send(record, client.set, to_directory)
+        await self._send_record(record, client.set, to_directory)
 
     async def has_value(self, record: Record) -> bool:
         """
@@ -301,7 +305,7 @@ class V2Store:
         """
         swap = partial(self._side.v2.compare_and_swap, prev_value=record.value)
         try:
-            await self._send(record, swap, swap)
+            await self._send_record(record, swap, swap)
         except CompareFailed:
             return False
         return True

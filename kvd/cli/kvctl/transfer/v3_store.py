@@ -98,7 +98,7 @@ class LeaseMirror:
         """
         return not lease_id or lease_id in self._due
 
-    def forget(self, lease_id: int) -> None:
+    def stop_tracking(self, lease_id: int) -> None:
         """Stop tracking a lease that no longer exists on the target."""
         self._due.pop(lease_id, None)
 
@@ -114,7 +114,7 @@ class LeaseMirror:
             self._schedule_renewal(lease_id, ttl)
         else:
             self.has_lost |= bool(ttl)
-            self.forget(lease_id)
+            self.stop_tracking(lease_id)
 
     async def source_ttl(self, lease_id: int) -> int:
         """Return a lease's granted TTL on the source, or 0 if it has expired."""
@@ -154,7 +154,7 @@ class V3Store:
         return f"v3 {self._first.decode(errors='replace')}".strip()
 
     @property
-    def _marker(self) -> bytes:
+    def _marker_key(self) -> bytes:
         return MARKER.encode() + self._first
 
     async def cluster_id(self) -> str:
@@ -167,7 +167,7 @@ class V3Store:
 
         That key marks a cluster as the target of an unfinished migration.
         """
-        found = await self._side.send(self._side.v3.range, self._marker)
+        found = await self._side.send(self._side.v3.range, self._marker_key)
         return found.revision, found.kvs[0].text if found.kvs else ""
 
     async def write_marker(self, cluster_id: str) -> None:
@@ -176,7 +176,7 @@ class V3Store:
 
         An empty ``cluster_id`` deletes the marker key.
         """
-        key, client = self._marker, self._side.v3
+        key, client = self._marker_key, self._side.v3
         then = [Put(key, cluster_id) if cluster_id else Delete(key)]
         await self._side.send(client.txn, then=then, idempotent=True)
 
@@ -187,8 +187,8 @@ class V3Store:
         Return False if the cluster does not support imports.
         """
         revisions = Revisions(revision, revision, 1)
-        marker = Record(self._marker, cluster_id.encode(), revisions=revisions)
-        return await is_supported(self._import([marker]))
+        marker = Record(self._marker_key, cluster_id.encode(), revisions=revisions)
+        return await is_supported(self._import_records([marker]))
 
     async def compact(self) -> None:
         """Compact the history up to the current revision."""
@@ -231,7 +231,7 @@ class V3Store:
                 limit = max(1, min(_PAGE_MAX, len(page.kvs) * _PAGE_BYTES // size))
                 reading = Deferred.fromCoroutine(self._read_page(keys, limit))
             for kv in page.kvs:
-                if kv.key != self._marker:
+                if kv.key != self._marker_key:
                     yield _kv_to_record(kv)
             if not page.more:
                 return
@@ -288,9 +288,9 @@ class V3Store:
         if deleted:
             await self._write(deleted)
         kept = tuple(record for record in records if record.value is not None)
-        await self._with_leases(kept, self._import)
+        await self._write_with_leases(kept, self._import_records)
 
-    async def _import(self, records: Sequence[Record]) -> None:
+    async def _import_records(self, records: Sequence[Record]) -> None:
         kvs = [
             {
                 "key": record.key,
@@ -337,9 +337,9 @@ class V3Store:
                 self._side.v3.txn, then=operations, idempotent=True, **condition
             )
 
-        return await self._with_leases(records, send)
+        return await self._write_with_leases(records, send)
 
-    async def _with_leases(
+    async def _write_with_leases(
         self,
         records: tuple[Record, ...],
         send: Callable[[Sequence[Record]], Awaitable[T]],
@@ -362,7 +362,7 @@ class V3Store:
                 if tries == _ATTEMPTS_MAX:
                     raise
                 for item in leased:
-                    self._leases.forget(item)
+                    self._leases.stop_tracking(item)
 
 
 def _kv_to_record(kv: KeyValue) -> Record:

@@ -23,7 +23,7 @@ _OPEN_END: Final = b"\0"
 _PERMISSION_TYPES: Final = ("read", "write", "readwrite")
 
 
-def _arguments(context: Context, count: int) -> tuple[str, ...]:
+def _require_arguments(context: Context, count: int) -> tuple[str, ...]:
     """
     Return the command's arguments, of which there must be exactly ``count``.
 
@@ -36,12 +36,14 @@ def _arguments(context: Context, count: int) -> tuple[str, ...]:
     return context.args
 
 
-def _write(context: Context, method: str, message: Message, done: str) -> None:
+def _send_auth_change(
+    context: Context, method: str, message: Message, done: str
+) -> None:
     response = connect_gateway(context).call(f"auth/{method}", message)
     print_response(context, response, [done])
 
 
-def _simple_write(method: str, fields: str, done: str) -> CommandHandler:
+def _make_change_handler(method: str, fields: str, done: str) -> CommandHandler:
     """
     Return a command handler that copies its arguments into a v3 request's fields.
 
@@ -50,21 +52,21 @@ def _simple_write(method: str, fields: str, done: str) -> CommandHandler:
     """
 
     def run(context: Context) -> None:
-        args = _arguments(context, len(fields.split()))
+        args = _require_arguments(context, len(fields.split()))
         message = dict(zip(fields.split(), args, strict=True))
-        _write(context, method, message, done.format(*args))
+        _send_auth_change(context, method, message, done.format(*args))
 
     return run
 
 
-def _read(context: Context, method: str, **message: str) -> Message:
+def _query_auth(context: Context, method: str, **message: str) -> Message:
     return connect_gateway(context).call(f"auth/{method}", message, reads=True)
 
 
-def _list(context: Context) -> None:
-    _arguments(context, 0)
+def _list_accounts(context: Context) -> None:
+    _require_arguments(context, 0)
     kind = context.path[-2].name
-    response = _read(context, f"{kind}/list")
+    response = _query_auth(context, f"{kind}/list")
     print_response(context, response, response.get(f"{kind}s", ()))
 
 
@@ -84,32 +86,34 @@ def _password_field(password: str) -> Message:
 
 
 def _add_user(context: Context) -> None:
-    name, colon, password = _arguments(context, 1)[0].partition(":")
+    name, colon, password = _require_arguments(context, 1)[0].partition(":")
     if not context.is_set("no-password"):
         fields = _password_field(password if colon else _new_password(context, name))
     elif colon:
         raise usage_error("user add command takes no password with `--no-password`")
     else:
         fields = {"options": {"no_password": True}}
-    _write(context, "user/add", {"name": name, **fields}, f"User {name} created")
+    _send_auth_change(
+        context, "user/add", {"name": name, **fields}, f"User {name} created"
+    )
 
 
 def _change_password(context: Context) -> None:
-    (name,) = _arguments(context, 1)
+    (name,) = _require_arguments(context, 1)
     message = {"name": name, **_password_field(_new_password(context, name))}
-    _write(context, "user/changepw", message, "Password updated")
+    _send_auth_change(context, "user/changepw", message, "Password updated")
 
 
 def _show_user(context: Context) -> None:
-    (name,) = _arguments(context, 1)
-    response = _read(context, "user/get", name=name)
+    (name,) = _require_arguments(context, 1)
+    response = _query_auth(context, "user/get", name=name)
     roles = " ".join(["Roles:", *response.get("roles", ())])
     print_response(context, response, [f"User: {name}", roles])
 
 
 def _show_role(context: Context) -> None:
-    (name,) = _arguments(context, 1)
-    response = _read(context, "role/get", role=name)
+    (name,) = _require_arguments(context, 1)
+    response = _query_auth(context, "role/get", role=name)
     print_response(context, response, _format_role(name, response.get("perm", [])))
 
 
@@ -143,7 +147,7 @@ def _grant_permission(context: Context) -> None:
     role, kind, *keys = context.args
     permission = {"permType": kind.upper(), **key_range_fields(context, keys)}
     message = {"name": role, "perm": permission}
-    _write(context, "role/grant", message, f"Role {role} updated")
+    _send_auth_change(context, "role/grant", message, f"Role {role} updated")
 
 
 def _revoke_permission(context: Context) -> None:
@@ -151,12 +155,12 @@ def _revoke_permission(context: Context) -> None:
     role, end = context.args[0], fields["range_end"]
     what = f"{'range' if end else 'key'} {_format_range(fields['key'], end)}"
     done = f"Permission of {what} is revoked from role {role}"
-    _write(context, "role/revoke", {"role": role, **fields}, done)
+    _send_auth_change(context, "role/revoke", {"role": role, **fields}, done)
 
 
-def _enable(context: Context) -> None:
+def _enable_auth(context: Context) -> None:
     """Enable authentication. Like etcdctl, first give the root user the root role."""
-    _arguments(context, 0)
+    _require_arguments(context, 0)
     gateway = connect_gateway(context)
     for method, message in (
         ("auth/role/add", {"name": _ROOT}),
@@ -170,8 +174,8 @@ def _enable(context: Context) -> None:
 
 
 def _show_status(context: Context) -> None:
-    _arguments(context, 0)
-    response = _read(context, "status")
+    _require_arguments(context, 0)
+    response = _query_auth(context, "status")
     lines = (
         f"Authentication Status: {str(response.get('enabled', False)).lower()}",
         f"AuthRevision: {response.get('authRevision', 0)}",
@@ -181,23 +185,23 @@ def _show_status(context: Context) -> None:
 
 HANDLERS: Final[dict[str, CommandHandler]] = {
     "user add": _add_user,
-    "user delete": _simple_write("user/delete", "name", "User {} deleted"),
+    "user delete": _make_change_handler("user/delete", "name", "User {} deleted"),
     "user get": _show_user,
-    "user list": _list,
+    "user list": _list_accounts,
     "user passwd": _change_password,
-    "user grant-role": _simple_write(
+    "user grant-role": _make_change_handler(
         "user/grant", "user role", "Role {1} is granted to user {0}"
     ),
-    "user revoke-role": _simple_write(
+    "user revoke-role": _make_change_handler(
         "user/revoke", "name role", "Role {1} is revoked from user {0}"
     ),
-    "role add": _simple_write("role/add", "name", "Role {} created"),
-    "role delete": _simple_write("role/delete", "role", "Role {} deleted"),
+    "role add": _make_change_handler("role/add", "name", "Role {} created"),
+    "role delete": _make_change_handler("role/delete", "role", "Role {} deleted"),
     "role get": _show_role,
-    "role list": _list,
+    "role list": _list_accounts,
     "role grant-permission": _grant_permission,
     "role revoke-permission": _revoke_permission,
-    "auth enable": _enable,
-    "auth disable": _simple_write("disable", "", "Authentication Disabled"),
+    "auth enable": _enable_auth,
+    "auth disable": _make_change_handler("disable", "", "Authentication Disabled"),
     "auth status": _show_status,
 }

@@ -30,7 +30,7 @@ def _single_argument(context: Context, missing: str = "lease ID as argument") ->
     return context.args[0]
 
 
-def _grant(context: Context) -> None:
+def _grant_lease(context: Context) -> None:
     ttl = parse_int64(_single_argument(context, "TTL argument"), "bad TTL ({})", 10)
     response = connect_gateway(context).call("lease/grant", {"TTL": ttl})
     lease, ttl = response["ID"], response["TTL"]
@@ -38,7 +38,7 @@ def _grant(context: Context) -> None:
     _print_lease_response(context, response, [line], ID=lease, TTL=ttl, Error="")
 
 
-def _revoke(context: Context) -> None:
+def _revoke_lease(context: Context) -> None:
     lease = parse_int64(_single_argument(context, "1 argument"), _BAD_ID)
     response = connect_gateway(context).call(
         "lease/revoke", {"ID": lease}, error="failed to revoke lease ({})"
@@ -46,7 +46,7 @@ def _revoke(context: Context) -> None:
     print_response(context, response, [f"lease {lease:016x} revoked"])
 
 
-def _timetolive(context: Context) -> None:
+def _show_time_to_live(context: Context) -> None:
     lease = parse_int64(_single_argument(context), _BAD_ID)
     message = {"ID": lease, "keys": context.is_set("keys")}
     response = connect_gateway(context).call("lease/timetolive", message, reads=True)
@@ -61,7 +61,7 @@ def _timetolive(context: Context) -> None:
     _print_lease_response(context, response, [line], **more)
 
 
-def _list(context: Context) -> None:
+def _list_leases(context: Context) -> None:
     response = connect_gateway(context).call("lease/leases", {}, reads=True)
     leases = [{"id": entry["ID"]} for entry in response.get("leases", ())]
     lines = [f"found {len(leases)} leases", *(f"{it['id']:016x}" for it in leases)]
@@ -106,9 +106,9 @@ def _print_lease_response(
 
 
 HANDLERS: Final[dict[str, CommandHandler]] = {
-    "lease grant": _grant,
-    "lease revoke": _revoke,
-    "lease timetolive": _timetolive,
-    "lease list": _list,
+    "lease grant": _grant_lease,
+    "lease revoke": _revoke_lease,
+    "lease timetolive": _show_time_to_live,
+    "lease list": _list_leases,
     "lease keep-alive": _keep_alive,
 }

@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives.serialization import (
 from kvd.cli.kvctl.check.certificates import (
     HandshakeResult,
     check_files,
-    check_presented,
+    check_member_certificates,
 )
 from kvd.cli.kvctl.tls import TlsFiles
 from kvd.frontend.checks.certificate_expiry import check_reported_certificates
@@ -148,7 +148,9 @@ def der(issued):
 
 
 def test_trusted_server_certificate_reports_its_validity():
-    (found,) = check_presented({"https://m1:1": HandshakeResult(der(ANN))}, now=NOW)
+    (found,) = check_member_certificates(
+        {"https://m1:1": HandshakeResult(der(ANN))}, now=NOW
+    )
     assert (found.level, found.message) == (
         Level.OK,
         "https://m1:1: ann is valid for 100 days",
@@ -158,7 +160,7 @@ def test_trusted_server_certificate_reports_its_validity():
 def test_untrusted_server_certificate_lists_its_host_names():
     named = issue(CA, "m", now=NOW, days=100, hosts=["a.example", "10.0.0.1"])
     shown = HandshakeResult(der(named), "Hostname mismatch")
-    first, second = check_presented({"https://m1:1": shown}, now=NOW)
+    first, second = check_member_certificates({"https://m1:1": shown}, now=NOW)
     assert first.level is Level.PROBLEM
     assert first.message == (
         "https://m1:1: Hostname mismatch; the certificate is for a.example, 10.0.0.1"
@@ -170,19 +172,19 @@ def test_hostname_mismatch_message_says_when_the_certificate_has_no_host_names()
     shown = HandshakeResult(der(ANN), "Hostname mismatch")
     assert (
         "the certificate is for no host"
-        in next(check_presented({"u": shown}, now=NOW)).message
+        in next(check_member_certificates({"u": shown}, now=NOW)).message
     )
 
 
 def test_failed_handshake_is_a_problem():
-    (found,) = check_presented(
+    (found,) = check_member_certificates(
         {"https://m1:1": HandshakeResult(b"", "refused")}, now=NOW
     )
     assert (found.level, found.message) == (Level.PROBLEM, "https://m1:1: refused")
 
 
 def test_unparsable_server_certificate_is_ignored():
-    assert list(check_presented({"u": HandshakeResult(b"x")}, now=NOW)) == []
+    assert list(check_member_certificates({"u": HandshakeResult(b"x")}, now=NOW)) == []
 
 
 def test_expiring_certificates_in_member_metrics_are_reported():
