@@ -29,7 +29,7 @@ from kvd.replica.storage.disk import RealDisk
 from kvd.server.bootstrap.identity import CLUSTER_VERSION
 from kvd.store.bbolt.bolt_reader import BoltReader
 from kvd.store.bbolt.restore import REVISION_MAX, database_to_snapshot
-from kvd.store.membership.codec import dump, level_as_json
+from kvd.store.membership.codec import dump_json, feature_level_as_json
 from kvd.store.membership.feature_level import NEWEST
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.mvcc.intervals import EVERYTHING
@@ -274,7 +274,7 @@ def _cluster_without_members() -> ClusterMachine:
     """
     cluster = ClusterMachine()
     state = {"members": [], "removed": [], "version": CLUSTER_VERSION}
-    chunks = [dump(state | level_as_json(NEWEST))]
+    chunks = [dump_json(state | feature_level_as_json(NEWEST))]
     version = cluster.snapshot().version
     run_to_completion(cluster.prepare_restore(version=version, chunks=chunks))()
     return cluster

@@ -86,7 +86,7 @@ def _unpack(layout: struct.Struct, data: Data, offset: int) -> tuple[int, ...]:
     return found
 
 
-def _check(condition: object, problem: str) -> None:
+def _require_valid(condition: object, problem: str) -> None:
     """Raise PeerError with the message ``problem`` unless ``condition`` is true."""
     if not condition:
         raise PeerError(problem)
@@ -111,11 +111,11 @@ def decode_change(data: bytes) -> ConfigChange:
     :raises PeerError: if the data is malformed.
     """
     version, kind, member_id = _unpack(_CHANGE, data, 0)
-    _check(
+    _require_valid(
         version == _VERSION and kind < len(_CHANGES),
         "unknown version or type of membership change",
     )
-    _check(member_id != NOBODY, "membership change has member ID 0")
+    _require_valid(member_id != NOBODY, "membership change has member ID 0")
     return ConfigChange(_CHANGES[kind], member_id, data[_CHANGE.size :])
 
 
@@ -135,19 +135,21 @@ def decode_configuration(data: Data) -> Configuration:
     :raises PeerError: if the data is malformed.
     """
     version, voters, learners = _unpack(_CONFIGURATION, data, 0)
-    _check(version == _VERSION, "unknown version of the Raft configuration format")
+    _require_valid(
+        version == _VERSION, "unknown version of the Raft configuration format"
+    )
     count = voters + learners
-    _check(
+    _require_valid(
         len(data) == _CONFIGURATION.size + 8 * count,
         "Raft configuration has the wrong length",
     )
     ids = struct.unpack_from(f">{count}Q", data, _CONFIGURATION.size)
-    _check(
+    _require_valid(
         len(set(ids)) == count and NOBODY not in ids,
         "Raft configuration contains a duplicate or zero member ID",
     )
     for group in (ids[:voters], ids[voters:]):
-        _check(
+        _require_valid(
             list(group) == sorted(group),
             "member IDs in the Raft configuration are not sorted",
         )
@@ -168,7 +170,9 @@ def decode_snapshot_meta(data: Data) -> SnapshotMeta:
     :raises PeerError: if the data is malformed.
     """
     version, index, term = _unpack(_META, data, 0)
-    _check(version == _VERSION, "unknown version of the snapshot metadata format")
+    _require_valid(
+        version == _VERSION, "unknown version of the snapshot metadata format"
+    )
     configuration = decode_configuration(data[_META.size :])
     return SnapshotMeta(_check_int63(index), _check_int63(term), configuration)
 
@@ -230,29 +234,35 @@ def _decode_append(
     offset += _APPEND.size
     _check_int63(prev_index + count)
     _check_int63(commit)
-    _check(
+    _require_valid(
         prev_term <= term, "the previous entry's term is higher than the leader's term"
     )
     entries: tuple[Entry, ...] = ()
     # Fast path for the common AppendEntries message with a single entry.
     if count == 1:
         entry_term, length, kind = _unpack(_SINGLE_ENTRY_HEADER, data, offset)
-        _check(prev_term <= entry_term <= term, "the term of the entry is out of order")
-        _check(kind < len(_KINDS), "unknown Raft entry type")
+        _require_valid(
+            prev_term <= entry_term <= term, "the term of the entry is out of order"
+        )
+        _require_valid(kind < len(_KINDS), "unknown Raft entry type")
         start = offset + _SINGLE_ENTRY_HEADER.size
         offset = start + length
-        _check(offset <= len(data), "truncated Raft message: entry data is incomplete")
+        _require_valid(
+            offset <= len(data), "truncated Raft message: entry data is incomplete"
+        )
         body = bytes(data[start:offset])
         entries = (new_entry((prev_index + 1, entry_term, _KINDS[kind], body)),)
     elif count:
-        _check(
+        _require_valid(
             count * 13 <= len(data) - offset,
             "the entry count exceeds the size of the message",
         )
-        _check(count <= ENTRIES_MAX, f"too many entries in one message: {count}")
+        _require_valid(
+            count <= ENTRIES_MAX, f"too many entries in one message: {count}"
+        )
         columns = struct.unpack_from(f">{count}Q{count}I", data, offset)
         terms = columns[:count]
-        _check(
+        _require_valid(
             prev_term <= terms[0]
             and terms[-1] <= term
             and (terms[0] == terms[-1] or list(terms) == sorted(terms)),
@@ -273,9 +283,11 @@ def _decode_payloads(
 ) -> tuple[list[EntryKind], list[bytes], int]:
     """Decode entry kinds and payloads, and return them with the next offset."""
     numbers = data[offset : offset + len(lengths)]
-    _check(max(numbers) < len(_KINDS), "unknown Raft entry type")
+    _require_valid(max(numbers) < len(_KINDS), "unknown Raft entry type")
     ends = list(accumulate(lengths, initial=offset + len(lengths)))
-    _check(ends[-1] <= len(data), "truncated Raft message: entry data is incomplete")
+    _require_valid(
+        ends[-1] <= len(data), "truncated Raft message: entry data is incomplete"
+    )
     if isinstance(data, bytes):
         payloads = [data[start:end] for start, end in pairwise(ends)]
     else:
@@ -291,7 +303,9 @@ def _decode_install_snapshot(
     to: int, sender: int, term: int, data: Data, offset: int
 ) -> tuple[Message, int]:
     meta = decode_snapshot_meta(data[offset:])
-    _check(meta.term <= term, "the snapshot's term is higher than the leader's term")
+    _require_valid(
+        meta.term <= term, "the snapshot's term is higher than the leader's term"
+    )
     return m.InstallSnapshot(to, sender, term, meta), len(data)
 
 
@@ -308,15 +322,15 @@ def _decode_propose(
 ) -> tuple[Message, int]:
     (count,) = _unpack(_COUNT, data, offset)
     offset += _COUNT.size
-    _check(
+    _require_valid(
         0 < count * 5 <= len(data) - offset,
         "the proposal count is zero or exceeds the size of the message",
     )
-    _check(count <= ENTRIES_MAX, f"too many proposals in one message: {count}")
+    _require_valid(count <= ENTRIES_MAX, f"too many proposals in one message: {count}")
     lengths = struct.unpack_from(f">{count}I", data, offset)
     kinds, payloads, offset = _decode_payloads(data, offset + 4 * count, lengths)
     for kind, body in zip(kinds, payloads, strict=True):
-        _check(
+        _require_valid(
             kind is not EntryKind.NOOP,
             "a forwarded proposal is a no-op entry, which only a leader creates",
         )
@@ -333,7 +347,7 @@ def _decode_change_rejected(
     to: int, sender: int, term: int, data: Data, offset: int
 ) -> tuple[Message, int]:
     (number,) = _unpack(_REJECTION, data, offset)
-    _check(
+    _require_valid(
         number < len(_REJECTIONS), "unknown reason for rejecting a membership change"
     )
     change = bytes(data[offset + _REJECTION.size :])
@@ -377,7 +391,9 @@ def _make_fixed_size_codec(
         values: list[object] = [to, sender, term, *numbers[:count]]
         if flag_positions:
             bits = numbers[count]
-            _check(not bits >> len(flag_positions), "unknown flags in a Raft message")
+            _require_valid(
+                not bits >> len(flag_positions), "unknown flags in a Raft message"
+            )
             for position in flag_positions:
                 values.insert(position, bits & 1 == 1)
                 bits >>= 1

@@ -156,7 +156,7 @@ class Raft(State):
         :param among: maps each candidate learner to the minimum log index that it must
             have stored.
         """
-        return membership.promotable(self, among)
+        return membership.promotable_learner(self, among)
 
     def read_index(self, context: int) -> bool:
         """
@@ -189,19 +189,19 @@ class Raft(State):
 
         The driver then sends the messages in ``persist.after_sync``.
         """
-        ready.persisted(self, persist)
+        ready.on_persisted(self, persist)
 
     def applied(self, index: int) -> None:
         """Record that the state machines have applied all entries up to ``index``."""
-        ready.applied(self, index)
+        ready.on_applied(self, index)
 
     def apply_change(self, change: ConfigChange) -> Configuration:
-        """Apply a committed membership change. Call this before :meth:`applied`."""
+        """Apply a committed membership change. Call this before :meth:`on_applied`."""
         return membership.apply(self, change)
 
     def skip_change(self) -> None:
         """Skip a committed membership change that the state machine rejected."""
-        membership.skip(self)
+        membership.skip_change(self)
 
     def restored(self, meta: SnapshotMeta) -> None:
         """Record that the state machines loaded the snapshot from ``Ready.restore``."""

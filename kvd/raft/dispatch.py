@@ -63,7 +63,7 @@ def step(state: State, message: Message) -> None:
     if message.term - state.term > TERM_STEP_MAX and (
         state.term or message.term > TERM_FIRST_MAX
     ):
-        _reject_term(state, message)
+        _log_implausible_term(state, message)
         return
     match message:
         case AppendResponse():
@@ -73,7 +73,7 @@ def step(state: State, message: Message) -> None:
             if _is_current_response(state, message):
                 replication.handle_heartbeat_response(state, message)
                 reads.record_heartbeat_ack(state, message)
-                membership.advance_established(state)
+                membership.advance_established_index(state)
         case AppendEntries():
             if _is_from_leader(state, message):
                 replication.handle_append(state, message)
@@ -108,7 +108,7 @@ def step(state: State, message: Message) -> None:
             assert_never(message)
 
 
-def _reject_term(state: State, message: Message) -> None:
+def _log_implausible_term(state: State, message: Message) -> None:
     """
     Log that a message was dropped because its term is implausibly high.
 
@@ -180,7 +180,7 @@ def _accept_election_term(
         return False
     if message.term > state.term:
         if isinstance(message, RequestVote):
-            if election.has_live_leader(state) and not election.is_transfer(
+            if election.has_live_leader(state) and not election.is_transfer_vote(
                 state, message
             ):
                 return False

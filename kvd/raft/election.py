@@ -55,8 +55,8 @@ def _tick_leader(state: State) -> None:
         state.heartbeat_elapsed = 0
         for progress in state.progress.values():
             progress.on_heartbeat_tick()
-        reads.start_round(state)
-        membership.advance_established(state)
+        reads.start_heartbeat_round(state)
+        membership.advance_established_index(state)
 
 
 def is_quorum_active(state: State) -> bool:
@@ -151,7 +151,7 @@ def _tally_votes(state: State) -> None:
             _start_election(state, transfer=False)
         else:
             roles.become_leader(state)
-            membership.on_elected(state)
+            membership.on_elected_leader(state)
 
 
 def handle_timeout_now(state: State, message: TimeoutNow) -> None:
@@ -166,7 +166,7 @@ def handle_timeout_now(state: State, message: TimeoutNow) -> None:
 def handle_request_vote(state: State, message: RequestVote) -> None:
     """Grant at most one vote per term, and only to an up-to-date candidate."""
     adopt_commit_index(state, message)
-    granted = may_vote_for(state, message) and is_up_to_date(state, message)
+    granted = may_vote_for(state, message) and is_log_up_to_date(state, message)
     if granted and not message.pre:
         roles.cast_vote(state, message.sender)
     term = message.term if granted else state.term
@@ -191,7 +191,7 @@ def may_vote_for(state: State, message: RequestVote) -> bool:
     )
 
 
-def is_up_to_date(state: State, message: RequestVote) -> bool:
+def is_log_up_to_date(state: State, message: RequestVote) -> bool:
     """True if the candidate's log is at least as up to date as ours (paper 5.4.1)."""
     log = state.log
     return (message.last_term, message.last_index) >= (log.last_term, log.last)
@@ -225,7 +225,7 @@ def adopt_commit_index(state: State, message: RequestVote | VoteResponse) -> Non
         roles.become_follower(state, state.term, NOBODY)
 
 
-def is_transfer(state: State, message: RequestVote) -> bool:
+def is_transfer_vote(state: State, message: RequestVote) -> bool:
     """
     True if a vote request plausibly results from a leadership transfer.
 

@@ -115,13 +115,13 @@ class Log:
         self._cached_slice = (first, last, entries)
         return entries
 
-    def _bytes_to(self, index: int) -> int:
+    def _bytes_up_to_index(self, index: int) -> int:
         position = index - self.offset - 1
         return self._ends[position] if position >= 0 else self._base
 
     def bytes_between(self, after: int, last: int) -> int:
         """Return the size of the entries in (``after``, ``last``], with overhead."""
-        return self._bytes_to(last) - self._bytes_to(after)
+        return self._bytes_up_to_index(last) - self._bytes_up_to_index(after)
 
     def last_index_within(self, first: int, last: int, bytes_max: int) -> int:
         """
@@ -130,7 +130,7 @@ class Log:
         The result is at most ``last``. The slice always has at least one entry.
         """
         start = first - self.offset - 1
-        limit = self._bytes_to(first - 1) + bytes_max
+        limit = self._bytes_up_to_index(first - 1) + bytes_max
         position = bisect_right(self._ends, limit, start, last - self.offset)
         return max(self.offset + position, first)
 
@@ -140,7 +140,7 @@ class Log:
 
         The result is the lowest index i for which the entries in (i, last] fit.
         """
-        threshold = self._bytes_to(last) - bytes_max
+        threshold = self._bytes_up_to_index(last) - bytes_max
         if self._base >= threshold:
             return self.offset
         return self.offset + bisect_left(self._ends, threshold) + 1
@@ -168,7 +168,7 @@ class Log:
     def append(self, entries: Sequence[Entry]) -> None:
         """Append entries, which must directly follow the last entry."""
         invariants.check_append_is_contiguous(self, entries[0])
-        end, change = self._bytes_to(self.last), EntryKind.CHANGE
+        end, change = self._bytes_up_to_index(self.last), EntryKind.CHANGE
         for entry in entries:
             self.entries.append(entry)
             end += len(entry[3]) + ENTRY_OVERHEAD_BYTES

@@ -123,7 +123,7 @@ def is_leader_leaving(state: State) -> bool:
     return state.leader not in _pending_configuration(state).voters
 
 
-def on_elected(state: State) -> None:
+def on_elected_leader(state: State) -> None:
     """After an election, check whether an unapplied change removes this new leader."""
     if state.has_unapplied_change:
         _detect_own_removal(state)
@@ -146,20 +146,22 @@ def validate_change(state: State, change: ConfigChange) -> ChangeRejection | Non
     if (
         change.kind is ChangeKind.ADD_VOTER
         and progress is not None
-        and not _is_caught_up(state, progress)
+        and not _is_learner_caught_up(state, progress)
     ):
         return ChangeRejection.NOT_CAUGHT_UP
-    if state.config.strict_reconfig and not _is_healthy(state, change, after):
+    if state.config.strict_reconfig and not _has_enough_live_voters(
+        state, change, after
+    ):
         return ChangeRejection.UNHEALTHY
     return None
 
 
-def _is_caught_up(state: State, progress: Progress) -> bool:
+def _is_learner_caught_up(state: State, progress: Progress) -> bool:
     """True if an active learner has 90% of the committed log, as etcd requires."""
     return progress.recently_active and progress.match * 10 >= state.commit * 9
 
 
-def promotable(state: State, among: Mapping[int, int]) -> int:
+def promotable_learner(state: State, among: Mapping[int, int]) -> int:
     """
     Return the ID of a learner that is ready for promotion, or 0 if none is.
 
@@ -180,7 +182,9 @@ def promotable(state: State, among: Mapping[int, int]) -> int:
     return NOBODY
 
 
-def _is_healthy(state: State, change: ConfigChange, after: Configuration) -> bool:
+def _has_enough_live_voters(
+    state: State, change: ConfigChange, after: Configuration
+) -> bool:
     """
     True if enough voters are reachable for the configuration after a change.
 
@@ -245,7 +249,7 @@ def _update_progress(state: State, member_id: int) -> None:
     reads.confirm_reads(state)
 
 
-def advance_established(state: State) -> None:
+def advance_established_index(state: State) -> None:
     """
     Advance ``established``, the index up to which a majority knows membership changes.
 
@@ -268,7 +272,7 @@ def advance_established(state: State) -> None:
     if state.log.has_change_between(before, state.established):
         # Send heartbeats now, to tell followers that a majority has stored the commit
         # of the membership change.
-        reads.start_round(state)
+        reads.start_heartbeat_round(state)
     if not state.is_voter and state.is_established:
         _step_down(state)
 
@@ -289,7 +293,7 @@ def _step_down(state: State) -> None:
     roles.become_follower(state, state.term, NOBODY)
 
 
-def skip(state: State) -> None:
+def skip_change(state: State) -> None:
     """Skip a committed membership change that the state machine rejected."""
     state.pending_changes -= 1
     if state.is_voter:

@@ -79,7 +79,7 @@ def _deliver_read_index(state: State, requester: int, context: int, index: int) 
         state.messages.append(ReadIndexResponse(requester, state.me, 0, index, context))
 
 
-def may_start_round(state: State) -> bool:
+def may_start_read_round(state: State) -> bool:
     """
     True if the leader can now send heartbeats to confirm its waiting reads.
 
@@ -90,7 +90,7 @@ def may_start_round(state: State) -> bool:
     return bool(reads.waiting) and not reads.rounds and state.has_committed_in_term
 
 
-def start_round(state: State) -> None:
+def start_heartbeat_round(state: State) -> None:
     """Send a round of heartbeats, which also confirms the waiting reads."""
     state.round += 1
     me, term, commit, number = state.me, state.term, state.commit, state.round
@@ -152,7 +152,7 @@ def tick(state: State) -> None:
         reads.forwarded = {}
 
 
-def drop_all(state: State) -> None:
+def drop_pending_reads(state: State) -> None:
     """Drop all pending reads, because the leader or the term has changed."""
     reads = state.reads
     dropped = state.dropped

@@ -21,13 +21,13 @@ def has_ready(state: State) -> bool:
     return bool(
         state.send_wanted
         or state.messages
-        or _last_to_apply(state) > state.delivered_index
+        or _last_index_to_apply(state) > state.delivered_index
         or (state.persisting is None and (state.after_sync or _must_persist(state)))
         or state.confirmed
         or state.dropped
         or state.notices
         or state.restore is not None
-        or (state.role is Role.LEADER and reads.may_start_round(state))
+        or (state.role is Role.LEADER and reads.may_start_read_round(state))
     )
 
 
@@ -35,12 +35,12 @@ def ready(state: State) -> Ready:
     """Return the pending work for the driver, and clear it from the state."""
     if state.role is Role.LEADER:
         if state.send_wanted:
-            replication.send_all(state)
-        if reads.may_start_round(state):
-            reads.start_round(state)
+            replication.send_to_followers(state)
+        if reads.may_start_read_round(state):
+            reads.start_heartbeat_round(state)
     state.send_wanted = False
     invariants.check_index_order(state)
-    persist = _next_persist(state)
+    persist = _next_disk_write(state)
     messages, state.messages = state.messages, []
     confirmed, state.confirmed = state.confirmed, []
     dropped, state.dropped = state.dropped, []
@@ -52,7 +52,7 @@ def ready(state: State) -> Ready:
         persist=persist,
         messages=tuple(messages),
         restore=restore,
-        committed=_next_committed(state),
+        committed=_next_committed_entries(state),
         reads=tuple(confirmed),
         dropped_reads=tuple(dropped),
         notices=tuple(notices),
@@ -70,7 +70,7 @@ def _must_persist(state: State) -> bool:
     )
 
 
-def _next_persist(state: State) -> Persist | None:
+def _next_disk_write(state: State) -> Persist | None:
     """
     Build the next disk write, with the messages that must wait for it.
 
@@ -101,7 +101,7 @@ def _next_persist(state: State) -> Persist | None:
     return persist
 
 
-def _last_to_apply(state: State) -> int:
+def _last_index_to_apply(state: State) -> int:
     """
     Return the last index that is both committed and locally durable.
 
@@ -112,8 +112,8 @@ def _last_to_apply(state: State) -> int:
     return min(state.settled_commit, state.log.stable)
 
 
-def _next_committed(state: State) -> tuple[Entry, ...]:
-    last = _last_to_apply(state)
+def _next_committed_entries(state: State) -> tuple[Entry, ...]:
+    last = _last_index_to_apply(state)
     first = state.delivered_index + 1
     if last < first:
         return ()
@@ -123,7 +123,7 @@ def _next_committed(state: State) -> tuple[Entry, ...]:
     return state.log.slice(first, last)
 
 
-def persisted(state: State, persist: Persist) -> None:
+def on_persisted(state: State, persist: Persist) -> None:
     """Record that the disk write ``persist`` is complete, and act on what it stored."""
     invariant(
         persist is state.persisting, "the completed Persist is not the one in progress"
@@ -149,7 +149,7 @@ def persisted(state: State, persist: Persist) -> None:
         election.on_own_vote_durable(state)
 
 
-def applied(state: State, index: int) -> None:
+def on_applied(state: State, index: int) -> None:
     """
     Record that the state machines have applied all entries up to ``index``.
 
@@ -167,4 +167,4 @@ def applied(state: State, index: int) -> None:
     state.applied_index = state.delivered_index = index
     state.pending_changes = 0
     if state.role is Role.LEADER:
-        membership.advance_established(state)
+        membership.advance_established_index(state)

@@ -1,7 +1,7 @@
 """
 Log replication (Raft paper 5.3, 5.4.2) with pipelining (thesis 10.2.1).
 
-Proposing an entry sends nothing. :func:`send_all` runs once per Ready, so the
+Proposing an entry sends nothing. :func:`send_to_followers` runs once per Ready, so the
 accumulated entries reach each follower in a single message.
 """
 
@@ -63,7 +63,7 @@ def propose(state: State, proposals: Sequence[bytes]) -> bool:
 # -- Leader: sending -------------------------------------------------------------------
 
 
-def send_all(state: State) -> None:
+def send_to_followers(state: State) -> None:
     """Send each follower its missing entries, as far as flow control allows."""
     state.send_wanted = False
     me = state.me
@@ -80,7 +80,7 @@ def send(state: State, progress: Progress) -> None:
             if not _send_entries(state, progress):
                 return
         if progress.sent_commit < state.settled_commit:
-            send_empty(state, progress)
+            send_empty_append(state, progress)
     elif (
         progress.state is ProgressState.PROBE
         and not progress.paused
@@ -108,7 +108,9 @@ def _send_entries(state: State, progress: Progress) -> bool:
     if first <= log.last:
         last = min(log.last, first + ENTRIES_MAX - 1)
         last = log.last_index_within(first, last, state.config.append_bytes_max)
-    _append(state, progress, log.slice(first, last) if last >= first else ())
+    _queue_append_message(
+        state, progress, log.slice(first, last) if last >= first else ()
+    )
     if progress.state is ProgressState.REPLICATE:
         progress.record_sent(last, log.bytes_between(first - 1, last))
     else:
@@ -116,7 +118,7 @@ def _send_entries(state: State, progress: Progress) -> bool:
     return True
 
 
-def send_empty(state: State, progress: Progress) -> None:
+def send_empty_append(state: State, progress: Progress) -> None:
     """
     Send an empty append that carries the commit index.
 
@@ -125,10 +127,12 @@ def send_empty(state: State, progress: Progress) -> None:
     if progress.next - 1 < state.log.offset:
         _send_snapshot(state, progress)
     else:
-        _append(state, progress, ())
+        _queue_append_message(state, progress, ())
 
 
-def _append(state: State, progress: Progress, entries: tuple[Entry, ...]) -> None:
+def _queue_append_message(
+    state: State, progress: Progress, entries: tuple[Entry, ...]
+) -> None:
     """Queue an AppendEntries message that starts at ``progress.next``."""
     prev, commit = progress.next - 1, state.settled_commit
     to, term = progress.member_id, state.log.term(prev)
@@ -146,7 +150,7 @@ def _send_and_probe(state: State, progress: Progress) -> None:
     """
     send(state, progress)
     if progress.state is ProgressState.REPLICATE:
-        send_empty(state, progress)
+        send_empty_append(state, progress)
 
 
 def _send_snapshot(state: State, progress: Progress) -> None:

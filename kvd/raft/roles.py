@@ -20,10 +20,10 @@ from kvd.raft.progress import Progress
 from kvd.raft.state import State
 
 
-def _transition(state: State, role: Role, term: int, leader: int) -> None:
+def _change_role(state: State, role: Role, term: int, leader: int) -> None:
     invariants.check_term_advance(state, term)
     if term != state.term or leader != state.leader:
-        reads.drop_all(state)
+        reads.drop_pending_reads(state)
     if term != state.term:
         state.term = term
         state.vote = NOBODY
@@ -46,7 +46,7 @@ def become_follower(state: State, term: int, leader: int) -> None:
     from the leader or granting a vote resets it.
     """
     was_leader = state.role is Role.LEADER
-    _transition(state, Role.FOLLOWER, term, leader)
+    _change_role(state, Role.FOLLOWER, term, leader)
     if was_leader:
         state.election_elapsed = 0
         state.randomize_election_timeout()
@@ -54,7 +54,7 @@ def become_follower(state: State, term: int, leader: int) -> None:
 
 def become_pre_candidate(state: State) -> None:
     """Start a pre-vote, which does not increment the term (thesis 9.6)."""
-    _transition(state, Role.PRE_CANDIDATE, state.term, NOBODY)
+    _change_role(state, Role.PRE_CANDIDATE, state.term, NOBODY)
     state.votes[state.me] = True
     state.election_elapsed = 0
     state.randomize_election_timeout()
@@ -62,7 +62,7 @@ def become_pre_candidate(state: State) -> None:
 
 def become_candidate(state: State) -> None:
     """Start a new term and vote for ourselves. The vote counts once it is durable."""
-    _transition(state, Role.CANDIDATE, state.term + 1, NOBODY)
+    _change_role(state, Role.CANDIDATE, state.term + 1, NOBODY)
     cast_vote(state, state.me)
     state.randomize_election_timeout()
 
@@ -76,7 +76,7 @@ def cast_vote(state: State, candidate: int) -> None:
 
 def become_leader(state: State) -> None:
     """Become the leader, and append a no-op entry for the new term (Raft paper 8)."""
-    _transition(state, Role.LEADER, state.term, state.me)
+    _change_role(state, Role.LEADER, state.term, state.me)
     state.election_elapsed = 0
     state.heartbeat_elapsed = 0
     log = state.log

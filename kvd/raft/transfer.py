@@ -19,7 +19,7 @@ def start(state: State, target: int) -> bool:
 
     :returns: False if there is no leader or the target is not another voter. It is also
         False while this leader is being removed, because it then transfers leadership
-        by itself (:func:`kvd.raft.membership.advance_established`).
+        by itself (:func:`kvd.raft.membership.advance_established_index`).
     """
     if state.role is not Role.LEADER:
         if state.leader == NOBODY:

@@ -88,7 +88,7 @@ class InternalWrite(NamedTuple):
 
 
 @attrs.frozen
-class Section:
+class SnapshotSection:
     """
     One state machine's part of a snapshot.
 
@@ -184,7 +184,7 @@ class StateMachine(Protocol):
         Return the requests that the leader should propose now, such as expirations.
         """
 
-    def snapshot(self) -> Section: ...
+    def snapshot(self) -> SnapshotSection: ...
 
     def prepare_restore(self, *, version: int, chunks: Iterable[bytes]) -> RestoreSteps:
         """
@@ -196,7 +196,7 @@ class StateMachine(Protocol):
         """
 
 
-class InternalWriter(Protocol):
+class V2WriteEmulator(Protocol):
     """A state machine for data that etcd keeps in its v2 store, such as members."""
 
     def take_writes(self) -> Sequence[InternalWrite]:
@@ -205,7 +205,7 @@ class InternalWriter(Protocol):
         """
 
 
-class InternalWriterMachine:
+class V2WriteEmulatorBase:
     """
     Base class for state machines whose data etcd keeps in its v2 store.
 
@@ -285,7 +285,7 @@ class RevisionedMachine(Protocol):
 # mypyc cannot compile runtime-checkable protocols.
 
 
-def is_internal_writer(machine: object) -> TypeGuard[InternalWriter]:
+def emulates_v2_writes(machine: object) -> TypeGuard[V2WriteEmulator]:
     return hasattr(machine, "take_writes")
 
 

@@ -56,7 +56,7 @@ def vote_leaves_before_it_is_durable(patch):
 
 def tamper_with_hard_state(patch, change):
     """Make the core persist a modified hard state without noticing."""
-    original = ready._next_persist
+    original = ready._next_disk_write
 
     def naive(state):
         persist = original(state)
@@ -66,7 +66,7 @@ def tamper_with_hard_state(patch, change):
             state.persisting = persist
         return persist
 
-    patch.setattr(ready, "_next_persist", naive)
+    patch.setattr(ready, "_next_disk_write", naive)
     patch.setattr(election, "is_own_vote_durable", lambda state: True)
 
 
@@ -98,14 +98,14 @@ def leader_counts_unpersisted_entries(patch):
 
 
 def durable_is_whatever_was_saved_last(patch):
-    original = ready.persisted
+    original = ready.on_persisted
 
     def naive(state, persist):
         original(state, persist)
         if persist.entries and persist.entries[-1].index >= state.log.last:
             state.log.stable = state.log.submitted = state.log.last
 
-    patch.setattr(ready, "persisted", naive)
+    patch.setattr(ready, "on_persisted", naive)
 
 
 def follower_takes_over_the_leaders_commit_index(patch):
@@ -176,7 +176,7 @@ def votes_of_any_term_count(patch):
 def longer_log_wins(patch):
     patch.setattr(
         election,
-        "is_up_to_date",
+        "is_log_up_to_date",
         lambda state, message: message.last_index >= state.log.last,
     )
 
@@ -265,7 +265,7 @@ def read_retries_share_a_number(patch):
 
 
 def reads_outlive_the_leader(patch):
-    patch.setattr(reads, "drop_all", lambda state: None)
+    patch.setattr(reads, "drop_pending_reads", lambda state: None)
 
 
 def read_index_is_what_is_applied_here(patch):

@@ -401,14 +401,14 @@ def test_simulator_finds_commit_of_old_term_entry_by_counting_replicas(monkeypat
 
 
 def test_simulator_finds_append_acknowledged_before_it_is_durable(monkeypatch):  # R04
-    original = ready._next_persist
+    original = ready._next_disk_write
 
     def hasty(state):
         state.messages += state.after_sync
         state.after_sync = []
         return original(state)
 
-    monkeypatch.setattr(ready, "_next_persist", hasty)
+    monkeypatch.setattr(ready, "_next_disk_write", hasty)
     expect(
         "no quorum holds it|forgot|safety|completeness|have been lost",
         faults=("slow_disk", "crash_soon"),
@@ -513,7 +513,7 @@ def test_simulator_finds_votes_counted_from_another_term(monkeypatch):  # R11
 
 
 def test_simulator_finds_vote_for_candidate_with_outdated_log(monkeypatch):  # R12
-    monkeypatch.setattr(election, "is_up_to_date", lambda *_: True)
+    monkeypatch.setattr(election, "is_log_up_to_date", lambda *_: True)
     expect(
         "leader completeness|InvariantViolated|others committed|safety",
         faults=("partition", "power_cut", "pause", "one_way_cut"),
@@ -795,9 +795,11 @@ def test_simulator_finds_learner_promoted_before_catching_up(monkeypatch):  # M1
             return NOBODY
         return min(state.configuration.learners, default=NOBODY)
 
-    monkeypatch.setattr(membership, "promotable", promotable)
-    monkeypatch.setattr(membership, "_is_caught_up", lambda state, progress: True)
-    monkeypatch.setattr(membership, "_is_healthy", lambda *_: True)
+    monkeypatch.setattr(membership, "promotable_learner", promotable)
+    monkeypatch.setattr(
+        membership, "_is_learner_caught_up", lambda state, progress: True
+    )
+    monkeypatch.setattr(membership, "_has_enough_live_voters", lambda *_: True)
     monkeypatch.setattr(ClusterMachine, "can_vote", lambda *_: True)
     with pytest.raises((AssertionError, Unavailable)):
         slow_newcomer()

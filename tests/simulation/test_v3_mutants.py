@@ -164,7 +164,7 @@ def test_simulator_finds_stale_permission_cache(monkeypatch):  # T31
     def keep_rights(self):
         self.revision += 1
 
-    monkeypatch.setattr(accounts.Accounts, "_advance_revision", keep_rights)
+    monkeypatch.setattr(accounts.Accounts, "_advance_auth_revision", keep_rights)
     expect(
         "another outcome of entry",
         faults=("kill",),

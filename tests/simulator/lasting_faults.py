@@ -16,7 +16,7 @@ from kvd.frontend.v3.lease_clock import LeaseClock
 from kvd.raft.messages import NOBODY, ChangeKind, ChangeRejection, ConfigChange
 from kvd.store.membership.codec import encode_record
 from kvd.store.mvcc import messages as pb
-from kvd.store.mvcc.accounts import member_request
+from kvd.store.mvcc.accounts import encode_internal_request
 from kvd.store.v2.commands import Command, Op, encode_command
 from tests.service_context import service_context
 from tests.simulator.cluster import CheckedCluster
@@ -48,7 +48,7 @@ def _propose(machine: str, body: bytes) -> SendRequest:
 
 
 _PUT: Final = _propose(
-    "v3", member_request(pb.Request(put=pb.PutRequest(key=b"judged")))
+    "v3", encode_internal_request(pb.Request(put=pb.PutRequest(key=b"judged")))
 )
 
 
@@ -63,7 +63,9 @@ def _lease_with_checkpoint() -> list[pb.Request]:
 
 def _is_revoked(run: CheckedRun, lease_id: int) -> bool:
     """True if a member has a lease's revocation in its log, applied or not."""
-    revoke = member_request(pb.Request(lease_revoke=pb.LeaseRevokeRequest(ID=lease_id)))
+    revoke = encode_internal_request(
+        pb.Request(lease_revoke=pb.LeaseRevokeRequest(ID=lease_id))
+    )
     unapplied = run.node.unapplied_requests("v3", revoke[:1], after=0)
     return lease_id not in run.v3.leases or any(body == revoke for _, body in unapplied)
 
@@ -116,7 +118,7 @@ class AvailabilityChecker:
                 self._cluster.destroy(machine)
         for request in _lease_with_checkpoint():
             self._expect_success(
-                "a write", leader, _propose("v3", member_request(request))
+                "a write", leader, _propose("v3", encode_internal_request(request))
             )
         self._check_clock_jumps(leader)
         if len(leader.raft.status().configuration.voters) > 2:
@@ -164,7 +166,7 @@ class AvailabilityChecker:
         for lease_id, ttl in ((_LEASE, _TTL), (_ABANDONED, _SHORT_TTL)):
             grant = pb.Request(lease_grant=pb.LeaseGrantRequest(ID=lease_id, TTL=ttl))
             self._expect_success(
-                "a grant", leader, _propose("v3", member_request(grant))
+                "a grant", leader, _propose("v3", encode_internal_request(grant))
             )
         self._wait(
             "the grant", lambda: all(_ABANDONED in run.v3.leases for run in runs)
@@ -287,7 +289,9 @@ class AvailabilityChecker:
         deletion = encode_command(Command(Op.DELETE, "/nothing"))
         self._expect_success("a read", run, lambda run: run.node.read_index())
         self._expect_success("a deletion", run, _propose("v2", deletion))
-        self._expect_success("a login", run, _propose("v3", member_request(login)))
+        self._expect_success(
+            "a login", run, _propose("v3", encode_internal_request(login))
+        )
         self._keep_alive(run, renewals)
 
     def _check_new_member(self, requested: CheckedRun) -> None:

@@ -12,7 +12,7 @@ from twisted.python.failure import Failure
 from kvd.errors import RequestError, Unavailable
 from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.membership.feature_level import NEWEST
-from kvd.store.state_machine import InternalWrite, RestoreSteps, Section
+from kvd.store.state_machine import InternalWrite, RestoreSteps, SnapshotSection
 from tests.simulator.invariants import Violated
 from tests.simulator.random_client import RandomClient
 
@@ -60,8 +60,8 @@ class Ledger:
         del time_ns
         return ()
 
-    def snapshot(self) -> Section:
-        return Section(self.name, 1, iter([self.state()]))
+    def snapshot(self) -> SnapshotSection:
+        return SnapshotSection(self.name, 1, iter([self.state()]))
 
     def prepare_restore(self, *, version: int, chunks: Iterable[bytes]) -> RestoreSteps:
         yield

@@ -10,8 +10,8 @@ from kvd.store.mvcc.change_log import RevisionSummary
 from kvd.store.mvcc.records import (
     is_deletion,
     revisions_and_version,
+    value_memoryview,
     value_of,
-    value_view,
 )
 from kvd.store.v2.history import HistoryEvent
 from kvd.store.v2.tree import (
@@ -19,7 +19,7 @@ from kvd.store.v2.tree import (
     File,
     decode_file,
     file_expiration,
-    file_index,
+    file_modified_index,
 )
 
 Root: TypeAlias = Literal["v2", "v3"]
@@ -70,7 +70,7 @@ def change_from_v2_event(event: HistoryEvent) -> Change:
             flags |= REFRESHED
         size = 4 * len(event.key) + _CHANGE_BYTES
     change = (
-        file_index(node),
+        file_modified_index(node),
         event.time_ns // 1_000_000,
         event.action,
         event.key,
@@ -118,7 +118,7 @@ def _file_size(file: File) -> int:
 
 
 def _record_size(record: bytes) -> int:
-    return len(value_view(record))
+    return len(value_memoryview(record))
 
 
 def _drop_large_values(change: Change, size_of: Callable[[bytes], int]) -> Change:

@@ -20,7 +20,7 @@ from kvd.frontend.ui.v3_tree import decode_key
 from kvd.frontend.ui.values import PREVIEW_CHARACTERS, as_text
 from kvd.net.admission.control import AdmissionControl
 from kvd.store.mvcc.machine import V3
-from kvd.store.mvcc.records import lease_of, revisions_and_version, value_view
+from kvd.store.mvcc.records import lease_of, revisions_and_version, value_memoryview
 
 ROWS_MAX: Final = 100
 """Maximum number of leases, and of locks, in a response."""
@@ -141,7 +141,9 @@ def _describe_lock(keys: ReadableKeys, name: bytes) -> Row | None:
             "key": decode_key(key[:_KEY_BYTES_MAX]),
             "lease": f"{lease_of(record):x}",
             "revision": revisions_and_version(record)[0],
-            "value": as_text(value_view(record)[:PREVIEW_CHARACTERS], is_cut=True),
+            "value": as_text(
+                value_memoryview(record)[:PREVIEW_CHARACTERS], is_cut=True
+            ),
         }
         for key, record in oldest[: 1 + _WAITERS_SHOWN]
     ]

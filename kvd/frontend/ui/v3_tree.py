@@ -26,7 +26,7 @@ from kvd.frontend.ui.values import (
     value_preview_json,
 )
 from kvd.store.mvcc.intervals import Interval
-from kvd.store.mvcc.records import lease_of, revisions_and_version, value_view
+from kvd.store.mvcc.records import lease_of, revisions_and_version, value_memoryview
 
 _SLASH: Final = b"/"
 _BATCH_KEYS: Final = 1024
@@ -98,7 +98,7 @@ class V3Tree:
                 "created": created,
                 "modified": modified,
                 "version": version,
-                **full_value_json(value_view(record)),
+                **full_value_json(value_memoryview(record)),
             }
             return {**shown, "lease": f"{lease:x}"} if lease else shown
         if key and not keys:
@@ -119,7 +119,7 @@ class V3Tree:
         record = self._record(key)
         if record is None:
             raise self._not_found_error(key)
-        return value_view(record)
+        return value_memoryview(record)
 
     def _record(self, key: bytes) -> bytes | None:
         _, records = self.store.scan((key, key + b"\0"), 1)
@@ -189,7 +189,7 @@ class V3Tree:
             return {"name": decode_key(key[start:-1]), "dir": True, "count": count}
         row = {
             "name": decode_key(key[start:]),
-            **value_preview_json(value_view(record)),
+            **value_preview_json(value_memoryview(record)),
         }
         lease = lease_of(record)
         return {**row, "lease": f"{lease:x}"} if lease else row

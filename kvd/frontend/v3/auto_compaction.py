@@ -13,7 +13,7 @@ from kvd.base.timers import Timers
 from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.failures import translate_failure
 from kvd.replica.node.interfaces import AppliedResult
-from kvd.store.mvcc.accounts import member_request
+from kvd.store.mvcc.accounts import encode_internal_request
 from kvd.store.mvcc.messages import CompactionRequest, Request
 
 HOUR: Final = 3600.0
@@ -81,7 +81,7 @@ class AutoCompaction:
         if revision <= self._compacted or not self._context.member.status().is_leader:
             return
         request = Request(compaction=CompactionRequest(revision=revision))
-        done = self._context.member.propose("v3", member_request(request))
+        done = self._context.member.propose("v3", encode_internal_request(request))
         done.addCallback(self._on_compacted, revision).addErrback(
             translate_failure, "compacting"
         )

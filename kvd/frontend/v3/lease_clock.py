@@ -27,7 +27,7 @@ from kvd.frontend.v3.lease_transfer import (
 from kvd.frontend.v3.unapplied_leases import UnappliedLeases
 from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.mvcc import messages as pb
-from kvd.store.mvcc.accounts import member_request
+from kvd.store.mvcc.accounts import encode_internal_request
 from kvd.store.mvcc.leases import Lease
 
 _log: Final = Logger(__name__)
@@ -497,7 +497,9 @@ class LeaseClock:
         # A second revocation could hit a new lease that is granted with the same ID.
         expired = [id_ for id_ in due if not self._unapplied.is_being_revoked(id_)]
         bodies = [
-            member_request(pb.Request(lease_revoke=pb.LeaseRevokeRequest(ID=lease_id)))
+            encode_internal_request(
+                pb.Request(lease_revoke=pb.LeaseRevokeRequest(ID=lease_id))
+            )
             for lease_id in expired
         ]
         if due and self._member.submit_as_leader("v3", bodies):
@@ -543,4 +545,4 @@ def _encode_checkpoints(seconds_left: Mapping[int, int]) -> bytes:
         for lease_id, seconds in seconds_left.items()
     ]
     request = pb.LeaseCheckpointRequest(checkpoints=checkpoints)
-    return member_request(pb.Request(lease_checkpoint=request))
+    return encode_internal_request(pb.Request(lease_checkpoint=request))

@@ -9,7 +9,7 @@ from twisted.logger import Logger
 from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.failures import translate_failure
 from kvd.store.mvcc import rpc_errors
-from kvd.store.mvcc.accounts import member_request
+from kvd.store.mvcc.accounts import encode_internal_request
 from kvd.store.mvcc.intervals import interval
 from kvd.store.mvcc.leases import LEASE_BYTES
 from kvd.store.mvcc.machine import NO_SPACE, UNDELIVERED_BYTES_MAX, V3
@@ -102,7 +102,7 @@ class Quota:
         request = AlarmRequest(
             action=AlarmRequest.ACTIVATE, memberID=alarm[0], alarm=alarm[1]
         )
-        body = member_request(Request(alarm=request))
+        body = encode_internal_request(Request(alarm=request))
         raising = self._member.propose("v3", body)
         raising.addErrback(translate_failure, "raising an alarm").addBoth(
             self._on_alarm_proposed

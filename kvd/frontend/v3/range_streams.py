@@ -15,7 +15,7 @@ from kvd.frontend.v3.long_responses import RetainedMemory
 from kvd.frontend.v3.step_stream import StepStream
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.messages import RangeRequest
-from kvd.store.mvcc.ranges import RangeResult, is_filtered, is_sorted
+from kvd.store.mvcc.ranges import RangeResult, has_revision_filter, needs_sorting
 from kvd.store.mvcc.rpc_errors import RequestRejected
 
 FIRST_RECORDS: Final = 10
@@ -33,9 +33,9 @@ def check_stream(request: RangeRequest) -> None:
         etcd does not stream. A sort target alone is accepted.
     """
     check_range(request)
-    if request.sort_order != RangeRequest.NONE and is_sorted(request):
+    if request.sort_order != RangeRequest.NONE and needs_sorting(request):
         raise RequestRejected(rpc_errors.STREAM_SORT)
-    if is_filtered(request):
+    if has_revision_filter(request):
         raise RequestRejected(rpc_errors.STREAM_FILTER)
 
 

@@ -16,11 +16,11 @@ from kvd.store.membership.machine import ClusterMachine
 from kvd.store.state_machine import (
     ChecksumSteps,
     IncrementalApply,
-    InternalWriter,
     RestoreSteps,
     StateMachine,
+    V2WriteEmulator,
+    emulates_v2_writes,
     is_feature_level_aware,
-    is_internal_writer,
 )
 
 _UNKNOWN_MACHINE = 300
@@ -73,7 +73,7 @@ class Applier:
             known = self._all_machines.setdefault(machine.name, machine)
             invariant(known is machine, f"two state machines are named {machine.name}")
         named = self._all_machines.items()
-        self._bookkeepers = {name: it for name, it in named if is_internal_writer(it)}
+        self._bookkeepers = {name: it for name, it in named if emulates_v2_writes(it)}
         self._growing = {name: it for name, it in named if is_feature_level_aware(it)}
         self._feature_level = 0
         # The state machines that are active at the current feature level.
@@ -177,7 +177,7 @@ class Applier:
                 "an entry was skipped or applied twice"
             )
 
-    def _report_internal_writes(self, bookkeeper: InternalWriter) -> None:
+    def _report_internal_writes(self, bookkeeper: V2WriteEmulator) -> None:
         writes = bookkeeper.take_writes()
         if writes:
             for machine in self._machines.values():

@@ -21,7 +21,7 @@ from typing import Final
 
 from kvd.store.state_machine import (
     ChecksumSteps,
-    Section,
+    SnapshotSection,
     StateMachine,
     is_checksummable,
 )
@@ -119,7 +119,7 @@ def _combine_checksums(parts: dict[str, ChecksumSteps]) -> ChecksumSteps:
     return total.digest()[:CHECKSUM_BYTES]
 
 
-def _checksum_section(section: Section) -> ChecksumSteps:
+def _checksum_section(section: SnapshotSection) -> ChecksumSteps:
     """Hash a snapshot section, which must be byte-identical on every member."""
     total = hashlib.sha256()
     for chunk in section.chunks:

@@ -23,7 +23,7 @@ from typing import NamedTuple
 from zlib_ng.zlib_ng import crc32
 
 from kvd.errors import StorageError
-from kvd.store.state_machine import ChunkReader, Section
+from kvd.store.state_machine import ChunkReader, SnapshotSection
 
 _MAGIC = b"kvd-snap"
 _FORMAT = 1
@@ -41,7 +41,7 @@ DATA_MAX = PAYLOAD_MAX - _OVERHEAD
 
 
 def encode_sections(
-    *, applied_index: int, sections: Iterable[Section]
+    *, applied_index: int, sections: Iterable[SnapshotSection]
 ) -> Iterator[bytes]:
     """Encode snapshot sections lazily, yielding one frame at a time."""
     crc = 0

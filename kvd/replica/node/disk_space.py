@@ -12,7 +12,7 @@ from kvd.raft.messages import EntryKind
 from kvd.replica.apply.checksums import NAME as CHECKSUMS
 from kvd.replica.apply.request import decode_request
 from kvd.replica.node.settings import required_free_bytes
-from kvd.store.membership.codec import load
+from kvd.store.membership.codec import load_json
 from kvd.store.mvcc.machine import puts_in
 from kvd.store.mvcc.messages import DecodeError, Request
 from kvd.store.v2.auth_codec import decode_auth_request
@@ -116,7 +116,7 @@ def _proposal_kind(machine: str, body: bytes) -> str:
     :raises RequestError: the body cannot be decoded (``DecodeError`` for v3).
     """
     if machine == "cluster":
-        return str(next(iter(load(body)), ""))
+        return str(next(iter(load_json(body)), ""))
     if machine == "auth":
         return type(decode_auth_request(body).change).__name__
     if machine == "v2":

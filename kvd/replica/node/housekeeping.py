@@ -16,7 +16,11 @@ from kvd.raft.messages import Role
 from kvd.replica.node.context import NodeContext
 from kvd.replica.node.disk_space import DiskSpaceGuard
 from kvd.replica.node.interfaces import AppliedResult
-from kvd.store.membership.codec import encode_level, encode_publish, encode_version
+from kvd.store.membership.codec import (
+    encode_feature_level,
+    encode_publish_request,
+    encode_version,
+)
 
 _log: Final = Logger(__name__)
 PUBLISH_RETRY_SECONDS = 0.5
@@ -113,7 +117,7 @@ class Housekeeping:
         # published again.
         if cluster.feature_level < level <= cluster.feature_level_max:
             self._raising = True
-            self._propose("cluster", encode_level(level)).addCallbacks(
+            self._propose("cluster", encode_feature_level(level)).addCallbacks(
                 partial(self._on_level_raised, level), self._on_raise_failed
             )
 
@@ -139,7 +143,7 @@ class Housekeeping:
 
     def _publish_member_record(self) -> None:
         if self._running:
-            body = encode_publish(
+            body = encode_publish_request(
                 self._settings.member_id,
                 self._settings.name,
                 self._settings.client_urls,

@@ -44,7 +44,7 @@ def respond_to_get(
         body = version()
     elif path == b"/members":
         members = [codec.record_as_etcd_json(record) for record in info.members]
-        body = codec.dump(members) if members else b""
+        body = codec.dump_json(members) if members else b""
     else:
         return _error(HTTPStatus.NOT_FOUND, NOT_FOR_CLIENTS), False
     if not body:

@@ -14,7 +14,7 @@ from kvd.errors import Quarantined, ReconfigurationRejected, Unavailable
 from kvd.server.autopilot.policy import ABSENT_ELECTIONS, Policy, describe, voters_min
 from kvd.server.autopilot.survey import Report, Survey, Surveyor
 from kvd.server.components import Components
-from kvd.store.membership.codec import encode_publish
+from kvd.store.membership.codec import encode_publish_request
 from kvd.store.membership.feature_level import AUTOPILOT
 from kvd.store.membership.members import MemberRecord
 
@@ -174,7 +174,7 @@ class Pilot:
             own.cluster_size != record.cluster_size
             or own.is_stopping != self._is_stopping
         ):
-            request = encode_publish(
+            request = encode_publish_request(
                 record.member_id,
                 record.name,
                 self._parts.settings.client_urls,

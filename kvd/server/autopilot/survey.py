@@ -92,7 +92,7 @@ class Survey:
 
 def _encode_report(report: Report) -> bytes:
     initial = report.initial_members
-    return codec.dump(
+    return codec.dump_json(
         attrs.asdict(report, recurse=False)
         | {
             "record": codec.record_as_json(report.record),
@@ -108,7 +108,7 @@ def _encode_report(report: Report) -> bytes:
 def _decode_report(data: bytes) -> Report:
     # The JSON is typed as Any and not validated, because only a process with the shared
     # key can have produced it.
-    document: dict[str, Any] = codec.load(data)
+    document: dict[str, Any] = codec.load_json(data)
     directory_ids, feature_level = document["initial_members"]
     document |= {
         "record": codec.record_from_json(document["record"]),
@@ -220,7 +220,7 @@ class Surveyor:
         :raises Declined: the sender does not have the shared key.
         """
         try:
-            member_id, url = codec.load(self._decrypt(request, _REQUEST))
+            member_id, url = codec.load_json(self._decrypt(request, _REQUEST))
         except (InvalidTag, *_MALFORMED):
             raise Declined(
                 "the peer has a different autopilot-secret-file or "
@@ -280,7 +280,9 @@ class Surveyor:
         if self._requires_tls and not url.startswith("https:"):
             return "an http URL requires autopilot-secret-file"
         own = self.report(0).record
-        request = self._encrypt(codec.dump([own.member_id, own.peer_urls[0]]), _REQUEST)
+        request = self._encrypt(
+            codec.dump_json([own.member_id, own.peer_urls[0]]), _REQUEST
+        )
         try:
             response = await send_survey(self._connect, self._clock, url, request)
             return _decode_report(self._decrypt(response, request[:_NONCE_BYTES]))

@@ -25,7 +25,11 @@ from kvd.replica.apply.request import (
 )
 from kvd.replica.apply.sections import SectionReader
 from kvd.server.bootstrap.identity import committed_changes
-from kvd.store.membership.codec import encode_level, encode_publish, encode_record
+from kvd.store.membership.codec import (
+    encode_feature_level,
+    encode_publish_request,
+    encode_record,
+)
 from kvd.store.membership.feature_level import REVISION_BUMP
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.membership.members import MemberRecord
@@ -144,12 +148,14 @@ def bump_requests(cluster: ClusterMachine, body: bytes, time_ns: int) -> list[Re
     requests = []
     if cluster.feature_level < REVISION_BUMP:
         (own,) = cluster.members()
-        publish = encode_publish(
+        publish = encode_publish_request(
             own.member_id, own.name, own.client_urls, own.directory_id, REVISION_BUMP
         )
         requests += [
             Request(cluster.name, NO_REQUEST, time_ns, publish),
-            Request(cluster.name, NO_REQUEST, time_ns, encode_level(REVISION_BUMP)),
+            Request(
+                cluster.name, NO_REQUEST, time_ns, encode_feature_level(REVISION_BUMP)
+            ),
         ]
     return [*requests, Request(revision_bump.NAME, NO_REQUEST, time_ns, body)]
 

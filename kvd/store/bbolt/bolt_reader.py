@@ -58,7 +58,7 @@ class BoltReader:
         if value is None:
             return
         if len(value) < bolt.BUCKET.size:
-            raise _corrupt("a bucket header is truncated")
+            raise _corruption_error("a bucket header is truncated")
         page, _ = bolt.BUCKET.unpack_from(value)
         # A small bucket is stored inline: its root page number is 0, and its only page
         # follows the bucket header.
@@ -66,7 +66,7 @@ class BoltReader:
         before = b""
         for name, item, is_bucket in self._check_no_overlap(found):
             if name < before:
-                raise _corrupt("keys are out of order")
+                raise _corruption_error("keys are out of order")
             before = name
             if not is_bucket:
                 yield name, item
@@ -81,7 +81,7 @@ class BoltReader:
         for name, value, is_bucket in items:
             left -= len(name) + len(value)
             if left < 0:
-                raise _corrupt("items overlap")
+                raise _corruption_error("items overlap")
             yield name, value, is_bucket
 
     def _walk_pages(self, page: int) -> Iterator[_Item]:
@@ -91,22 +91,22 @@ class BoltReader:
         pages = [page]  # A stack of the pages still to read.
         while pages:
             if len(pages) > unread:
-                raise _corrupt("a page is referenced more than once")
+                raise _corruption_error("a page is referenced more than once")
             unread -= 1
             page = pages.pop()
             begin = page * self._page_bytes
             if begin + bolt.PAGE_HEADER.size > len(data):
-                raise _corrupt("the file is truncated")
+                raise _corruption_error("the file is truncated")
             number, flags, count, _ = bolt.PAGE_HEADER.unpack_from(data, begin)
             if number != page:
-                raise _corrupt("a page has the wrong page ID")
+                raise _corruption_error("a page has the wrong page ID")
             if flags != bolt.BRANCH:
                 yield from _leaf_items(data, begin)
                 continue
             begin += bolt.PAGE_HEADER.size
             end = begin + count * bolt.BRANCH_ELEMENT.size
             if end > len(data):
-                raise _corrupt("a branch page is truncated")
+                raise _corruption_error("a branch page is truncated")
             below = bolt.BRANCH_ELEMENT.iter_unpack(data[begin:end])
             pages += reversed([below_page for *_, below_page in below])
 
@@ -115,19 +115,19 @@ def _leaf_items(data: bytes | mmap, begin: int) -> Iterator[_Item]:
     """Yield (key, value, is_bucket) for each element of a leaf page."""
     end = begin + bolt.PAGE_HEADER.size
     if end > len(data):
-        raise _corrupt("the file is truncated")
+        raise _corruption_error("the file is truncated")
     _, flags, count, _ = bolt.PAGE_HEADER.unpack_from(data, begin)
     if flags != bolt.LEAF or end + count * bolt.LEAF_ELEMENT.size > len(data):
-        raise _corrupt("a leaf page is invalid")
+        raise _corruption_error("a leaf page is invalid")
     for at in range(end, end + count * bolt.LEAF_ELEMENT.size, bolt.LEAF_ELEMENT.size):
         kind, to_name, name_bytes, value_bytes = bolt.LEAF_ELEMENT.unpack_from(data, at)
         name = at + to_name
         value = name + name_bytes
         value_end = value + value_bytes
         if value_end > len(data):
-            raise _corrupt("the file is truncated")
+            raise _corruption_error("the file is truncated")
         yield data[name:value], data[value:value_end], kind == bolt.IS_BUCKET
 
 
-def _corrupt(problem: str) -> StorageError:
+def _corruption_error(problem: str) -> StorageError:
     return StorageError(f"corrupt etcd database: {problem}")

@@ -40,7 +40,7 @@ class ClusterInfo:
 
 
 def encode_cluster_info(info: ClusterInfo) -> bytes:
-    return codec.dump(
+    return codec.dump_json(
         {
             "cluster": f"{info.cluster_id:x}",
             "version": info.version,
@@ -50,7 +50,7 @@ def encode_cluster_info(info: ClusterInfo) -> bytes:
                 for record in info.members
             ],
         }
-        | codec.level_as_json(info.feature_level)
+        | codec.feature_level_as_json(info.feature_level)
     )
 
 
@@ -60,13 +60,13 @@ def decode_cluster_info(data: bytes) -> ClusterInfo:
 
     :raises RequestError: if the data is malformed.
     """
-    match codec.load(data):
+    match codec.load_json(data):
         case {
             "cluster": str(cluster_id),
             "version": str(version),
             "members": list(members),
             **others,
-        } if codec.is_id(cluster_id):
+        } if codec.is_hex_id(cluster_id):
             records = tuple(codec.record_from_json(document) for document in members)
             index = others.get("index")
             return ClusterInfo(
@@ -74,6 +74,6 @@ def decode_cluster_info(data: bytes) -> ClusterInfo:
                 version,
                 records,
                 index if type(index) is int else 0,
-                codec.level_from_json(others.get("level")),
+                codec.feature_level_from_json(others.get("level")),
             )
     raise RequestError(300, "cannot decode the cluster information sent by a peer")

@@ -41,7 +41,7 @@ def record_as_json(record: MemberRecord) -> dict[str, object]:
         document["clusterSize"] = record.cluster_size
     if record.is_stopping:
         document["stopping"] = True
-    return document | level_as_json(record.feature_level)
+    return document | feature_level_as_json(record.feature_level)
 
 
 def record_as_etcd_json(record: MemberRecord) -> dict[str, object]:
@@ -73,7 +73,7 @@ def record_from_json(document: object) -> MemberRecord:
             "clientURLs": list(client_urls),
             "learner": bool(learner),
             **others,
-        } if is_id(member_id) and all(
+        } if is_hex_id(member_id) and all(
             isinstance(url, str) for url in [*peer_urls, *client_urls]
         ):
             folder_id = others.get("folder")
@@ -85,9 +85,9 @@ def record_from_json(document: object) -> MemberRecord:
                 tuple(client_urls),
                 learner,
                 int(folder_id, 16)
-                if isinstance(folder_id, str) and is_id(folder_id)
+                if isinstance(folder_id, str) and is_hex_id(folder_id)
                 else 0,
-                level_from_json(others.get("level")),
+                feature_level_from_json(others.get("level")),
                 others.get("staysLearner") is True,
                 cluster_size=cluster_size if type(cluster_size) is int else 0,
                 is_stopping=others.get("stopping") is True,
@@ -95,17 +95,17 @@ def record_from_json(document: object) -> MemberRecord:
     raise RequestError(ErrorCode.RAFT_INTERNAL_ERROR, "cannot decode a member record")
 
 
-def level_as_json(feature_level: int) -> dict[str, object]:
+def feature_level_as_json(feature_level: int) -> dict[str, object]:
     """Return ``{"level": feature_level}``, or an empty dict for feature level 1."""
     return {"level": feature_level} if feature_level > FIRST else {}
 
 
-def level_from_json(level: object) -> int:
+def feature_level_from_json(level: object) -> int:
     """Parse the JSON field ``level``, defaulting to the first feature level."""
     return level if type(level) is int and level > FIRST else FIRST
 
 
-def is_id(text: str) -> bool:
+def is_hex_id(text: str) -> bool:
     """True if ``text`` is an ID from 1 to 2^64-1 in canonical lowercase hexadecimal."""
     return (
         0 < len(text) <= 16
@@ -114,12 +114,12 @@ def is_id(text: str) -> bool:
     )
 
 
-def dump(document: object) -> bytes:
+def dump_json(document: object) -> bytes:
     return json.dumps(document, sort_keys=True, separators=(",", ":")).encode()
 
 
 # Parsed JSON has no static type until it is pattern-matched.
-def load(data: bytes) -> Any:  # noqa: ANN401
+def load_json(data: bytes) -> Any:  # noqa: ANN401
     """
     Parse JSON.
 
@@ -141,14 +141,14 @@ def encode_record(record: MemberRecord, learners_max: int = 1) -> bytes:
         change. Other values than 1 need feature level ``LEARNER_LIMIT``.
     """
     limit = {} if learners_max == 1 else {"maxLearners": learners_max}
-    return dump(record_as_json(record) | limit)
+    return dump_json(record_as_json(record) | limit)
 
 
 def decode_learners_max(data: bytes) -> int:
     """
     Return the ``max-learners`` limit that :func:`encode_record` stored with a record.
     """
-    match load(data):
+    match load_json(data):
         case {"maxLearners": int(limit)}:
             return limit
     return 1
@@ -160,10 +160,10 @@ def decode_record(data: bytes) -> MemberRecord:
 
     :raises RequestError: if the data is malformed.
     """
-    return record_from_json(load(data))
+    return record_from_json(load_json(data))
 
 
-def encode_publish(
+def encode_publish_request(
     member_id: int,
     name: str,
     client_urls: tuple[str, ...],
@@ -189,14 +189,14 @@ def encode_publish(
         cluster_size=cluster_size,
         is_stopping=is_stopping,
     )
-    return dump({"publish": record_as_json(record)})
+    return dump_json({"publish": record_as_json(record)})
 
 
 def encode_version(version: str) -> bytes:
     """Encode a request to set the cluster version, for example to ``3.4.0``."""
-    return dump({"version": version})
+    return dump_json({"version": version})
 
 
-def encode_level(feature_level: int) -> bytes:
+def encode_feature_level(feature_level: int) -> bytes:
     """Encode a request to raise the feature level, provided all members support it."""
-    return dump({"level": feature_level})
+    return dump_json({"level": feature_level})

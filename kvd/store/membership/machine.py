@@ -14,9 +14,9 @@ from kvd.store.membership.feature_level import AUTOPILOT, FIRST, NEWEST
 from kvd.store.membership.members import MemberRecord, RejectedChange, RejectionReason
 from kvd.store.state_machine import (
     InternalWrite,
-    InternalWriterMachine,
     RestoreSteps,
-    Section,
+    SnapshotSection,
+    V2WriteEmulatorBase,
 )
 
 FORMER_MAX = 100
@@ -26,7 +26,7 @@ _VERSION = 1
 _CHUNK_BYTES = 32 << 10
 
 
-class ClusterMachine(InternalWriterMachine):
+class ClusterMachine(V2WriteEmulatorBase):
     """
     The state machine for the member list, cluster version and feature level.
 
@@ -111,7 +111,7 @@ class ClusterMachine(InternalWriterMachine):
         if id_ in self.removed:
             return RejectedChange(RejectionReason.REMOVED, id_)
         if change.kind is ChangeKind.REMOVE:
-            return self._remove(id_)
+            return self._remove_member(id_)
         old = self._members.get(id_)
         if old is not None and old.learner and change.kind is ChangeKind.ADD_VOTER:
             # Promoting a learner emulates no write to etcd's v2 store, because v2
@@ -121,7 +121,7 @@ class ClusterMachine(InternalWriterMachine):
             return promoted
         is_demotion = change.kind is ChangeKind.ADD_LEARNER and not change.context
         if old is not None and is_demotion and self.feature_level >= AUTOPILOT:
-            return self._demote(old)
+            return self._demote_voter(old)
         try:
             record = codec.decode_record(change.context)
         except RequestError:
@@ -161,14 +161,14 @@ class ClusterMachine(InternalWriterMachine):
         voters = {id_ for id_, other in self._members.items() if not other.learner}
         return voters == {member_id}
 
-    def _demote(self, old: MemberRecord) -> MemberRecord | RejectedChange:
+    def _demote_voter(self, old: MemberRecord) -> MemberRecord | RejectedChange:
         if self._is_last_voter(old.member_id):
             return RejectedChange(RejectionReason.LAST_VOTER, old.member_id)
         demoted = attrs.evolve(old, learner=True)
         self._members[old.member_id] = demoted
         return demoted
 
-    def _remove(self, member_id: int) -> MemberRecord | RejectedChange:
+    def _remove_member(self, member_id: int) -> MemberRecord | RejectedChange:
         old = self._members.get(member_id)
         if old is None:
             return RejectedChange(RejectionReason.NOT_FOUND, member_id)
@@ -195,9 +195,9 @@ class ClusterMachine(InternalWriterMachine):
         """
         del index, time_ns
         try:
-            match codec.load(body):
+            match codec.load_json(body):
                 case {"publish": document}:
-                    return self._publish(codec.record_from_json(document))
+                    return self._publish_attributes(codec.record_from_json(document))
                 case {"version": str(version)}:
                     return self._raise_version(version)
                 case {"level": int(level)}:
@@ -206,7 +206,9 @@ class ClusterMachine(InternalWriterMachine):
             return error
         return RequestError(300, "undecodable cluster request")
 
-    def _publish(self, published: MemberRecord) -> MemberRecord | RejectedChange:
+    def _publish_attributes(
+        self, published: MemberRecord
+    ) -> MemberRecord | RejectedChange:
         id_ = published.member_id
         old = self._members.get(id_)
         if old is None:
@@ -262,17 +264,19 @@ class ClusterMachine(InternalWriterMachine):
 
     # -- Snapshots ---------------------------------------------------------------------
 
-    def snapshot(self) -> Section:
+    def snapshot(self) -> SnapshotSection:
         document: dict[str, object] = {
             "members": [codec.record_as_json(record) for record in self.members()],
             "removed": [f"{id_:x}" for id_ in sorted(self.removed)],
             "version": self.version,
         }
-        data = codec.dump(document | codec.level_as_json(self.feature_level))
+        data = codec.dump_json(
+            document | codec.feature_level_as_json(self.feature_level)
+        )
         chunks = (
             data[at : at + _CHUNK_BYTES] for at in range(0, len(data), _CHUNK_BYTES)
         )
-        return Section(self.name, _VERSION, chunks)
+        return SnapshotSection(self.name, _VERSION, chunks)
 
     def prepare_restore(self, *, version: int, chunks: Iterable[bytes]) -> RestoreSteps:
         """
@@ -286,14 +290,14 @@ class ClusterMachine(InternalWriterMachine):
                 f"the snapshot's cluster section has unknown version {version}"
             )
         try:
-            match codec.load(b"".join(chunks)):
+            match codec.load_json(b"".join(chunks)):
                 case {
                     "members": list(members),
                     "removed": list(removed),
                     "version": str(decided),
                     **others,
                 }:
-                    feature_level = codec.level_from_json(others.get("level"))
+                    feature_level = codec.feature_level_from_json(others.get("level"))
                     self._check_feature_level(feature_level)
                     records = [codec.record_from_json(document) for document in members]
                     gone = frozenset(int(id_, 16) for id_ in removed)

@@ -16,12 +16,12 @@ from kvd.base.value_class import ValueClass
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.intervals import FROM_KEY, interval
-from kvd.store.mvcc.leases import Lease, Owner
+from kvd.store.mvcc.leases import Lease, LeaseOwner
 from kvd.store.mvcc.permissions import (
     KeyRanges,
     LeaseKeyChecker,
     UserPermissions,
-    allows,
+    is_request_allowed,
     requires_root,
 )
 from kvd.store.mvcc.rpc_errors import Rejection
@@ -69,7 +69,7 @@ _MEMBER_REQUESTER: Final = pb.Request(
 ).SerializeToString()
 
 
-def member_request(request: pb.Request) -> bytes:
+def encode_internal_request(request: pb.Request) -> bytes:
     """Encode a request that the server itself makes, which skips permission checks."""
     return request.SerializeToString() + _MEMBER_REQUESTER
 
@@ -159,8 +159,8 @@ class Accounts:
         self.stamp = object()
         self._permission_cache: dict[str, UserPermissions] = {}
         self._changes: Final[dict[str, Callable[[Any], Rejection | None]]] = {
-            "auth_enable": self._enable,
-            "auth_disable": self._disable,
+            "auth_enable": self._enable_auth,
+            "auth_disable": self._disable_auth,
             "user_add": self._add_user,
             "user_delete": self._delete_user,
             "user_change_password": self._change_password,
@@ -193,16 +193,16 @@ class Accounts:
             return rpc_errors.AUTH_OLD_REVISION
         lease_keys = LeaseKeyChecker(leases, user.name, user.created)
         permissions = self.effective_permissions(user)
-        if allows(permissions, request, lease_keys) and (
+        if is_request_allowed(permissions, request, lease_keys) and (
             not isinstance(request, pb.LeaseRevokeRequest)
-            or self._may_overrule_owner(permissions, leases.get(request.ID))
+            or self._may_revoke_lease(permissions, leases.get(request.ID))
         ):
             return None
         if lease_keys.is_over_limit:
             return rpc_errors.TOO_MANY_OPS
         return rpc_errors.PERMISSION_DENIED
 
-    def _may_overrule_owner(
+    def _may_revoke_lease(
         self, permissions: UserPermissions, lease: Lease | None
     ) -> bool:
         """
@@ -223,10 +223,10 @@ class Accounts:
             self.effective_permissions(user).write
         )
 
-    def lease_owner(self, name: str) -> Owner | None:
+    def lease_owner(self, name: str) -> LeaseOwner | None:
         """Return the owner to record for a lease that is granted to this user."""
         user = self.users.get(name) if self.enabled else None
-        return None if user is None else Owner(user.name, user.created)
+        return None if user is None else LeaseOwner(user.name, user.created)
 
     def is_current(self, principal: Principal) -> bool:
         """True if the user exists and the credential has not been invalidated."""
@@ -275,12 +275,12 @@ class Accounts:
         """
         return self._changes[kind](request)
 
-    def _advance_revision(self) -> None:
+    def _advance_auth_revision(self) -> None:
         self.revision += 1
         self.stamp = object()
         self._permission_cache = {}
 
-    def _enable(self, _request: pb.AuthEnableRequest) -> Rejection | None:
+    def _enable_auth(self, _request: pb.AuthEnableRequest) -> Rejection | None:
         root = self.users.get(ROOT)
         if self.enabled:
             return None
@@ -292,10 +292,10 @@ class Accounts:
         self.stamp = object()
         return None
 
-    def _disable(self, _request: pb.AuthDisableRequest) -> Rejection | None:
+    def _disable_auth(self, _request: pb.AuthDisableRequest) -> Rejection | None:
         if self.enabled:
             self.enabled = False
-            self._advance_revision()
+            self._advance_auth_revision()
             self.since = self.revision
         return None
 
@@ -307,7 +307,7 @@ class Accounts:
             return rpc_errors.USER_ALREADY_EXIST
         if self.size >= BYTES_MAX:
             return rpc_errors.ACCOUNTS_FULL
-        self._advance_revision()
+        self._advance_auth_revision()
         now = self.revision
         self.put_user(User(name, request.hashedPassword, (), since=now, created=now))
         return None
@@ -318,8 +318,8 @@ class Accounts:
         user = self.users.pop(request.name, None)
         if user is None:
             return rpc_errors.USER_NOT_FOUND
-        self._track_item(user.encode(), -1)
-        self._advance_revision()
+        self._update_size_and_checksum(user.encode(), -1)
+        self._advance_auth_revision()
         return None
 
     def _change_password(
@@ -330,7 +330,7 @@ class Accounts:
         if user is None:
             return rpc_errors.USER_NOT_FOUND
         password_hash = request.hashedPassword if user.password_hash else ""
-        self._advance_revision()
+        self._advance_auth_revision()
         self.put_user(user._replace(password_hash=password_hash, since=self.revision))
         return None
 
@@ -345,7 +345,7 @@ class Accounts:
         if self.size >= BYTES_MAX:
             return rpc_errors.ACCOUNTS_FULL
         self.put_user(user._replace(roles=tuple(sorted((*user.roles, role)))))
-        self._advance_revision()
+        self._advance_auth_revision()
         return None
 
     def _revoke_role(self, request: pb.AuthUserRevokeRoleRequest) -> Rejection | None:
@@ -357,7 +357,7 @@ class Accounts:
         if request.role not in user.roles:
             return rpc_errors.ROLE_NOT_GRANTED
         self.put_user(_without_role(user, request.role))
-        self._advance_revision()
+        self._advance_auth_revision()
         return None
 
     def _add_role(self, request: pb.AuthRoleAddRequest) -> Rejection | None:
@@ -368,7 +368,7 @@ class Accounts:
         if self.size >= BYTES_MAX:
             return rpc_errors.ACCOUNTS_FULL
         self.put_role(request.name)
-        self._advance_revision()
+        self._advance_auth_revision()
         return None
 
     def delete_role(
@@ -387,18 +387,20 @@ class Accounts:
         for at, user in enumerate(self.users.values(), 1):
             if name in user.roles:
                 other = others[user.name] = _without_role(user, name)
-                self._track_item(user.encode(), -1)
-                self._track_item(other.encode(), 1)
+                self._update_size_and_checksum(user.encode(), -1)
+                self._update_size_and_checksum(other.encode(), 1)
             if not at % _STEP_ITEMS:
                 yield
         for at, (key_range, kind) in enumerate(grants.items(), 1):
-            self._track_item(_encode_permission(name, key_range, kind), -1)
+            self._update_size_and_checksum(
+                _encode_permission(name, key_range, kind), -1
+            )
             if not at % _STEP_ITEMS:
                 yield
-        self._track_item(_encode_role(name), -1)
+        self._update_size_and_checksum(_encode_role(name), -1)
         self.users.update(others)
         del self.roles[name]
-        self._advance_revision()
+        self._advance_auth_revision()
         return None
 
     def _grant_permission(
@@ -420,7 +422,7 @@ class Accounts:
         if self.size >= BYTES_MAX:
             return rpc_errors.ACCOUNTS_FULL
         self.put_permission(role, (key, range_end), kind)
-        self._advance_revision()
+        self._advance_auth_revision()
         return None
 
     def _revoke_permission(
@@ -433,16 +435,16 @@ class Accounts:
         if key_range not in grants:
             return rpc_errors.PERMISSION_NOT_GRANTED
         left = grants.copy()
-        self._track_item(
+        self._update_size_and_checksum(
             _encode_permission(request.role, key_range, left.pop(key_range)), -1
         )
         self.roles[request.role] = left
-        self._advance_revision()
+        self._advance_auth_revision()
         return None
 
     # -- Updates that maintain the size and checksum -----------------------------------
 
-    def _track_item(self, item: bytes, times: int) -> None:
+    def _update_size_and_checksum(self, item: bytes, times: int) -> None:
         self.size += times * (len(item) + _ITEM_BYTES)
         self.checksum += times * (crc32(item) + 1)
 
@@ -450,14 +452,14 @@ class Accounts:
         """Add a user, replacing any user with the same name."""
         before = self.users.get(user.name)
         if before is not None:
-            self._track_item(before.encode(), -1)
+            self._update_size_and_checksum(before.encode(), -1)
         self.users[user.name] = user
-        self._track_item(user.encode(), 1)
+        self._update_size_and_checksum(user.encode(), 1)
 
     def put_role(self, name: str) -> None:
         """Add a role without permissions."""
         self.roles[name] = {}
-        self._track_item(_encode_role(name), 1)
+        self._update_size_and_checksum(_encode_role(name), 1)
 
     def put_permission(
         self, role: str, key_range: tuple[bytes, bytes], kind: int
@@ -468,10 +470,12 @@ class Accounts:
         grants = self.roles[role].copy()
         before = grants.get(key_range)
         if before is not None:
-            self._track_item(_encode_permission(role, key_range, before), -1)
+            self._update_size_and_checksum(
+                _encode_permission(role, key_range, before), -1
+            )
         grants[key_range] = kind
         self.roles[role] = grants
-        self._track_item(_encode_permission(role, key_range, kind), 1)
+        self._update_size_and_checksum(_encode_permission(role, key_range, kind), 1)
 
     # -- Snapshots ---------------------------------------------------------------------
 
@@ -513,7 +517,9 @@ class Accounts:
         # a restore, and copying it for each permission would be slow.
         key_range, kind = (permission.key, permission.range_end), permission.permType
         self.roles[role.name][key_range] = kind
-        self._track_item(_encode_permission(role.name, key_range, kind), 1)
+        self._update_size_and_checksum(
+            _encode_permission(role.name, key_range, kind), 1
+        )
 
 
 def _without_role(user: User, role: str) -> User:

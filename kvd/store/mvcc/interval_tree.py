@@ -23,7 +23,7 @@ class _Node:
 
     def __init__(self, key_range: Interval) -> None:
         self.key_range: Final = key_range
-        self.order: Final = _order(key_range)
+        self.order: Final = _sort_key(key_range)
         self.rank: Final = hash(key_range)
         self.left: _Node | None = None
         self.right: _Node | None = None
@@ -50,23 +50,23 @@ class IntervalTree:
 
     def remove(self, key_range: Interval) -> None:
         """Remove an interval, which must be in the tree."""
-        self._root = _remove(self._root, _order(key_range))
+        self._root = _remove(self._root, _sort_key(key_range))
 
     def containing(self, key: bytes) -> list[Interval]:
         """Return all intervals that contain a key."""
         found: list[Interval] = []
-        _find(self._root, key, found)
+        _collect_containing(self._root, key, found)
         return found
 
 
-def _order(key_range: Interval) -> tuple[bytes, bool, bytes]:
+def _sort_key(key_range: Interval) -> tuple[bytes, bool, bytes]:
     start, end = key_range
     return start, end is None, end or b""
 
 
-def _find(node: _Node | None, key: bytes, found: list[Interval]) -> None:
+def _collect_containing(node: _Node | None, key: bytes, found: list[Interval]) -> None:
     while node is not None and (node.end is None or key < node.end):
-        _find(node.left, key, found)
+        _collect_containing(node.left, key, found)
         if key < node.key_range[0]:
             return
         if contains(node.key_range, key):
@@ -78,7 +78,7 @@ def _add(node: _Node | None, new: _Node) -> _Node:
     if node is None:
         return new
     if new.rank > node.rank:
-        new.left, new.right = _split(node, new.order)
+        new.left, new.right = _split_tree(node, new.order)
         new.update()
         return new
     if new.order < node.order:
@@ -89,17 +89,17 @@ def _add(node: _Node | None, new: _Node) -> _Node:
     return node
 
 
-def _split(
+def _split_tree(
     node: _Node | None, order: tuple[bytes, bool, bytes]
 ) -> tuple[_Node | None, _Node | None]:
     """Split a tree into the nodes that sort before ``order``, and all other nodes."""
     if node is None:
         return None, None
     if node.order < order:
-        node.right, above = _split(node.right, order)
+        node.right, above = _split_tree(node.right, order)
         node.update()
         return node, above
-    below, node.left = _split(node.left, order)
+    below, node.left = _split_tree(node.left, order)
     node.update()
     return below, node
 
@@ -108,7 +108,7 @@ def _remove(node: _Node | None, order: tuple[bytes, bool, bytes]) -> _Node | Non
     if node is None:
         return None
     if node.order == order:
-        return _join(node.left, node.right)
+        return _join_trees(node.left, node.right)
     if order < node.order:
         node.left = _remove(node.left, order)
     else:
@@ -117,16 +117,16 @@ def _remove(node: _Node | None, order: tuple[bytes, bool, bytes]) -> _Node | Non
     return node
 
 
-def _join(below: _Node | None, above: _Node | None) -> _Node | None:
+def _join_trees(below: _Node | None, above: _Node | None) -> _Node | None:
     """Merge two trees, where every node of ``below`` precedes those of ``above``."""
     if below is None:
         return above
     if above is None:
         return below
     if below.rank > above.rank:
-        below.right = _join(below.right, above)
+        below.right = _join_trees(below.right, above)
         below.update()
         return below
-    above.left = _join(below, above.left)
+    above.left = _join_trees(below, above.left)
     above.update()
     return above

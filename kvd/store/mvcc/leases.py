@@ -15,7 +15,7 @@ LEASE_BYTES: Final = 400
 """Approximate memory use of one lease on the leader, excluding its keys."""
 
 
-class Owner(ValueClass):
+class LeaseOwner(ValueClass):
     """
     The user who was granted a lease.
 
@@ -43,7 +43,7 @@ class Lease:
     __slots__ = ("keys", "owner", "remaining", "ttl")
 
     def __init__(
-        self, ttl: int, remaining: int = 0, owner: Owner | None = None
+        self, ttl: int, remaining: int = 0, owner: LeaseOwner | None = None
     ) -> None:
         self.ttl = ttl
         self.remaining = remaining

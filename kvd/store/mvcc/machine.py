@@ -19,7 +19,7 @@ from kvd.store.mvcc.change_log import (
 )
 from kvd.store.mvcc.importing import check_import, import_keys
 from kvd.store.mvcc.intervals import Interval, interval
-from kvd.store.mvcc.leases import LEASE_BYTES, Lease, Owner, lease_checksum
+from kvd.store.mvcc.leases import LEASE_BYTES, Lease, LeaseOwner, lease_checksum
 from kvd.store.mvcc.messages import (
     AuthRoleDeleteRequest,
     CompactionRequest,
@@ -73,7 +73,7 @@ from kvd.store.state_machine import (
     InternalWrite,
     MissedChanges,
     RestoreSteps,
-    Section,
+    SnapshotSection,
     run_to_completion,
 )
 
@@ -252,7 +252,7 @@ class V3:
             return self._apply_put(request.put)
         if kind == "txn":
             weight = _txn_cost(self._store, request.txn)
-            if weight > _cost_limit(self._store):
+            if weight > _txn_cost_limit(self._store):
                 return rpc_errors.TOO_MANY_OPS
             return self._run_or_defer(self._apply_txn(request.txn), weight, len(body))
         if kind == "delete_range":
@@ -293,7 +293,7 @@ class V3:
         """
         Apply a cheap request at once; return an expensive one as an IncrementalApply.
         """
-        if _is_short(keys, size):
+        if _can_apply_at_once(keys, size):
             return run_to_completion(steps)
         return IncrementalApply(steps)
 
@@ -412,7 +412,7 @@ class V3:
         # kvd 1.0 does not know lease owners. All members must apply a grant
         # identically, so record an owner only once the cluster's feature level supports
         # it.
-        owner: Owner | None = None
+        owner: LeaseOwner | None = None
         if self._feature_level >= _LEASE_OWNERS_LEVEL:
             owner = self.accounts.lease_owner(user)
         lease = self.leases[request.ID] = Lease(request.TTL, owner=owner)
@@ -550,12 +550,12 @@ class V3:
 
     # -- Snapshots ---------------------------------------------------------------------
 
-    def snapshot(self) -> Section:
+    def snapshot(self) -> SnapshotSection:
         state = SnapshotState(self._store, self.leases, self._alarms, self.accounts)
-        chunks = snapshot.encode(state, self._pin_log())
-        return Section(self.name, snapshot.VERSION, chunks)
+        chunks = snapshot.encode(state, self._pin_change_log())
+        return SnapshotSection(self.name, snapshot.VERSION, chunks)
 
-    def _pin_log(self) -> RevisionPin:
+    def _pin_change_log(self) -> RevisionPin:
         return self._store.pin(self._store.log.first - 1)
 
     def compute_checksum(self) -> ChecksumSteps:
@@ -568,7 +568,7 @@ class V3:
                 accounts.since,
                 accounts.checksum,
             )
-        return checksums.compute_checksum(self._store, header, self._pin_log())
+        return checksums.compute_checksum(self._store, header, self._pin_change_log())
 
     def prepare_restore(self, *, version: int, chunks: Iterable[bytes]) -> RestoreSteps:
         """
@@ -769,10 +769,10 @@ class V3:
             self.check_revision(request.revision)
             revision = request.revision
             view = ReadView(revision if revision > 0 else self._store.revision)
-        store = self._store_at(view.revision)
+        store = self._store_with_revision(view.revision)
         return evaluate_range(store, request, view, store.pin(view.revision))
 
-    def _store_at(self, revision: int) -> Store:
+    def _store_with_revision(self, revision: int) -> Store:
         """
         Return the store that holds a revision, even if a key import just replaced it.
         """
@@ -801,7 +801,7 @@ class V3:
         """
         while True:
             store = self._store
-            if _txn_cost(store, txn) > _cost_limit(store):
+            if _txn_cost(store, txn) > _txn_cost_limit(store):
                 raise RequestRejected(rpc_errors.TOO_MANY_OPS)
             revision, pin = store.revision, store.pin(store.revision)
             transaction = Transaction(store, self.leases)
@@ -825,7 +825,7 @@ class V3:
         :raises RequestRejected: see :meth:`check_revision`.
         """
         self.check_revision(revision)
-        hold = self._pin_log()
+        hold = self._pin_change_log()
         return checksums.hash_kv(self._store, revision or self._store.revision, hold)
 
     def backend_items(self) -> Callable[[], Iterator[list[Item]]]:
@@ -841,7 +841,7 @@ class V3:
             stored_items,
             store,
             store.revision,
-            self._pin_log(),
+            self._pin_change_log(),
             compacted=compacted,
             live_at=compacted,
             with_last_tombstones=True,
@@ -854,13 +854,13 @@ class V3:
         Deliver one batch of new changes to the synced watchers.
 
         :returns: True if more changes remain to be delivered.
-        :raises WatchersFailed: see :meth:`_step_group`.
+        :raises WatchersFailed: see :meth:`_deliver_to_watchers`.
         """
         self._stores_with_pending_ranges.clear()
         store, live = self._store, self._live
         if live.position > store.revision and not live.has_pending_changes:
             return False
-        is_publishing = self._step_group(live)
+        is_publishing = self._deliver_to_watchers(live)
         self.collect_garbage(GC_STEP_CHANGES)
         return is_publishing
 
@@ -914,19 +914,19 @@ class V3:
         Deliver one batch of past changes to the watchers that are behind.
 
         :returns: True if any watchers are still behind, not counting paused ones.
-        :raises WatchersFailed: see :meth:`_step_group`.
+        :raises WatchersFailed: see :meth:`_deliver_to_watchers`.
         """
         # Alternate between the watchers that are slightly behind and those far behind.
         self._backlogs.reverse()
         for backlog in self._backlogs:
             if not backlog.is_empty:
-                self._advance_backlog(backlog)
+                self._catch_up_watchers(backlog)
                 break
         return not (self._near.is_empty and self._far.is_empty)
 
-    def _advance_backlog(self, backlog: Backlog) -> None:
+    def _catch_up_watchers(self, backlog: Backlog) -> None:
         late, live = backlog.current_group(), self._live
-        self._step_group(late)
+        self._deliver_to_watchers(late)
         if (
             late.position >= live.position
             and not late.has_pending_changes
@@ -937,7 +937,7 @@ class V3:
                 live.add(watcher)
             backlog.group = None
 
-    def _step_group(self, group: WatcherGroup) -> bool:
+    def _deliver_to_watchers(self, group: WatcherGroup) -> bool:
         """
         Deliver one batch of changes to a group of watchers; return True if more remain.
 
@@ -1034,7 +1034,7 @@ def puts_in(txn: TxnRequest) -> Iterator[PutRequest]:
             yield from puts_in(operation.request_txn)
 
 
-def _is_short(keys: int, size: int) -> bool:
+def _can_apply_at_once(keys: int, size: int) -> bool:
     """
     True if a request is cheap enough to apply without yielding to the reactor.
 
@@ -1043,7 +1043,7 @@ def _is_short(keys: int, size: int) -> bool:
     return keys <= STEP_KEYS and keys * size <= _COMPARED_BYTES_PER_STEP
 
 
-def _cost_limit(store: Store) -> int:
+def _txn_cost_limit(store: Store) -> int:
     """
     Return the limit on a transaction's operations plus the keys that they examine.
     """

@@ -34,7 +34,7 @@ class Method(NamedTuple):
     traits: frozenset[str]
 
 
-def _load() -> tuple[dict[str, Any], dict[str, Method]]:
+def _load_schema() -> tuple[dict[str, Any], dict[str, Method]]:
     """Return all message classes by name, and all methods by path."""
     schema = Path(__file__).with_name("schema.binpb").read_bytes()
     files = descriptor_pb2.FileDescriptorSet.FromString(schema).file
@@ -75,5 +75,5 @@ def _load() -> tuple[dict[str, Any], dict[str, Method]]:
     return classes, methods
 
 
-CLASSES, METHODS = _load()
+CLASSES, METHODS = _load_schema()
 globals().update(CLASSES)

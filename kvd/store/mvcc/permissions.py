@@ -177,7 +177,7 @@ class LeaseKeyChecker:
 _Rule: TypeAlias = Callable[[UserPermissions, Any, LeaseKeyChecker], bool]
 
 
-def allows(
+def is_request_allowed(
     permissions: UserPermissions, request: pb.Message, leases: LeaseKeyChecker
 ) -> bool:
     """
@@ -238,7 +238,9 @@ def _allows_txn(
     for branch in (request.success, request.failure):
         for operation in branch:
             kind = operation.WhichOneof("request")
-            if kind and not allows(permissions, getattr(operation, kind), leases):
+            if kind and not is_request_allowed(
+                permissions, getattr(operation, kind), leases
+            ):
                 return False
     return True
 

@@ -91,7 +91,7 @@ def estimate_range_size(store: Store, request: RangeRequest) -> int:
         # to a number of records.
         return size + min(store.size, size * _VALUE_BYTES_MAX) // ITEM_BYTES
     limit = request.limit
-    if 0 < limit < size and (limit <= STEP_KEYS or not is_sorted(request)):
+    if 0 < limit < size and (limit <= STEP_KEYS or not needs_sorting(request)):
         return limit
     return size
 
@@ -102,7 +102,7 @@ def evaluate_short_range(store: Store, request: RangeRequest) -> RangeResult | N
 
     :returns: None if the request needs the incremental :func:`evaluate_range` instead.
     """
-    if request.revision > 0 or is_filtered(request) or is_sorted(request):
+    if request.revision > 0 or has_revision_filter(request) or needs_sorting(request):
         return None
     if not request.range_end:
         record = store.live.get(request.key)
@@ -142,7 +142,7 @@ def evaluate_range(
         if record is None:
             return RangeResult([], 0, False)
         kept = [record]
-        if is_filtered(request):
+        if has_revision_filter(request):
             kept = next(_filter_by_revision(iter([kept]), request))
         return RangeResult([] if request.count_only else kept, 1, False)
     yield
@@ -151,9 +151,9 @@ def evaluate_range(
         return RangeResult([], count, False)
     limit = max(request.limit, 0)
     found_in = record_batches(store, view.revision, key_range, overlay)
-    if is_filtered(request):
+    if has_revision_filter(request):
         found_in = _filter_by_revision(found_in, request)
-    if is_sorted(request):
+    if needs_sorting(request):
         return (yield from _sort_records(found_in, request, count))
     found: list[bytes] = []
     for batch in found_in:
@@ -164,7 +164,7 @@ def evaluate_range(
     return RangeResult(found, count, False)
 
 
-def is_filtered(request: RangeRequest) -> bool:
+def has_revision_filter(request: RangeRequest) -> bool:
     """True if a range request filters keys by create or mod revision."""
     return bool(
         request.min_mod_revision
@@ -174,7 +174,7 @@ def is_filtered(request: RangeRequest) -> bool:
     )
 
 
-def is_sorted(request: RangeRequest) -> bool:
+def needs_sorting(request: RangeRequest) -> bool:
     """True if a range request asks for an order other than ascending by key."""
     return request.sort_target != _KEY or request.sort_order == _DESCEND
 
@@ -313,7 +313,7 @@ def _sort_records(
     # be a copy of a long value.
     runs: list[list[tuple[bytes | int, bytes]]] = []
     seen = 0
-    for batch in chain.from_iterable(map(_split_into_steps, record_batches)):
+    for batch in chain.from_iterable(map(_split_into_batches, record_batches)):
         seen += len(batch)
         run = [(order(record), record) for record in batch]
         if 0 < limit <= STEP_KEYS and runs:
@@ -325,13 +325,13 @@ def _sort_records(
         yield
     found: list[bytes] = []
     best = islice(merge(*runs, key=_FIRST, reverse=descending), limit or None)
-    for batch in _split_into_steps(record for _, record in best):
+    for batch in _split_into_batches(record for _, record in best):
         found += batch
         yield
     return RangeResult(found, count, 0 < limit < seen)
 
 
-def _split_into_steps(records: Iterable[bytes]) -> Iterator[list[bytes]]:
+def _split_into_batches(records: Iterable[bytes]) -> Iterator[list[bytes]]:
     """Split records into batches of about ``STEP_BYTES``, to yield between them."""
     batch: list[bytes] = []
     budget = STEP_BYTES

@@ -150,7 +150,7 @@ def value_of(record: bytes) -> bytes:
     return record[begin:end]
 
 
-def value_view(record: bytes) -> memoryview:
+def value_memoryview(record: bytes) -> memoryview:
     """Return a record's value as a memoryview, without copying it."""
     begin, end = _value_bounds(record)
     return memoryview(record)[begin:end]

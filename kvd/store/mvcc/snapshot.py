@@ -34,7 +34,7 @@ from kvd.errors import InvariantViolated, StorageError
 from kvd.store.mvcc.accounts import Accounts
 from kvd.store.mvcc.change_log import ChangeLog, ChangeMap, iter_changes
 from kvd.store.mvcc.intervals import EVERYTHING
-from kvd.store.mvcc.leases import Lease, Owner, lease_checksum
+from kvd.store.mvcc.leases import Lease, LeaseOwner, lease_checksum
 from kvd.store.mvcc.messages import DecodeError
 from kvd.store.mvcc.ranges import record_batches
 from kvd.store.mvcc.records import (
@@ -344,7 +344,7 @@ def _restore_lease(state: SnapshotState, kind: int, content: bytes) -> None:
         lease_id, ttl, remaining = _LEASE.unpack(content)
     else:
         lease_id, ttl, remaining, created = _OWNED_LEASE.unpack_from(content)
-        owner = Owner(content[_OWNED_LEASE.size :].decode(), created)
+        owner = LeaseOwner(content[_OWNED_LEASE.size :].decode(), created)
     lease = state.leases[lease_id] = Lease(ttl, remaining, owner)
     state.lease_sum += lease_checksum(lease_id, lease)
 

@@ -262,9 +262,9 @@ class Store:
             or (
                 (
                     self.log.first < self._first_retained_revision()
-                    or self._may_free_superseded()
+                    or self._may_free_old_records()
                 )
-                and self._is_oldest_delivered(backlog)
+                and self._is_oldest_revision_delivered(backlog)
             )
         )
 
@@ -280,7 +280,7 @@ class Store:
         pinned = self._pins.oldest()
         return compacted if pinned is None else min(compacted, pinned + 1)
 
-    def _is_oldest_delivered(self, backlog: WatcherBacklog) -> bool:
+    def _is_oldest_revision_delivered(self, backlog: WatcherBacklog) -> bool:
         """True if the change log's oldest revision need not be kept for any watcher."""
         first = self.log.first
         return first < backlog.first_unsent and (
@@ -292,12 +292,13 @@ class Store:
     def collect_garbage(self, limit: int, backlog: WatcherBacklog) -> None:
         """Free about ``limit`` compacted changes that no reader or watcher needs."""
         if self._superseded_to_free is not None:
-            limit = self._free_superseded(self._superseded_to_free, limit)
+            limit = self._free_old_records(self._superseded_to_free, limit)
         # Compute this once, outside the loop, since it scans what may be thousands of
         # pinned revisions.
         end = self._first_retained_revision()
         while limit > 0 and (
-            self._freed or (self.log.first < end and self._is_oldest_delivered(backlog))
+            self._freed
+            or (self.log.first < end and self._is_oldest_revision_delivered(backlog))
         ):
             limit -= 1
             if self._freed:
@@ -324,20 +325,20 @@ class Store:
 
         if (
             limit > 0
-            and self._may_free_superseded()
-            and self._is_oldest_delivered(backlog)
+            and self._may_free_old_records()
+            and self._is_oldest_revision_delivered(backlog)
         ):
             changes = self.log.at(self.log.first)
-            self._free_superseded(iter_keyed_changes(changes), limit)
+            self._free_old_records(iter_keyed_changes(changes), limit)
 
-    def _may_free_superseded(self) -> bool:
+    def _may_free_old_records(self) -> bool:
         first = self.log.first
         if first != self.compacted_revision or self._superseded_freed_at == first:
             return False
         pinned = self._pins.oldest()
         return first < self.log.end and (pinned is None or pinned >= first)
 
-    def _free_superseded(
+    def _free_old_records(
         self, changes: Iterator[tuple[bytes, bytes]], limit: int
     ) -> int:
         """

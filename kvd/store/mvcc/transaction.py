@@ -39,8 +39,8 @@ from kvd.store.mvcc.records import (
     lease_of,
     mod_revision_of,
     revisions_and_version,
+    value_memoryview,
     value_of,
-    value_view,
 )
 from kvd.store.mvcc.results import (
     DeleteResult,
@@ -107,7 +107,7 @@ class Transaction:
         # Counts of the operations that run() has executed, for metrics.
         self.puts = self.deletes = self.ranges = 0
 
-    def _fills_step(self, keys: int) -> bool:
+    def _should_yield_after(self, keys: int) -> bool:
         """Count ``keys`` more examined keys; return True if it is time to yield."""
         self._step_keys += keys
         if self._step_keys < STEP_KEYS:
@@ -126,7 +126,7 @@ class Transaction:
         succeeded = True
         for compare in txn.compare[:]:
             succeeded = yield from self._evaluate_compare(compare)
-            if self._fills_step(1):
+            if self._should_yield_after(1):
                 yield
             if not succeeded:
                 break
@@ -154,7 +154,7 @@ class Transaction:
                 records = batch[at : at + count]
                 is_empty = is_empty and not records
                 holds = _compare_holds(compare, records)
-                if self._fills_step(max(len(records), 1) * STEP_KEYS // count):
+                if self._should_yield_after(max(len(records), 1) * STEP_KEYS // count):
                     yield
                 if not holds:
                     return False
@@ -223,7 +223,7 @@ class Transaction:
                 results.append(self._defer_range(operation.request_range))
             if not self._changes:
                 unchanged += 1
-            if self._fills_step(1):
+            if self._should_yield_after(1):
                 yield
         return TxnResult(branch.succeeded, results, unchanged)
 
@@ -275,7 +275,7 @@ class Transaction:
                     count += 1
                     if request.prev_kv:
                         removed.append(record)
-            if self._fills_step(len(keys)):
+            if self._should_yield_after(len(keys)):
                 yield
             if len(keys) < STEP_KEYS:
                 break
@@ -398,7 +398,7 @@ def comparison_holds(comparison: Comparison | None, store: Store) -> bool:
         return True
     record = store.live.get(comparison.key)
     found = 0 if record is None else _NUMBERS[comparison.target][1](record)
-    return _matches_result(comparison.result, found - comparison.number)
+    return _satisfies_operator(comparison.result, found - comparison.number)
 
 
 def _compare_holds(compare: Compare, records: Sequence[bytes | None]) -> bool:
@@ -409,31 +409,33 @@ def _compare_holds(compare: Compare, records: Sequence[bytes | None]) -> bool:
     """
     target, wanted = compare.target, compare.result
     if target == _VALUE:
-        return _values_hold(compare.value, wanted, records)
+        return _value_compare_holds(compare.value, wanted, records)
     # For an unknown compare target, compare the lease field with the mod revision.
     # Earlier releases do so, and all members must reach the same result.
     field, read = _NUMBERS.get(target, ("lease", mod_revision_of))
     number: int = getattr(compare, field)
     for record in records:
         found = 0 if record is None else read(record)
-        if not _matches_result(wanted, found - number):
+        if not _satisfies_operator(wanted, found - number):
             return False
     return True
 
 
-def _values_hold(given: bytes, wanted: int, records: Sequence[bytes | None]) -> bool:
+def _value_compare_holds(
+    given: bytes, wanted: int, records: Sequence[bytes | None]
+) -> bool:
     for record in records:
         if record is None:
             return False
         # Copy only as much of the stored value as decides the comparison, since one
         # request may compare a long value many times.
-        value = bytes(value_view(record)[: len(given) + 1])
-        if not _matches_result(wanted, (value > given) - (value < given)):
+        value = bytes(value_memoryview(record)[: len(given) + 1])
+        if not _satisfies_operator(wanted, (value > given) - (value < given)):
             return False
     return True
 
 
-def _matches_result(wanted: int, order: int) -> bool:
+def _satisfies_operator(wanted: int, order: int) -> bool:
     """
     True if an ordering satisfies a compare operator.
 

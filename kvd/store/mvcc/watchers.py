@@ -272,7 +272,7 @@ class WatcherGroup:
             self._first_gathered = self.first_unsent
             self._collect_changes(store)
         if self._left is None:
-            self._deliver()
+            self._deliver_queued_changes()
         return self.has_pending_changes or self.position <= store.revision
 
     def _collect_changes(self, store: Store) -> None:
@@ -287,7 +287,7 @@ class WatcherGroup:
                     return
                 changes = store.log.at(self.position)
                 if isinstance(changes, bytes):
-                    budget -= self._match(changes)
+                    budget -= self._queue_for_watchers(changes)
                     self.position += 1
                     continue
                 if len(changes) > self._matches_max:
@@ -301,15 +301,17 @@ class WatcherGroup:
             if change is None:
                 self._left = None
                 if self._shared is not None:
-                    self._distribute_shared(self._shared)
+                    self._queue_shared_changes(self._shared)
                     return
                 self.position += 1
             elif self._shared is not None:
-                budget -= self._match_shared(self._shared, change)
+                budget -= self._queue_change_by_interval(self._shared, change)
             else:
-                budget -= self._match(change)
+                budget -= self._queue_for_watchers(change)
 
-    def _match_shared(self, shared: dict[Interval, list[bytes]], change: bytes) -> int:
+    def _queue_change_by_interval(
+        self, shared: dict[Interval, list[bytes]], change: bytes
+    ) -> int:
         """
         Queue one change of a very large revision, in one list per watched interval.
 
@@ -326,7 +328,7 @@ class WatcherGroup:
                 changes.append(change)
         return 1 + len(groups)
 
-    def _distribute_shared(self, shared: dict[Interval, list[bytes]]) -> None:
+    def _queue_shared_changes(self, shared: dict[Interval, list[bytes]]) -> None:
         """Queue the shared change lists of a very large revision for their watchers."""
         for key_range, changes in shared.items():
             for watcher in self._index.group(key_range):
@@ -335,7 +337,7 @@ class WatcherGroup:
         self._shared = None
         self.position += 1
 
-    def _match(self, change: bytes) -> int:
+    def _queue_for_watchers(self, change: bytes) -> int:
         """
         Queue a change for the watchers of its key, and return the units of work done.
 
@@ -355,7 +357,7 @@ class WatcherGroup:
             cost += len(group)
         return cost
 
-    def _deliver(self) -> None:
+    def _deliver_queued_changes(self) -> None:
         gathered = self._gathered
         revision = self.position - 1
         budget = DELIVERY_BUDGET

@@ -112,11 +112,15 @@ def apply_user_change(
     roles = set(old.roles or ())
     for role in change.grant:
         if role in roles:
-            return _conflict(f"Granting duplicate role {role} for user {old.name}")
+            return _conflict_error(
+                f"Granting duplicate role {role} for user {old.name}"
+            )
         roles.add(role)
     for role in change.revoke:
         if role not in roles:
-            return _conflict(f"Revoking ungranted role {role} for user {old.name}")
+            return _conflict_error(
+                f"Revoking ungranted role {role} for user {old.name}"
+            )
         roles.remove(role)
     new = attrs.evolve(old, roles=tuple(sorted(roles)))
     if change.password_hash:
@@ -137,7 +141,7 @@ def apply_role_change(old: Role, change: PutRole) -> Role | AuthRejection:
     try:
         permissions = grant_permissions(old.permissions, change.grant)
     except DuplicatePermissionError as error:
-        return _conflict(str(error))
+        return _conflict_error(str(error))
     new = Role(old.name, revoke_permissions(permissions, change.revoke))
     if new == old:
         return AuthRejection(
@@ -146,5 +150,5 @@ def apply_role_change(old: Role, change: PutRole) -> Role | AuthRejection:
     return new
 
 
-def _conflict(text: str) -> AuthRejection:
+def _conflict_error(text: str) -> AuthRejection:
     return AuthRejection(409, f"auth: {text}")

@@ -8,9 +8,9 @@ from typing import NamedTuple
 from kvd.errors import RequestError, StorageError
 from kvd.store.state_machine import (
     InternalWrite,
-    InternalWriterMachine,
     RestoreSteps,
-    Section,
+    SnapshotSection,
+    V2WriteEmulatorBase,
 )
 from kvd.store.v2.accounts import (
     GUEST,
@@ -69,7 +69,7 @@ class AccessDecision(NamedTuple):
     missing: int
 
 
-class Auth(InternalWriterMachine):
+class Auth(V2WriteEmulatorBase):
     """
     The state machine for v2 users and roles.
 
@@ -113,13 +113,13 @@ class Auth(InternalWriterMachine):
 
     def user_names(self) -> list[str]:
         """Return the user names in byte order, hiding those that start with ``_``."""
-        return _visible_names(self._users)
+        return _non_hidden_names(self._users)
 
     def role_names(self) -> list[str]:
         """
         Return the role names in byte order, with root but without ``_`` prefixed ones.
         """
-        return _visible_names((*self._roles, ROOT))
+        return _non_hidden_names((*self._roles, ROOT))
 
     def check_access(
         self, principal: Principal, path: str, *, write: bool, recursive: bool
@@ -201,7 +201,7 @@ class Auth(InternalWriterMachine):
         new = apply_user_change(old, change, index=self.index + 1)
         if isinstance(new, AuthRejection):
             return new
-        self._adjust_size(new, self._users[name])
+        self._update_accounts_size(new, self._users[name])
         self._users[name] = new
         self._record_write("update", f"/users/{name}")
         return AuthResult(new)
@@ -217,7 +217,7 @@ class Auth(InternalWriterMachine):
             return AuthRejection(409, f"auth: User {name} already exists.")
         since = self.index + 1
         user = User(name, change.password_hash, change.roles, since).with_root()
-        self._adjust_size(user, None)
+        self._update_accounts_size(user, None)
         self._users[name] = user
         self._record_write("create", f"/users/{name}")
         return AuthResult(user, created=True)
@@ -238,13 +238,13 @@ class Auth(InternalWriterMachine):
         new = apply_role_change(old, change)
         if isinstance(new, AuthRejection):
             return new
-        self._adjust_size(new, old)
+        self._update_accounts_size(new, old)
         self._roles[name] = new
         self._record_write("update", f"/roles/{name}")
         return AuthResult(new)
 
     def _create_role(self, role: Role) -> AuthResult:
-        self._adjust_size(role, None)
+        self._update_accounts_size(role, None)
         self._roles[role.name] = role
         self._record_write("create", f"/roles/{role.name}")
         return AuthResult(role, created=True)
@@ -258,7 +258,7 @@ class Auth(InternalWriterMachine):
         if old is None:
             self._record_failed_write("delete", f"/users/{name}")
             return AuthRejection(404, f"auth: User {name} does not exist")
-        self._adjust_size(None, old)
+        self._update_accounts_size(None, old)
         self._record_write("delete", f"/users/{name}")
         return AuthResult()
 
@@ -269,7 +269,7 @@ class Auth(InternalWriterMachine):
         if old is None:
             self._record_failed_write("delete", f"/roles/{name}")
             return AuthRejection(404, f"auth: Role {name} doesn't exist.")
-        self._adjust_size(None, old)
+        self._update_accounts_size(None, old)
         self._record_write("delete", f"/roles/{name}")
         return AuthResult()
 
@@ -289,7 +289,9 @@ class Auth(InternalWriterMachine):
         self._record_write("update", "/enabled")
         return AuthResult(created=made)
 
-    def _adjust_size(self, new: User | Role | None, old: User | Role | None) -> None:
+    def _update_accounts_size(
+        self, new: User | Role | None, old: User | Role | None
+    ) -> None:
         """Update :attr:`size` after the account ``new`` has replaced ``old``."""
         self.size += 0 if new is None else len(encode_account(new))
         self.size -= 0 if old is None else len(encode_account(old))
@@ -318,13 +320,13 @@ class Auth(InternalWriterMachine):
 
     # -- Snapshots ---------------------------------------------------------------------
 
-    def snapshot(self) -> Section:
+    def snapshot(self) -> SnapshotSection:
         accounts: tuple[User | Role, ...] = (
             *(self._users[name] for name in sorted(self._users, key=text_bytes)),
             *(self._roles[name] for name in sorted(self._roles, key=text_bytes)),
         )
         captured = AuthSnapshot(self.enabled, self.index, self.written, accounts)
-        return Section(self.name, _VERSION, encode_auth(captured))
+        return SnapshotSection(self.name, _VERSION, encode_auth(captured))
 
     def prepare_restore(self, *, version: int, chunks: Iterable[bytes]) -> RestoreSteps:
         """
@@ -354,7 +356,7 @@ class Auth(InternalWriterMachine):
         return replace
 
 
-def _visible_names(names: Iterable[str]) -> list[str]:
+def _non_hidden_names(names: Iterable[str]) -> list[str]:
     return sorted((name for name in names if name[:1] != "_"), key=text_bytes)
 
 

@@ -83,7 +83,7 @@ def encode_auth_request(request: AuthRequest) -> bytes:
     else:
         what = "user" if isinstance(change, RemoveUser) else "role"
         document |= {"op": f"remove {what}", "name": change.name}
-    return _dump(document)
+    return _dump_json(document)
 
 
 def decode_auth_request(body: bytes) -> AuthRequest:
@@ -134,7 +134,7 @@ def encode_auth(captured: AuthSnapshot) -> Iterator[bytes]:
         "index": captured.index,
         "written": captured.written,
     }
-    lines = [_dump(header)]
+    lines = [_dump_json(header)]
     size = 0
     for account in captured.accounts:
         line = encode_account(account)
@@ -150,8 +150,8 @@ def encode_auth(captured: AuthSnapshot) -> Iterator[bytes]:
 def encode_account(account: User | Role) -> bytes:
     """Encode a user or role as one JSON line of a snapshot."""
     if isinstance(account, Role):
-        return _dump({"role": account.name, **_permissions_as_json(account)})
-    return _dump(
+        return _dump_json({"role": account.name, **_permissions_as_json(account)})
+    return _dump_json(
         {
             "user": account.name,
             "hash": account.password_hash,
@@ -191,7 +191,7 @@ def _read_account(document: Any) -> User | Role:  # noqa: ANN401
 # -- JSON helpers ----------------------------------------------------------------------
 
 
-def _dump(document: object) -> bytes:
+def _dump_json(document: object) -> bytes:
     return json.dumps(document, separators=(",", ":")).encode()
 
 

@@ -27,14 +27,14 @@ def compute_checksum(index: int, root: Directory) -> ChecksumSteps:
     """
     total = 0
     budget = STEP_BYTES
-    open_ = [(crc32(b"/"), _children(root))]
+    open_ = [(crc32(b"/"), _iter_children(root))]
     while open_:
         path, children = open_.pop()
         for name, node in children:
             path_crc = crc32(name.encode("utf-8", "surrogateescape"), path)
             if isinstance(node, Directory):
                 total += (path_crc + 1) * (crc32(_encode_directory(node)) + 1)
-                open_.append((crc32(b"/", path_crc), _children(node)))
+                open_.append((crc32(b"/", path_crc), _iter_children(node)))
                 budget -= _NODE_BYTES
             else:
                 total += (path_crc + 1) * (crc32(node) + 1)
@@ -47,7 +47,7 @@ def compute_checksum(index: int, root: Directory) -> ChecksumSteps:
     return b"%x %x %x" % (index, crc32(_encode_directory(root)), total)
 
 
-def _children(directory: Directory) -> Iterator[tuple[str, Node]]:
+def _iter_children(directory: Directory) -> Iterator[tuple[str, Node]]:
     for part in directory.parts():
         for name, kept in part.items():
             yield name, expand_node(kept)

@@ -19,7 +19,7 @@ from typing import Final, NamedTuple
 
 from kvd.base.value_class import ValueClass
 from kvd.errors import ErrorCode, RequestError
-from kvd.store.v2.text import LONG_BYTES, Value, as_bytes, text_bytes, value_at
+from kvd.store.v2.text import LONG_BYTES, Value, as_bytes, slice_value, text_bytes
 
 _VERSION: Final = 1
 _HEADER: Final = struct.Struct(">BBBQqIIII")
@@ -219,16 +219,16 @@ def decode_command(body: bytes) -> Command:
     if len(body) < LONG_BYTES:  # Fast path for the common short command.
         value = body[path_end:prev_at]
     else:
-        value = value_at(body, path_end, prev_at)
+        value = slice_value(body, path_end, prev_at)
     prev_value = None
     if flags & _PREV_VALUE:
-        prev_value = value_at(body, prev_at, len(body))
+        prev_value = slice_value(body, prev_at, len(body))
     return Command(
         op,
         path,
         value,
         flags & _DIR != 0,
-        _expiration(op, expires) if flags & _EXPIRES else None,
+        _decode_expiration(op, expires) if flags & _EXPIRES else None,
         flags & _REFRESH != 0,
         prev_value,
         prev_index,
@@ -250,7 +250,7 @@ def _decode_authenticated(body: bytes) -> Command:
     return decode_command(inner)._replace(by=Principal(user, index), slash=slash == 1)
 
 
-def _expiration(op: Op, instant: int) -> int | None:
+def _decode_expiration(op: Op, instant: int) -> int | None:
     """Map a node's expiration time 0 to None, because etcd treats it as permanent."""
     return instant if op is Op.SYNC else instant or None
 

@@ -35,7 +35,7 @@ def expiration_from_ttl(now_ns: int, ttl_seconds: int) -> int | None:
     return _to_int64(now_ns + _to_int64(ttl_seconds * SECOND_NS)) or None
 
 
-def created_expiration(expiration_ns: int | None) -> int | None:
+def expiration_for_new_node(expiration_ns: int | None) -> int | None:
     """Return the expiration that a set or create stores: None if it is before 2000."""
     if expiration_ns is not None and expiration_ns < EARLIEST_NS:
         return None
@@ -72,7 +72,7 @@ class ExpiryIndex:
             self._paths.put(directory, None)
         before = group.first()
         group.put((expiration_ns, name), None)
-        self._update_soonest(directory, before, group.first())
+        self._update_next_expiration(directory, before, group.first())
 
     def discard(self, expiration_ns: int, path: str) -> None:
         """Remove a node from the expiry index, if it is there."""
@@ -81,7 +81,7 @@ class ExpiryIndex:
         if group is not None:
             before = group.first()
             group.pop((expiration_ns, name))
-            self._update_soonest(directory, before, group.first())
+            self._update_next_expiration(directory, before, group.first())
             if not group:
                 del self._groups[directory]
                 self._paths.pop(directory)
@@ -99,7 +99,7 @@ class ExpiryIndex:
             before = group.first()
             group.pop((old, name))
             group.put((new, name), None)
-            self._update_soonest(directory, before, group.first())
+            self._update_next_expiration(directory, before, group.first())
 
     def first(self) -> tuple[int, str] | None:
         """
@@ -138,7 +138,7 @@ class ExpiryIndex:
         for directory in gone:
             group = self._groups.pop(directory)
             self._paths.pop(directory)
-            self._update_soonest(directory, group.first(), None)
+            self._update_next_expiration(directory, group.first(), None)
             discarded.append(group)
         return discarded
 
@@ -151,7 +151,7 @@ class ExpiryIndex:
         yield self._paths
         yield self._soonest
 
-    def _update_soonest(
+    def _update_next_expiration(
         self,
         directory: str,
         before: tuple[int, str] | None,

@@ -11,7 +11,7 @@ from kvd.store.state_machine import (
     InternalWrite,
     MissedChanges,
     RestoreSteps,
-    Section,
+    SnapshotSection,
 )
 from kvd.store.v2 import checksum, mutations, snapshot
 from kvd.store.v2.auth import INSUFFICIENT, Auth
@@ -116,11 +116,11 @@ class V2:
         store = self._store
         if store.disposal:
             store.disposal.free()
-        if self._auth.enabled and not self._is_allowed(command):
+        if self._auth.enabled and not self._is_command_allowed(command):
             return RequestError(UNAUTHORIZED, INSUFFICIENT)
         return _OPERATIONS[command.op](store, command, time_ns)
 
-    def _is_allowed(self, command: Command) -> bool:
+    def _is_command_allowed(self, command: Command) -> bool:
         """
         Recheck a command's permissions if users or roles changed since its proposal.
         """
@@ -182,9 +182,9 @@ class V2:
         sync = Command(Op.SYNC, "", expiration_ns=time_ns, limit=EXPIRE_MAX)
         return (encode_command(sync),) * -(-due // EXPIRE_MAX)
 
-    def snapshot(self) -> Section:
+    def snapshot(self) -> SnapshotSection:
         captured = snapshot.capture(self._store)
-        return Section(self.name, snapshot.VERSION, snapshot.encode(captured))
+        return SnapshotSection(self.name, snapshot.VERSION, snapshot.encode(captured))
 
     def compute_checksum(self) -> ChecksumSteps:
         """
@@ -210,9 +210,9 @@ class V2:
                 f"the snapshot's v2 section has unknown version {version}"
             )
         replace_store = yield from snapshot.decode_snapshot(self._store, chunks)
-        return partial(self._replace, replace_store)
+        return partial(self._install_snapshot, replace_store)
 
-    def _replace(self, replace_store: Callable[[], None]) -> None:
+    def _install_snapshot(self, replace_store: Callable[[], None]) -> None:
         store = self._store
         seen = store.index
         replace_store()

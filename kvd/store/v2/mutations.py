@@ -7,7 +7,7 @@ from typing import Final, TypeAlias
 from kvd.errors import Cause, ErrorCode, RequestError
 from kvd.store.v2.commands import Command
 from kvd.store.v2.events import Event, NodeView
-from kvd.store.v2.expiry import created_expiration
+from kvd.store.v2.expiry import expiration_for_new_node
 from kvd.store.v2.history import HistoryEvent, event_size
 from kvd.store.v2.store import Store, expiration_of, file_view, view_of
 from kvd.store.v2.text import Value, as_bytes
@@ -18,7 +18,7 @@ from kvd.store.v2.tree import (
     decode_file,
     has_value,
     make_file,
-    value_in,
+    share_long_value,
 )
 
 MutationResult: TypeAlias = Event | RequestError
@@ -67,17 +67,17 @@ def create(store: Store, command: Command, time_ns: int) -> MutationResult:
     if command.path == "/":
         store.stats.creates_fail += 1
         return RequestError(ErrorCode.ROOT_READ_ONLY, "/", store.index)
-    return _create(store, command, time_ns)
+    return _create_node(store, command, time_ns)
 
 
 def create_in_order(store: Store, command: Command, time_ns: int) -> MutationResult:
     """Create a node in a directory, named after the operation's etcd index."""
     above = "" if command.path == "/" else command.path
     named = command._replace(path=f"{above}/{store.index + 1:020d}")
-    return _create(store, named, time_ns)
+    return _create_node(store, named, time_ns)
 
 
-def _create(store: Store, command: Command, time_ns: int) -> MutationResult:
+def _create_node(store: Store, command: Command, time_ns: int) -> MutationResult:
     stats = store.stats
     path = command.path
     try:
@@ -113,7 +113,7 @@ def _insert_node(
     """
     path = command.path
     index = store.index + 1
-    expiration = created_expiration(command.expiration_ns)
+    expiration = expiration_for_new_node(command.expiration_ns)
     shown = file = None
     if command.dir:
         directory = Directory(
@@ -122,7 +122,7 @@ def _insert_node(
         parent.put(name, directory)
     else:
         file = make_file(value, created=index, modified=index, expiration_ns=expiration)
-        shown = value_in(file, value)
+        shown = share_long_value(file, value)
         parent.put(name, file)
     store.expiries.move(path, old_expiration, expiration)
     view = NodeView(path, shown, command.dir, expiration, None, index, index)
@@ -207,7 +207,7 @@ def delete(store: Store, command: Command, time_ns: int) -> MutationResult:
             stats.deletes_fail += 1
             return RequestError(code, path, store.index)
     stats.deletes_success += 1
-    return _remove(store, "delete", path, old, time_ns)
+    return _remove_node(store, "delete", path, old, time_ns)
 
 
 def compare_and_delete(store: Store, command: Command, time_ns: int) -> MutationResult:
@@ -227,7 +227,7 @@ def compare_and_delete(store: Store, command: Command, time_ns: int) -> Mutation
     differs = _describe_mismatch(command, old)
     if differs:
         return RequestError(ErrorCode.COMPARE_FAILED, differs, store.index)
-    return _remove(store, "compareAndDelete", path, old, time_ns)
+    return _remove_node(store, "compareAndDelete", path, old, time_ns)
 
 
 def expire(store: Store, command: Command, time_ns: int) -> tuple[Event, ...]:
@@ -244,7 +244,7 @@ def expire(store: Store, command: Command, time_ns: int) -> tuple[Event, ...]:
             break
         path = due[1]
         store.stats.expirations += 1
-        event = _remove(store, "expire", path, store.find(path), time_ns)
+        event = _remove_node(store, "expire", path, store.find(path), time_ns)
         events.append(event)
         if store.on_expired is not None:
             store.on_expired(event)
@@ -269,7 +269,7 @@ def import_node(store: Store, command: Command, time_ns: int) -> MutationResult:
     except RequestError as error:
         return error
     old = parent.get(name)
-    expiration = created_expiration(command.expiration_ns)
+    expiration = expiration_for_new_node(command.expiration_ns)
     if isinstance(old, Directory) and not command.dir:
         return RequestError(ErrorCode.NOT_A_FILE, path, store.index)
     store.expiries.move(path, None if old is None else expiration_of(old), expiration)
@@ -305,7 +305,9 @@ def _update_file(
     store.expiries.move(path, old_expiration, expiration)
     event = Event(
         action,
-        NodeView(path, value_in(file, value), False, expiration, None, index, created),
+        NodeView(
+            path, share_long_value(file, value), False, expiration, None, index, created
+        ),
         NodeView(path, old_value, False, old_expiration, None, modified, created),
         index,
         command.refresh,
@@ -314,7 +316,9 @@ def _update_file(
     return _record_event(store, event, file, old)
 
 
-def _remove(store: Store, action: str, path: str, old: Node, time_ns: int) -> Event:
+def _remove_node(
+    store: Store, action: str, path: str, old: Node, time_ns: int
+) -> Event:
     index = store.index + 1
     prev = view_of(path, old)
     node = NodeView(path, None, prev.dir, None, None, index, prev.created_index)
@@ -328,7 +332,7 @@ def _remove(store: Store, action: str, path: str, old: Node, time_ns: int) -> Ev
     )
 
 
-def _without_value(view: NodeView) -> File:
+def _encode_valueless_node(view: NodeView) -> File:
     """Encode a directory or a deleted node for the event history."""
     return make_file(
         b"",
@@ -350,9 +354,9 @@ def _record_event(
     node, prev = event.node, event.prev
     store.index = event.etcd_index
     if file is None:
-        file = _without_value(node)
+        file = _encode_valueless_node(node)
     if old is None and prev is not None:
-        old = _without_value(prev)
+        old = _encode_valueless_node(prev)
     was_dir = prev is not None and prev.dir
     key = node.key
     weight = event_size(key, file, old)

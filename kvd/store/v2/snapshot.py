@@ -39,7 +39,7 @@ from kvd.store.v2.tree import (
     StoredNode,
     expand_node,
     file_expiration,
-    file_index,
+    file_modified_index,
 )
 
 VERSION = 1
@@ -217,7 +217,7 @@ def decode_snapshot(store: Store, chunks: Iterable[bytes]) -> RestoreSteps:
     """
     source = _NodeReader(chunks)
     history = EventHistory(store.history.events_max)
-    shared = _SharedFiles()
+    shared = _ValueDeduplicator()
     try:
         index, *counters, events = _HEADER.unpack(source.take(_HEADER.size))
         budget = _NODES_MAX
@@ -225,7 +225,7 @@ def decode_snapshot(store: Store, chunks: Iterable[bytes]) -> RestoreSteps:
             event = _read_event(source, shared)
             history.append(event)
             shared.forget_before(at + 1 - len(history))
-            budget -= 1 if event is None else _cost(event.weight)
+            budget -= 1 if event is None else _decoding_cost(event.weight)
             if budget < 0:
                 budget = _NODES_MAX
                 yield
@@ -253,14 +253,14 @@ def decode_snapshot(store: Store, chunks: Iterable[bytes]) -> RestoreSteps:
     return replace
 
 
-def _cost(size: int) -> int:
+def _decoding_cost(size: int) -> int:
     """
     Return the decoding work for a node of ``size`` bytes, in units of small nodes.
     """
     return 1 + size // _NODE_BYTES
 
 
-class _SharedFiles:
+class _ValueDeduplicator:
     """
     Deduplicates large values while a snapshot is decoded.
 
@@ -276,7 +276,7 @@ class _SharedFiles:
         Remember a history event's encoded node. Add nodes in order of modified index.
         """
         if len(file) >= _SHARED_BYTES_MIN:
-            self._known[file_index(file)] = file
+            self._known[file_modified_index(file)] = file
 
     def deduplicate(self, file: File) -> File:
         """
@@ -284,7 +284,7 @@ class _SharedFiles:
         """
         if len(file) < _SHARED_BYTES_MIN:
             return file
-        known = self._known.get(file_index(file), file)
+        known = self._known.get(file_modified_index(file), file)
         return known if known == file else file
 
     def forget_before(self, index: int) -> None:
@@ -328,7 +328,7 @@ class _NodeReader(ChunkReader):
 
 
 def _read_tree(
-    source: _NodeReader, shared: _SharedFiles, epoch: int
+    source: _NodeReader, shared: _ValueDeduplicator, epoch: int
 ) -> Generator[None, None, tuple[Directory, ExpiryIndex]]:
     expiries = ExpiryIndex()
     budget = _NODES_MAX
@@ -363,7 +363,7 @@ def _read_tree(
             budget = _NODES_MAX
             yield
         flags, name, body = source.node()
-        budget -= _cost(len(body))
+        budget -= _decoding_cost(len(body))
         if not name or "/" in name or len(body) < FILE_BYTES_MIN:
             raise StorageError(
                 "corrupt v2 snapshot: a node has an invalid name or size"
@@ -398,7 +398,7 @@ def _decode_directory(body: bytes, epoch: int) -> Directory:
     return directory
 
 
-def _read_event(source: _NodeReader, shared: _SharedFiles) -> HistoryEvent | None:
+def _read_event(source: _NodeReader, shared: _ValueDeduplicator) -> HistoryEvent | None:
     if source.take(1) == b"\0":
         return None
     action, flags, time_ns = _EVENT.unpack(source.take(_EVENT.size))

@@ -11,7 +11,7 @@ LONG_BYTES: Final = 64 << 10
 """Values of at least this size are referenced by a memoryview instead of copied."""
 
 
-def value_at(data: bytes, first: int, last: int) -> Value:
+def slice_value(data: bytes, first: int, last: int) -> Value:
     """
     Slice a value from encoded data: a copy if it is short, otherwise a memoryview.
     """

@@ -29,7 +29,7 @@ from typing import Final, NamedTuple, TypeAlias
 from zlib import crc32
 
 from kvd.errors import InvariantViolated
-from kvd.store.v2.text import LONG_BYTES, Value, value_at
+from kvd.store.v2.text import LONG_BYTES, Value, slice_value
 
 # A v2 key with its value, encoded as created:8 modified:8 expiration:8 value (sizes in
 # bytes, big-endian). An expiration of 0 means permanent.
@@ -63,10 +63,15 @@ def decode_file(node: File) -> tuple[Value, int, int, int | None]:
     size = len(node)
     if size < LONG_BYTES:  # Fast path for the common short value.
         return node[FILE_BYTES_MIN:], created, modified, expiration or None
-    return value_at(node, FILE_BYTES_MIN, size), created, modified, expiration or None
+    return (
+        slice_value(node, FILE_BYTES_MIN, size),
+        created,
+        modified,
+        expiration or None,
+    )
 
 
-def value_in(node: File, value: Value) -> Value:
+def share_long_value(node: File, value: Value) -> Value:
     """
     Return ``value``, or if it is long, a memoryview of its copy in the stored ``node``.
 
@@ -80,7 +85,7 @@ def has_value(node: File, value: Value) -> bool:
     return len(node) == FILE_BYTES_MIN + len(value) and node.endswith(value)
 
 
-def file_index(node: File) -> int:
+def file_modified_index(node: File) -> int:
     """Return the modified index of a stored key."""
     modified: int = _FILE.unpack_from(node)[1]
     return modified
@@ -150,7 +155,7 @@ class Directory:
         items = self.items
         if items is not None:
             return items.get(name)
-        return self._require_table().bucket(name).items.get(name)
+        return self._require_hash_table().bucket(name).items.get(name)
 
     def put(self, name: str, node: StoredNode) -> None:
         items = self.items
@@ -163,14 +168,14 @@ class Directory:
                 )
                 table.split(0)
             return
-        self._require_table().put(name, node, self.epoch)
+        self._require_hash_table().put(name, node, self.epoch)
 
     def remove(self, name: str) -> None:
         items = self.items
         if items is not None:
             del items[name]
             return
-        table = self._require_table()
+        table = self._require_hash_table()
         table.remove(name, self.epoch)
         if table.count < _SHRINK_BELOW:
             self.items = {
@@ -198,7 +203,7 @@ class Directory:
         :returns: the writable directory at that point, and the number of names
             consumed.
         """
-        chain = self._chain(names[0])
+        chain = self._require_directory_chain(names[0])
         path, at, made, last = chain
         rest = chain.rest()
         if names[1 : len(rest) + 1] == rest:
@@ -225,13 +230,13 @@ class Directory:
         :returns: that directory and the number of names consumed, or None if the names
             do not follow the whole chain.
         """
-        chain = self._chain(names[0])
+        chain = self._require_directory_chain(names[0])
         rest = chain.rest()
         if names[1 : len(rest) + 1] != rest:
             return None
         return chain.last, len(rest) + 1
 
-    def _chain(self, name: str) -> DirectoryChain:
+    def _require_directory_chain(self, name: str) -> DirectoryChain:
         chain = self.get_stored(name)
         if not isinstance(chain, DirectoryChain):
             raise InvariantViolated(
@@ -268,17 +273,19 @@ class Directory:
         if self.items is not None:
             yield self.items
         else:
-            yield from self._require_table().parts()
+            yield from self._require_hash_table().parts()
 
     def __len__(self) -> int:
         return (
-            len(self.items) if self.items is not None else self._require_table().count
+            len(self.items)
+            if self.items is not None
+            else self._require_hash_table().count
         )
 
     def __bool__(self) -> bool:
         return True
 
-    def _require_table(self) -> _BucketTable:
+    def _require_hash_table(self) -> _BucketTable:
         table = self.table
         if table is None:
             raise InvariantViolated(
@@ -410,10 +417,10 @@ class _BucketTable:
         return _BucketTable(self.slots.copy(), self.count)
 
     def bucket(self, name: str) -> _Bucket:
-        return self.slots[_checksum(name) & self.mask]
+        return self.slots[_name_crc32(name) & self.mask]
 
     def put(self, name: str, node: StoredNode, epoch: int) -> None:
-        checksum = _checksum(name)
+        checksum = _name_crc32(name)
         bucket = self._writable_bucket(checksum, epoch)
         items = bucket.items
         before = len(items)
@@ -424,7 +431,7 @@ class _BucketTable:
                 self.split(checksum)
 
     def remove(self, name: str, epoch: int) -> None:
-        del self._writable_bucket(_checksum(name), epoch).items[name]
+        del self._writable_bucket(_name_crc32(name), epoch).items[name]
         self.count -= 1
 
     def parts(self) -> Iterator[dict[str, StoredNode]]:
@@ -445,7 +452,7 @@ class _BucketTable:
             self.mask = len(self.slots) - 1
         new_buckets: list[dict[str, StoredNode]] = [{} for _ in range(1 << _SPLIT_BITS)]
         for name, node in bucket.items.items():
-            bucket_number = _checksum(name) >> shift & (1 << _SPLIT_BITS) - 1
+            bucket_number = _name_crc32(name) >> shift & (1 << _SPLIT_BITS) - 1
             new_buckets[bucket_number][name] = node
         first = checksum & ((1 << shift) - 1)
         for bucket_number, items in enumerate(new_buckets):
@@ -464,5 +471,5 @@ class _BucketTable:
             self.slots[at] = bucket
 
 
-def _checksum(name: str) -> int:
+def _name_crc32(name: str) -> int:
     return crc32(name.encode("utf-8", "surrogateescape"))

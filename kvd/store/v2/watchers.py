@@ -107,8 +107,8 @@ class WatcherHub:
         hidden_at = key.rfind("/_")
         for at in self._ancestor_lengths(key):
             if hidden_at < at:
-                self._queue(key[:at] or "/", event, recursive=True)
-        self._queue(key, event)
+                self._queue_for_path(key[:at] or "/", event, recursive=True)
+        self._queue_for_path(key, event)
 
     def notify_removal(self, event: Event, removed: Node) -> None:
         """
@@ -126,8 +126,8 @@ class WatcherHub:
             descent = PathLookup(key, removed)
             for path in list(self._watched_paths_under(key + "/")):
                 if descent.exists(path):
-                    self._queue(path, event)
-        self._queue(key, event)
+                    self._queue_for_path(path, event)
+        self._queue_for_path(key, event)
 
     def catch_up(self, events: Iterable[HistoryEvent | None]) -> None:
         """
@@ -139,14 +139,14 @@ class WatcherHub:
             event = recorded.event()
             key = recorded.key
             for at in self._ancestor_lengths(key):
-                self._queue(key[:at] or "/", event, recursive=True)
+                self._queue_for_path(key[:at] or "/", event, recursive=True)
             if recorded.removes_directory:
                 for path in list(
                     self._watched_paths_under(key)
                 ):  # The paths under the key include the key itself, which sorts first.
-                    self._queue(path, event)
+                    self._queue_for_path(path, event)
             else:
-                self._queue(key, event)
+                self._queue_for_path(key, event)
 
     def _is_watched(self, recorded: HistoryEvent) -> bool:
         """True if any watcher might match a history event."""
@@ -162,7 +162,7 @@ class WatcherHub:
         for here in list(self._by_path.values()):
             for watcher in list(here):
                 if watcher.since < index:
-                    self._drop(watcher)
+                    self._drop_watcher(watcher)
 
     @property
     def is_publishing(self) -> bool:
@@ -201,7 +201,9 @@ class WatcherHub:
                 return
             yield path
 
-    def _queue(self, path: str, event: Event, *, recursive: bool = False) -> None:
+    def _queue_for_path(
+        self, path: str, event: Event, *, recursive: bool = False
+    ) -> None:
         """Queue an event for a path's watchers, or only for its recursive ones."""
         here = self._by_path.get(path)
         if here is not None:
@@ -216,14 +218,14 @@ class WatcherHub:
         if pending >= PENDING_MAX or (
             pending and len(self._deliveries) >= ALL_PENDING_MAX
         ):
-            self._drop(watcher)
+            self._drop_watcher(watcher)
             return
         watcher.pending = pending + 1
         self._deliveries.append((watcher, event))
         if not watcher.stream:
             self._unregister(watcher)
 
-    def _drop(self, watcher: Watcher) -> None:
+    def _drop_watcher(self, watcher: Watcher) -> None:
         self._unregister(watcher)
         self._deliveries.append((watcher, None))
 

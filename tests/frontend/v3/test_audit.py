@@ -11,7 +11,7 @@ from kvd.errors import Unavailable, UnavailableReason
 from kvd.frontend.v3.audit import Audit
 from kvd.frontend.v3.calls import Caller
 from kvd.server.v3_api import V3Api
-from kvd.store.mvcc.accounts import member_request
+from kvd.store.mvcc.accounts import encode_internal_request
 from kvd.store.mvcc.messages import (
     METHODS,
     LeaseGrantRequest,
@@ -81,7 +81,7 @@ class AuditedPort:
         self.headers = f"Authorization: {token}\r\n"
 
     def apply(self, **request):
-        body = member_request(Request(**request))
+        body = encode_internal_request(Request(**request))
         return self.port.v3.apply(index=9, time_ns=NOW_NS, body=body)
 
 

@@ -8,7 +8,11 @@ from kvd.frontend.admin.membership import Membership
 from kvd.frontend.v3.cluster import Cluster
 from kvd.frontend.v3.coroutine_calls import coroutine_rpcs
 from kvd.raft.messages import ChangeKind, ChangeRejection, ConfigChange
-from kvd.store.membership.codec import encode_level, encode_publish, encode_record
+from kvd.store.membership.codec import (
+    encode_feature_level,
+    encode_publish_request,
+    encode_record,
+)
 from kvd.store.membership.feature_level import LEARNER_LIMIT, STAYING_LEARNERS
 from kvd.store.membership.members import MemberRecord
 from kvd.store.mvcc import messages as pb
@@ -36,7 +40,9 @@ def harness(request):
 def publish(harness, member_id, feature_level=1):
     """Publish a member's client URLs and feature level, as it does at startup."""
     client_urls = (f"http://client-{member_id}:1",)
-    body = encode_publish(member_id, "", client_urls, feature_level=feature_level)
+    body = encode_publish_request(
+        member_id, "", client_urls, feature_level=feature_level
+    )
     harness.member.cluster.apply(index=0, time_ns=0, body=body)
 
 
@@ -118,7 +124,7 @@ def test_membership_change_rejected_by_the_leader_returns_etcds_error(harness):
 def test_a_member_may_stay_a_learner_until_it_is_promoted(harness):
     publish(harness, 1, STAYING_LEARNERS)
     harness.member.cluster.apply(
-        index=0, time_ns=0, body=encode_level(STAYING_LEARNERS)
+        index=0, time_ns=0, body=encode_feature_level(STAYING_LEARNERS)
     )
     request = pb.MemberAddRequest(peerURLs=["http://b:1"], isLearner=True)
     with capturedLogs() as events:
@@ -161,7 +167,7 @@ def test_max_learners_limits_permanent_learners(harness, level, allowed):
         return harness.call("MemberAdd", request)
 
     publish(harness, 1, level)
-    harness.member.cluster.apply(index=0, time_ns=0, body=encode_level(level))
+    harness.member.cluster.apply(index=0, time_ns=0, body=encode_feature_level(level))
     learners = [add(number).member.ID for number in range(allowed)]
     assert add(allowed) == rpc_errors.TOO_MANY_LEARNERS
     assert add(allowed, is_learner=False).member.ID

@@ -7,7 +7,11 @@ import pytest
 from kvd.raft.messages import ChangeKind, ConfigChange, Entry, EntryKind
 from kvd.replica.apply.applier import Applier, ApplyResult
 from kvd.replica.apply.request import Request, RequestId, encode_request
-from kvd.store.membership.codec import encode_publish, encode_record, encode_version
+from kvd.store.membership.codec import (
+    encode_publish_request,
+    encode_record,
+    encode_version,
+)
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.membership.members import MemberRecord, member_id_of
 from kvd.store.state_machine import run_to_completion
@@ -71,7 +75,9 @@ class Machines:
         for n in range(members):
             record = self.record(n)
             urls = (f"http://h{n}:2379",)
-            self.request("cluster", encode_publish(record.member_id, f"m{n}", urls))
+            self.request(
+                "cluster", encode_publish_request(record.member_id, f"m{n}", urls)
+            )
         self.request("cluster", encode_version("3.4.0"))
 
     @staticmethod

@@ -116,7 +116,7 @@ def test_membership_changes_advance_the_v2_index_like_etcd_without_events(machin
         machines.change(change)
         return machines.v2.index - before
 
-    from kvd.store.membership.codec import encode_publish, encode_record
+    from kvd.store.membership.codec import encode_publish_request, encode_record
 
     def record(n, **fields):
         return encode_record(machines.record(n, **fields))
@@ -129,8 +129,8 @@ def test_membership_changes_advance_the_v2_index_like_etcd_without_events(machin
     assert cost(ConfigChange(ChangeKind.REMOVE, first)) == 2
     assert cost(ConfigChange(ChangeKind.REMOVE, first)) == 0
     before = machines.v2.index
-    machines.request("cluster", encode_publish(added.member_id, "m7", ()))
-    machines.request("cluster", encode_publish(first, "gone", ()))
+    machines.request("cluster", encode_publish_request(added.member_id, "m7", ()))
+    machines.request("cluster", encode_publish_request(first, "gone", ()))
     assert machines.v2.index == before + 1
     assert seen == []
     listing = machines.v2.get("/", recursive=True, sorted=False)

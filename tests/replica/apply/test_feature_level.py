@@ -9,9 +9,9 @@ from kvd.raft.messages import Entry, EntryKind
 from kvd.replica.apply.applier import Applier
 from kvd.replica.apply.checksums import CHECK_REQUEST, NAME
 from kvd.replica.apply.request import Request, RequestId, encode_request
-from kvd.store.membership.codec import encode_level, encode_publish
+from kvd.store.membership.codec import encode_feature_level, encode_publish_request
 from kvd.store.membership.machine import ClusterMachine
-from kvd.store.state_machine import Section, run_to_completion
+from kvd.store.state_machine import SnapshotSection, run_to_completion
 
 from .conftest import NOW, Machines
 
@@ -49,7 +49,7 @@ class NewerMachine:
 
     def snapshot(self):
         data = json.dumps([self.lines, self.writes]).encode()
-        return Section(self.name, self.level, iter([data]))
+        return SnapshotSection(self.name, self.level, iter([data]))
 
     def prepare_restore(self, *, version, chunks):
         yield
@@ -116,9 +116,9 @@ def level(machines, known, to):
     Publish support for level ``known`` on all members, then raise the level to ``to``.
     """
     for record in machines.cluster.members():
-        body = encode_publish(record.member_id, "", (), feature_level=known)
+        body = encode_publish_request(record.member_id, "", (), feature_level=known)
         machines.request("cluster", body)
-    return machines.request("cluster", encode_level(to)).value
+    return machines.request("cluster", encode_feature_level(to)).value
 
 
 def test_state_machine_is_inactive_below_its_feature_level(old, new):
@@ -173,11 +173,11 @@ def test_old_release_stops_at_a_level_raise_and_resumes_after_upgrade(old, new):
         machines.set("/k", "1")
     before, index = old.digest(), old.applier.applied_index
     for record in new.cluster.members():
-        body = encode_publish(record.member_id, "", (), feature_level=3)
+        body = encode_publish_request(record.member_id, "", (), feature_level=3)
         assert apply_on_both(old, new, "cluster", body)
         index += 1
     before = old.digest()
-    body = encode_level(2)
+    body = encode_feature_level(2)
     entry = Entry(
         index + 1,
         1,

@@ -24,7 +24,7 @@ from kvd.replica.apply.request import (
     untag_change,
 )
 from kvd.replica.apply.sections import DATA_MAX, SectionReader, encode_sections
-from kvd.store.state_machine import Section
+from kvd.store.state_machine import SnapshotSection
 
 unsigned = st.integers(min_value=0, max_value=2**64 - 1)
 
@@ -64,7 +64,9 @@ def test_envelope_with_bad_version_or_machine_name_is_rejected():
 
 
 def sections(*parts: tuple[str, int, list[bytes]]) -> bytes:
-    made = [Section(name, version, iter(chunks)) for name, version, chunks in parts]
+    made = [
+        SnapshotSection(name, version, iter(chunks)) for name, version, chunks in parts
+    ]
     return b"".join(encode_sections(applied_index=7, sections=made))
 
 
@@ -93,7 +95,9 @@ def test_snapshot_frames_are_at_most_64_kib_and_generated_lazily():
             made.append(n)
             yield bytes(DATA_MAX + 1)
 
-    frames = encode_sections(applied_index=0, sections=[Section("v2", 1, chunks())])
+    frames = encode_sections(
+        applied_index=0, sections=[SnapshotSection("v2", 1, chunks())]
+    )
     assert made == []
     sizes = [len(frame) for frame in frames]
     assert max(sizes) <= 64 << 10

@@ -5,7 +5,7 @@ import pytest
 from kvd.errors import RequestError
 from kvd.replica.apply.applier import Applier
 from kvd.replica.apply.revision_bump import NAME, encode_bump
-from kvd.store.membership.codec import encode_level, encode_publish
+from kvd.store.membership.codec import encode_feature_level, encode_publish_request
 from kvd.store.membership.feature_level import REVISION_BUMP
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.machine import V3
@@ -19,8 +19,10 @@ def member(level=REVISION_BUMP):
     machines = Machines(lambda others, cluster: Applier([*others, v3], cluster))
     machines.bootstrap()
     member_id = machines.record(0).member_id
-    machines.request("cluster", encode_publish(member_id, "m", (), feature_level=level))
-    machines.request("cluster", encode_level(level))
+    machines.request(
+        "cluster", encode_publish_request(member_id, "m", (), feature_level=level)
+    )
+    machines.request("cluster", encode_feature_level(level))
     machines.set("/a")
     machines.request("v3", pb.Request(put=pb.PutRequest(key=b"a")).SerializeToString())
     return machines, v3

@@ -61,9 +61,9 @@ def auth(change: Change) -> bytes:
 
 
 SAMPLES = [
-    ("cluster", "publish", codec.encode_publish(1, "m1", (), 1, 1)),
+    ("cluster", "publish", codec.encode_publish_request(1, "m1", (), 1, 1)),
     ("cluster", "version", codec.encode_version("3.4.0")),
-    ("cluster", "level", codec.encode_level(2)),
+    ("cluster", "level", codec.encode_feature_level(2)),
     (MEMBERSHIP, "", b""),
     (checksums.NAME, "", checksums.CHECK_REQUEST),
     *(

@@ -16,7 +16,7 @@ from kvd.raft.messages import ChangeKind, ConfigChange, Configuration, SnapshotM
 from kvd.replica.transport.settings import PeerIdentity, PeerSettings
 from kvd.replica.transport.transport import AmpTransport
 from kvd.store.membership.cluster_info import ClusterInfo
-from kvd.store.membership.codec import encode_publish, encode_record
+from kvd.store.membership.codec import encode_publish_request, encode_record
 from kvd.store.membership.directory_ids import DirectoryIds, InitialMembers
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.membership.members import MemberRecord
@@ -380,7 +380,7 @@ class Member:
         """Apply the record in which a member publishes its data directory ID."""
         urls = (f"http://m{member_id}:2379",)
         self._add(member_id)
-        body = encode_publish(member_id, f"m{member_id}", urls, directory_id)
+        body = encode_publish_request(member_id, f"m{member_id}", urls, directory_id)
         self._cluster.apply(index=1, time_ns=0, body=body)
 
     def directory_id_of(self, member_id):

@@ -40,7 +40,11 @@ from kvd.server.bootstrap.force import force_new_cluster
 from kvd.server.bootstrap.forced_log import replay_membership
 from kvd.server.bootstrap.identity import bootstrap_log
 from kvd.store.membership.cluster_info import decode_cluster_info
-from kvd.store.membership.codec import encode_level, encode_publish, encode_record
+from kvd.store.membership.codec import (
+    encode_feature_level,
+    encode_publish_request,
+    encode_record,
+)
 from kvd.store.membership.feature_level import NEWEST
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.membership.members import MemberRecord, member_id_of
@@ -516,12 +520,12 @@ def test_force_new_cluster_on_a_removed_member_fails_with_advice():
 def test_force_new_cluster_writes_nothing_if_the_feature_level_is_too_high(snapshot):
     machine = bootstrapped_storage(snapshot=snapshot)
     reported = [
-        encode_publish(one.member_id, "", (), feature_level=NEWER)
+        encode_publish_request(one.member_id, "", (), feature_level=NEWER)
         for one in three_member_records()
     ]
     entries = [
         Entry(index, 2, EntryKind.NORMAL, encode_request(_cluster_request(body)))
-        for index, body in enumerate([*reported, encode_level(NEWER)], 8)
+        for index, body in enumerate([*reported, encode_feature_level(NEWER)], 8)
     ]
     machine.save(HardState(term=2, vote=2, commit=11), entries)
     machine.reopen()

@@ -29,7 +29,7 @@ from kvd.server.bootstrap.forced_log import (
     replay_membership,
     restore_cluster,
 )
-from kvd.store.membership.codec import encode_publish, encode_record
+from kvd.store.membership.codec import encode_publish_request, encode_record
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.membership.members import MemberRecord
 from tests.replica.apply.conftest import Machines
@@ -173,7 +173,7 @@ def test_replay_applies_only_membership_entries():
     change = encode_change(
         tag_change(add_member_change(record(1, name="old")), NO_REQUEST)
     )
-    reported = encode_publish(1, "new", ("http://127.0.0.1:2379",))
+    reported = encode_publish_request(1, "new", ("http://127.0.0.1:2379",))
 
     def request(machine):
         return encode_request(Request(machine, RequestId(1, 1), 0, reported))

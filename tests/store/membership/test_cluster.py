@@ -11,10 +11,10 @@ from kvd.errors import RequestError, StorageError
 from kvd.raft.messages import ChangeKind, ConfigChange
 from kvd.store.membership.codec import (
     decode_record,
-    encode_publish,
+    encode_publish_request,
     encode_record,
     encode_version,
-    load,
+    load_json,
 )
 from kvd.store.membership.machine import FORMER_MAX, ClusterMachine
 from kvd.store.membership.members import (
@@ -98,7 +98,7 @@ def test_an_added_member_is_unstarted_until_it_publishes_itself(cluster):
     assert add(cluster, record(4)) == record(4)
     assert writes(cluster) == [("create", "/0/members/4/raftAttributes")]
     urls = ("http://h4:2379",)
-    published = apply_request(cluster, encode_publish(4, "four", urls))
+    published = apply_request(cluster, encode_publish_request(4, "four", urls))
     assert published == record(4, name="four", client_urls=urls)
     assert cluster.member(4) == published
     (write,) = only_writes(cluster)
@@ -136,7 +136,7 @@ def test_removed_member_id_cannot_be_reused(cluster):
     for kind in ChangeKind:
         change = ConfigChange(kind, 3, encode_record(record(3)))
         assert rejection_reason(cluster.change(change)) is RejectionReason.REMOVED
-    notified = apply_request(cluster, encode_publish(3, "again", ()))
+    notified = apply_request(cluster, encode_publish_request(3, "again", ()))
     assert rejection_reason(notified) is RejectionReason.REMOVED
     assert writes(cluster) == []
 
@@ -151,7 +151,7 @@ def test_last_voter_cannot_be_removed(cluster):
 
 
 def test_update_changes_only_the_peer_urls(cluster):
-    apply_request(cluster, encode_publish(1, "one", ("http://c:1",)))
+    apply_request(cluster, encode_publish_request(1, "one", ("http://c:1",)))
     cluster.take_writes()
     given = record(1, peer_urls=("http://new:1",), name="ignored")
     updated = add(cluster, given, ChangeKind.UPDATE)
@@ -246,7 +246,7 @@ def test_malformed_request_returns_an_error(cluster, body):
 
 
 def test_unknown_member_cannot_publish_attributes(cluster):
-    notified = apply_request(cluster, encode_publish(9, "nine", ()))
+    notified = apply_request(cluster, encode_publish_request(9, "nine", ()))
     assert rejection_reason(notified) is RejectionReason.NOT_FOUND
 
 
@@ -285,7 +285,7 @@ def test_member_record_round_trips(made):
 def test_a_snapshot_carries_members_removed_ids_and_version(cluster):
     cluster.change(ConfigChange(ChangeKind.REMOVE, 3))
     add(cluster, record(2**64 - 1), ChangeKind.ADD_LEARNER)
-    apply_request(cluster, encode_publish(1, "one", ("http://c:1",)))
+    apply_request(cluster, encode_publish_request(1, "one", ("http://c:1",)))
     apply_request(cluster, encode_version("3.4.0"))
     section = cluster.snapshot()
     again = ClusterMachine()
@@ -331,4 +331,4 @@ def test_cluster_machine_has_no_watchers_or_expirations(cluster):
 
 def test_invalid_json_raises_request_error():
     with pytest.raises(RequestError):
-        load(b"\x80")
+        load_json(b"\x80")

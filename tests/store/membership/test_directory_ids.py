@@ -11,7 +11,7 @@ from kvd.store.membership.cluster_info import (
     decode_cluster_info,
     encode_cluster_info,
 )
-from kvd.store.membership.codec import encode_publish
+from kvd.store.membership.codec import encode_publish_request
 from kvd.store.membership.directory_ids import UNKNOWN, DirectoryIds, InitialMembers
 from kvd.store.membership.members import MemberRecord
 from kvd.store.state_machine import run_to_completion
@@ -42,7 +42,9 @@ def test_directory_id_comes_from_bootstrap_or_from_publishing(cluster):
         UNKNOWN,
     ]
     assert known.published(1) == UNKNOWN
-    apply_request(cluster, encode_publish(3, "three", ("http://c3:2379",), 0xF3))
+    apply_request(
+        cluster, encode_publish_request(3, "three", ("http://c3:2379",), 0xF3)
+    )
     assert known.id_of(3) == known.published(3) == 0xF3
 
 
@@ -50,14 +52,14 @@ def test_directory_ids_logged_before_the_local_member_joined_are_ignored(cluster
     """
     force-new-cluster gives a member a new ID, while its log still has the old one.
     """
-    apply_request(cluster, encode_publish(2, "two", ("http://c2:2379",), 0xF2))
+    apply_request(cluster, encode_publish_request(2, "two", ("http://c2:2379",), 0xF2))
     assert directory_ids(cluster, initial_members={}, own_id=9).id_of(2) == UNKNOWN
     assert directory_ids(cluster, initial_members={}, own_id=3).id_of(2) == 0xF2
 
 
 def test_removed_member_still_knows_the_directory_ids(cluster):
     """A removed leader must not count responses from a member that lost its data."""
-    apply_request(cluster, encode_publish(2, "two", ("http://c2:2379",), 0xF2))
+    apply_request(cluster, encode_publish_request(2, "two", ("http://c2:2379",), 0xF2))
     cluster.change(ConfigChange(ChangeKind.REMOVE, 3))
     assert directory_ids(cluster, initial_members={}, own_id=3).id_of(2) == 0xF2
 
@@ -85,12 +87,12 @@ def test_only_initial_members_with_their_original_directory_may_bootstrap(
 
 def test_member_that_has_published_may_not_bootstrap_again(cluster):
     known = directory_ids(cluster)
-    apply_request(cluster, encode_publish(1, "one", ("http://c1:2379",), 0xF1))
+    apply_request(cluster, encode_publish_request(1, "one", ("http://c1:2379",), 0xF1))
     assert not known.may_bootstrap(1, 0xF1)
 
 
 def test_directory_ids_are_in_snapshots_but_not_in_cluster_info(cluster):
-    apply_request(cluster, encode_publish(2, "two", ("http://c2:2379",), 0xF2))
+    apply_request(cluster, encode_publish_request(2, "two", ("http://c2:2379",), 0xF2))
     section = cluster.snapshot()
     other = type(cluster)()
     run_to_completion(
@@ -106,5 +108,5 @@ def test_directory_ids_are_in_snapshots_but_not_in_cluster_info(cluster):
 
 def test_member_record_from_an_older_release_has_no_directory_id(cluster):
     assert record(1) == MemberRecord(1, "", ("http://h1:2380",), (), False, UNKNOWN)
-    apply_request(cluster, encode_publish(1, "one", ("http://c1:2379",)))
+    apply_request(cluster, encode_publish_request(1, "one", ("http://c1:2379",)))
     assert cluster.member(1).directory_id == UNKNOWN

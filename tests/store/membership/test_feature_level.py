@@ -10,10 +10,10 @@ from kvd.store.membership.cluster_info import (
     encode_cluster_info,
 )
 from kvd.store.membership.codec import (
-    encode_level,
-    encode_publish,
+    encode_feature_level,
+    encode_publish_request,
     encode_record,
-    level_from_json,
+    feature_level_from_json,
 )
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.membership.members import MemberRecord, RejectionReason
@@ -26,12 +26,12 @@ def add(cluster, member_id, kind=ChangeKind.ADD_VOTER):
 
 
 def publish(cluster, member_id, level):
-    body = encode_publish(member_id, "", ("http://c",), feature_level=level)
+    body = encode_publish_request(member_id, "", ("http://c",), feature_level=level)
     return cluster.apply(index=1, time_ns=0, body=body)
 
 
 def raise_level(cluster, level):
-    return cluster.apply(index=1, time_ns=0, body=encode_level(level))
+    return cluster.apply(index=1, time_ns=0, body=encode_feature_level(level))
 
 
 def cluster_of(*levels, known=9):
@@ -127,13 +127,13 @@ def test_level_1_encodings_omit_the_level_field():
     """Logs, snapshots and checksums stay identical to those of earlier releases."""
     cluster = cluster_of(1, 0)
     assert b"level" not in content(cluster)
-    assert b"level" not in encode_publish(1, "", ())
+    assert b"level" not in encode_publish_request(1, "", ())
     assert restored(content(cluster)).feature_level == 1
 
 
 @pytest.mark.parametrize("shown", [None, True, "2", 0, -1, 2.0, [2]])
 def test_invalid_level_field_defaults_to_level_1(shown):
-    assert level_from_json(shown) == 1
+    assert feature_level_from_json(shown) == 1
 
 
 def test_cluster_info_includes_the_feature_level():
@@ -146,7 +146,9 @@ def test_cluster_info_includes_the_feature_level():
 def test_autopilot_attributes_are_stored_only_at_level_5(level, stored):
     cluster = cluster_of(5)
     raise_level(cluster, level)
-    body = encode_publish(1, "", ("http://c",), cluster_size=3, is_stopping=True)
+    body = encode_publish_request(
+        1, "", ("http://c",), cluster_size=3, is_stopping=True
+    )
     cluster.apply(index=1, time_ns=0, body=body)
     record = restored(content(cluster)).member(1)
     assert (record.cluster_size, record.is_stopping) == stored

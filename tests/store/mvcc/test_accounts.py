@@ -11,7 +11,7 @@ from kvd.errors import StorageError
 from kvd.store.membership.feature_level import IMPORTS, V3_USERS
 from kvd.store.mvcc import accounts, permissions, rpc_errors
 from kvd.store.mvcc import messages as pb
-from kvd.store.mvcc.accounts import Principal, member_request
+from kvd.store.mvcc.accounts import Principal, encode_internal_request
 from kvd.store.mvcc.intervals import contains
 from kvd.store.mvcc.permissions import KeyRanges
 from kvd.store.mvcc.rpc_errors import RequestRejected
@@ -319,7 +319,7 @@ def test_all_requests_are_allowed_while_auth_is_disabled(guarded):
 def test_internal_requests_from_a_member_need_no_user(guarded):
     guarded.put(b"a")
     request = pb.Request(compaction=pb.CompactionRequest(revision=1))
-    value = guarded.v3.apply(index=99, time_ns=0, body=member_request(request))
+    value = guarded.v3.apply(index=99, time_ns=0, body=encode_internal_request(request))
     assert value.revision == 2
 
 
@@ -553,7 +553,7 @@ def test_only_auth_and_import_requests_need_a_higher_feature_level(subject):
             continue
         request = pb.Request()
         getattr(request, kind.name).SetInParent()
-        level = subject.v3.needs_feature_level(member_request(request))
+        level = subject.v3.needs_feature_level(encode_internal_request(request))
         expected = V3_USERS if kind.number > 8 else 2
         assert level == (IMPORTS if kind.name == "import_keys" else expected), kind.name
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from kvd.store.mvcc import change_log, machine
 from kvd.store.mvcc import messages as pb
-from kvd.store.mvcc.accounts import member_request
+from kvd.store.mvcc.accounts import encode_internal_request
 from kvd.store.mvcc.machine import V3
 from kvd.store.mvcc.records import is_deletion, value_of
 from kvd.store.state_machine import MissedChanges, run_to_completion
@@ -61,7 +61,7 @@ def test_changed_keys_can_be_looked_up_for_a_retained_revision(subject):
 def test_only_leases_expired_by_the_leader_trigger_the_expiry_callback(subject):
     def expire(lease):
         request = pb.Request(lease_revoke=pb.LeaseRevokeRequest(ID=lease))
-        subject.apply(member_request(request))
+        subject.apply(encode_internal_request(request))
 
     noted = []
     for lease in range(1, 5):

@@ -47,13 +47,13 @@ def test_lookup_skips_subtrees_that_cannot_match(monkeypatch):
     for number in range(5000):
         subject.add((b"a%05d" % number, b"b%05d" % number))
     looks = []
-    find = interval_tree._find
+    find = interval_tree._collect_containing
 
     def count(*arguments):
         looks.append(1)
         find(*arguments)
 
-    monkeypatch.setattr(interval_tree, "_find", count)
+    monkeypatch.setattr(interval_tree, "_collect_containing", count)
     assert subject.containing(b"0") == subject.containing(b"c") == []
     assert len(subject.containing(b"a00003")) == 4
     assert len(looks) < 200

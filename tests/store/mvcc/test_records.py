@@ -14,8 +14,8 @@ from kvd.store.mvcc.records import (
     lease_of,
     mod_revision_of,
     revisions_and_version,
+    value_memoryview,
     value_of,
-    value_view,
     varint,
     varint_size,
     without_value,
@@ -52,7 +52,7 @@ def test_stored_record_is_a_canonical_key_value_protobuf_message(
     assert key_of(record) == key
     assert revisions_and_version(record) == (created, modified, version)
     assert mod_revision_of(record) == modified
-    assert value_of(record) == value_view(record) == value
+    assert value_of(record) == value_memoryview(record) == value
     assert lease_of(record) == lease
     message.value = b""
     assert without_value(record) == message.SerializeToString()

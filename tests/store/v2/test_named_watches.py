@@ -276,7 +276,7 @@ def check_slow_watchers_are_dropped(make_subject, make) -> None:
 def test_slow_watcher_is_closed_without_blocking_the_store(make_subject, monkeypatch):
     monkeypatch.setattr(watchers, "PENDING_MAX", 50)
     check_slow_watchers_are_dropped(make_subject, V2)
-    monkeypatch.setattr(watchers.WatcherHub, "_drop", lambda hub, watcher: None)
+    monkeypatch.setattr(watchers.WatcherHub, "_drop_watcher", lambda hub, watcher: None)
     with pytest.raises(AssertionError):
         check_slow_watchers_are_dropped(make_subject, V2)
 

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from kvd.errors import KvdError, RequestError
 from kvd.frontend.v2.key_json import ttl_seconds
 from kvd.store.v2.commands import Command, Op, Principal, decode_command, encode_command
-from kvd.store.v2.expiry import created_expiration, expiration_from_ttl
+from kvd.store.v2.expiry import expiration_for_new_node, expiration_from_ttl
 from kvd.store.v2.machine import V2
 from kvd.store.v2.text import text_bytes
 
@@ -46,7 +46,7 @@ instants = st.integers(min_value=-(2**63), max_value=2**63 - 1).filter(bool)
 )
 @settings(max_examples=100, deadline=None)
 def test_command_round_trips(command, by, slash):
-    command = command._replace(by=by, slash=slash and by is not None)
+    command = command._install_snapshot(by=by, slash=slash and by is not None)
     decoded = decode_command(encode_command(command))
     assert decoded == command
     assert type(decoded.op) is Op
@@ -56,7 +56,7 @@ def test_command_value_may_be_given_as_str():
     for text in ("", "v", "\u00e9\U0001f600", "\udcff"):
         data = text.encode("utf-8", "surrogateescape")
         command = Command(Op.SET, "/k", data, prev_value=data)
-        as_text = command._replace(value=text, prev_value=text)
+        as_text = command._install_snapshot(value=text, prev_value=text)
         assert encode_command(as_text) == encode_command(command)
 
 
@@ -148,9 +148,9 @@ def test_the_ttl_shown_is_rounded_up_and_saturates(left, shown):
 
 def test_expiration_before_2000_is_permanent_for_set_and_create(subject):
     wrapped = expiration_from_ttl(NOW, 9_223_372_036)
-    assert created_expiration(wrapped) is None
-    assert created_expiration(946_684_800 * SECOND) == 946_684_800 * SECOND
-    assert created_expiration(None) is None
+    assert expiration_for_new_node(wrapped) is None
+    assert expiration_for_new_node(946_684_800 * SECOND) == 946_684_800 * SECOND
+    assert expiration_for_new_node(None) is None
     assert subject.set("/k", expiration_ns=wrapped).node.expiration_ns is None
     assert subject.post("/q", expiration_ns=wrapped).node.expiration_ns is None
     # Update takes it literally, and the next Sync removes the node.
