@@ -23,7 +23,7 @@ An entry also keeps the old flag, file key and environment variable working.
 """
 
 
-def _current_field(name: str) -> str:
+def _current_field_name(name: str) -> str:
     """Return the current name of a field, and warn if ``name`` is deprecated."""
     current = DEPRECATED_FIELDS.get(name, name)
     if current != name:
@@ -41,11 +41,11 @@ def _with_deprecated_fields(cls: type[_T]) -> type[_T]:
         # A deprecated keyword overrides the current one, because attrs.evolve() always
         # passes every current field as well.
         for name in DEPRECATED_FIELDS.keys() & fields.keys():
-            fields[_current_field(name)] = fields.pop(name)
+            fields[_current_field_name(name)] = fields.pop(name)
         initialize(self, **fields)
 
     def read(name: str, self: _T) -> object:
-        return getattr(self, _current_field(name))
+        return getattr(self, _current_field_name(name))
 
     cls.__init__ = initialize_with_aliases  # type: ignore[method-assign,assignment]  # same signature
     for name in DEPRECATED_FIELDS:

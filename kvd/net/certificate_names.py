@@ -55,7 +55,7 @@ def display_name(certificate: x509.Certificate | None) -> str:
     return shown[:_NAME_MAX] or _NO_NAME
 
 
-def name_key(name: x509.Name) -> NameKey:
+def normalize_name(name: x509.Name) -> NameKey:
     """
     Normalize an X.509 name for comparison.
 

@@ -185,7 +185,7 @@ class _BodyCollector(Protocol):
     def __init__(self, bytes_max: int) -> None:
         self._max = bytes_max
         self._data = bytearray()
-        self.body: Deferred[bytes] = Deferred(lambda _: self._drop())
+        self.body: Deferred[bytes] = Deferred(lambda _: self._close_connection())
 
     def dataReceived(self, data: bytes) -> None:
         if self.body.called:
@@ -195,7 +195,7 @@ class _BodyCollector(Protocol):
             self.body.errback(
                 ResponseTooLargeError(f"the response is larger than {self._max} bytes")
             )
-            self._drop()
+            self._close_connection()
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         if self.body.called:
@@ -207,7 +207,7 @@ class _BodyCollector(Protocol):
         else:
             self.body.errback(reason)
 
-    def _drop(self) -> None:
+    def _close_connection(self) -> None:
         if self.transport is not None:
             self.transport.loseConnection()
 
@@ -246,16 +246,16 @@ def classify_failures(
 
 def was_not_sent(failure: Failure) -> bool:
     """Return whether a failure proves that the server never received the request."""
-    causes = [failure.value, *(reason.value for reason in _reasons(failure))]
-    return any(map(_is_before_sending, causes))
+    causes = [failure.value, *(reason.value for reason in _nested_failures(failure))]
+    return any(map(_failed_before_sending, causes))
 
 
 def describe_failure(failure: Failure) -> str:
     """Return a failure's error message, unwrapping any nested Twisted failures."""
-    return "; ".join(map(_describe_reason, _reasons(failure)))
+    return "; ".join(map(_describe_reason, _nested_failures(failure)))
 
 
-def _reasons(failure: Failure) -> list[Failure]:
+def _nested_failures(failure: Failure) -> list[Failure]:
     return getattr(failure.value, "reasons", None) or [failure]
 
 
@@ -265,7 +265,7 @@ def _describe_reason(failure: Failure) -> str:
     return failure.getErrorMessage() or type(failure.value).__name__
 
 
-def _is_before_sending(cause: BaseException | None) -> bool:
+def _failed_before_sending(cause: BaseException | None) -> bool:
     if isinstance(cause, OpenSslError):
         return _REJECTION.search(_describe_openssl_error(cause).lower()) is not None
     not_connected = ConnectError | ConnectingCancelledError | DNSLookupError

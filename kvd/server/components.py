@@ -450,7 +450,7 @@ class Components:
         site = self.environment.client_port(
             member=self.served,
             checks=self.checks,
-            make_root=self._make_root,
+            make_root=self._make_root_resource,
             secret=self.environment.secret,
             rpcs=self.v3_api.rpcs,
             names_of=self.environment.names_of,
@@ -461,7 +461,7 @@ class Components:
             site.early += EARLY_REQUEST_PREFIXES
         return site
 
-    def _make_root(self, port: ClientPort) -> IResource:
+    def _make_root_resource(self, port: ClientPort) -> IResource:
         from kvd.server.http_api import HttpApi  # noqa: PLC0415 -- lazy import
 
         api = HttpApi(port, self.page, self.environment.randbelow, self.backup_source)

@@ -86,7 +86,7 @@ class V3Api:
         return Watches(self.context, self.authorization)
 
     @cached_property
-    def _garbage_collection(self) -> GarbageCollector:
+    def _garbage_collector(self) -> GarbageCollector:
         return GarbageCollector(self.context)
 
     def key_rpcs(self) -> Rpcs:
@@ -105,7 +105,7 @@ class V3Api:
         return Availability(self.context, partial(self.cluster.stays_learner, own_id))
 
     @cached_property
-    def _compaction(self) -> AutoCompaction:
+    def _auto_compaction(self) -> AutoCompaction:
         return AutoCompaction(self.context)
 
     @cached_property
@@ -172,13 +172,13 @@ class V3Api:
         """Start the background tasks, such as lease expiry and automatic compaction."""
         self.leases.start()
         self._availability.start()
-        self._compaction.start()
-        self._garbage_collection.start()
+        self._auto_compaction.start()
+        self._garbage_collector.start()
 
     def stop(self) -> None:
         """Stop the background tasks of the v3 API, such as lease expiry."""
-        self._garbage_collection.stop()
-        self._compaction.stop()
+        self._garbage_collector.stop()
+        self._auto_compaction.stop()
         self.watches.stop()
         self._availability.stop()
         self.leases.stop()

@@ -68,16 +68,18 @@ class WebUi:
         return changes
 
     @cached_property
-    def _sampler(self) -> MetricSampler:
+    def _metric_sampler(self) -> MetricSampler:
         return MetricSampler(self.member, self.sync, self.loop_lag, self.latencies)
 
     @cached_property
-    def _own_report(self) -> LocalReportBuilder:
-        return LocalReportBuilder(self.member, self._sampler, self.metrics)
+    def _local_report_builder(self) -> LocalReportBuilder:
+        return LocalReportBuilder(self.member, self._metric_sampler, self.metrics)
 
     @cached_property
-    def _survey(self) -> ClusterSurvey:
-        return ClusterSurvey(self.member, self._own_report, self._sampler.rings)
+    def _cluster_survey(self) -> ClusterSurvey:
+        return ClusterSurvey(
+            self.member, self._local_report_builder, self._metric_sampler.rings
+        )
 
     @cached_property
     def cluster(self) -> ClusterPage:
@@ -86,7 +88,9 @@ class WebUi:
         from kvd.frontend.ui.key_count import KeyCounter  # noqa: PLC0415
 
         keys = KeyCounter(self.member)
-        return ClusterPage(self.member, keys, self._own_report, self._survey)
+        return ClusterPage(
+            self.member, keys, self._local_report_builder, self._cluster_survey
+        )
 
     @cached_property
     def api(self) -> UiApi:
@@ -109,10 +113,10 @@ class WebUi:
     def start(self) -> None:
         """Start recording changes and metrics, and serving peers' status queries."""
         self.changes.start()
-        self._survey.start()
-        self._sampler.start()
+        self._cluster_survey.start()
+        self._metric_sampler.start()
 
     def stop(self) -> None:
         """Stop recording changes and metrics."""
-        self._sampler.stop()
+        self._metric_sampler.stop()
         self.changes.stop()

@@ -58,7 +58,7 @@ def _limit_only_at_headers() -> None:
 
     _after(FrameLayer, "_read_block", reject_if_over_budget)
     _after(Ledger, "resize", never_full)
-    Ledger._shed = lambda _ledger: None
+    Ledger._shed_top_consumers = lambda _ledger: None
 
 
 BUGS = {

@@ -81,7 +81,7 @@ class UnaryMethod(StreamReceiver):
             and size <= self.bytes_max
             and data.startswith(prefix(size))
         ):
-            stream.layer.retain(stream, size)
+            stream.layer.add_stream_memory(stream, size)
             self.call(stream, data[PREFIX_BYTES:])
         else:
             stream.receiver = _MultiFrameRequest(self, stream)
@@ -218,7 +218,7 @@ class _MultiFrameRequest(StreamReceiver):
             # The request came in one compressed frame, so its memory is not reserved
             # yet.
             if stream.request_memory is None:
-                stream.layer.retain(stream, len(self._body))
+                stream.layer.add_stream_memory(stream, len(self._body))
             stream.layer.bodies.complete(stream, len(self._body))
             self._method.call(stream, self._body)
 

@@ -107,28 +107,30 @@ class AdmissionControl:
         """
         root = self.scheduler.root
         if names:
-            return Flow(self._principal(f"user {names[0]}", root), address)
+            return Flow(self._principal_for(f"user {names[0]}", root), address)
         if needs_user:
             name = f"unauthenticated {network_of(address)}"
-            return Flow(self._principal(name, self._unauthenticated), address)
-        return Flow(self._principal(f"address {network_of(address)}", root), address)
+            return Flow(self._principal_for(name, self._unauthenticated), address)
+        return Flow(
+            self._principal_for(f"address {network_of(address)}", root), address
+        )
 
     def identify(self, flow: Flow | None, user: str) -> None:
         """Charge a connection's work to the user who has authenticated on it."""
         if flow is not None and flow.user != user:
             flow.user = user
-            flow.move_to(self._principal(f"user {user}", self.scheduler.root))
+            flow.move_to(self._principal_for(f"user {user}", self.scheduler.root))
 
-    def _principal(self, name: str, parent: Share) -> Principal:
+    def _principal_for(self, name: str, parent: Share) -> Principal:
         name = name[:_NAME_LENGTH_MAX]
         principal = self._principals.get(name)
         if principal is None:
             if len(self._principals) >= self._prune_at:
-                self._prune()
+                self._prune_idle_principals()
             principal = self._principals[name] = Principal(parent, name)
         return principal
 
-    def _prune(self) -> None:
+    def _prune_idle_principals(self) -> None:
         """
         Forget the users and addresses that have no connections and hold no memory.
         """

@@ -139,7 +139,7 @@ class Reservation:
         Start timing how long the client stalls, unless that is already being timed.
         """
         if self.progress_at is None:
-            self._ledger.watch(self)
+            self._ledger.start_stall_timer(self)
 
     def note_progress(self, size: int, of_bytes: int = 0) -> None:
         """
@@ -153,12 +153,12 @@ class Reservation:
         if self._progress_bytes > min(needed, _PROGRESS_BYTES_MAX):
             self._progress_bytes = 0
             if self.progress_at is not None:
-                self._ledger.watch(self)
+                self._ledger.start_stall_timer(self)
 
     def stop_awaiting(self) -> None:
         """Stop timing the client's stall, because it is now waiting for the member."""
         if self.progress_at is not None:
-            self._ledger.unwatch(self)
+            self._ledger.stop_stall_timer(self)
 
     def release(self) -> None:
         """
@@ -257,7 +257,7 @@ class Ledger:
                 self._scheduler.resume(flow)
         if used > self.budget_bytes and change > 0 and not self._is_shedding:
             self._is_shedding = True
-            self._clock.callLater(0, self._shed)
+            self._clock.callLater(0, self._shed_top_consumers)
         elif change < 0:
             self._released_bytes -= change
             if 4 * self._released_bytes > self.budget_bytes:
@@ -282,7 +282,7 @@ class Ledger:
         queue = self._requesters.pop(reservation, None)
         if queue is None:
             return
-        if not self._withdraw(queue, reservation):
+        if not self._withdraw_request(queue, reservation):
             self._granted_counts[queue] -= 1
             if not self._granted_counts[queue]:
                 del self._granted_counts[queue]
@@ -302,7 +302,7 @@ class Ledger:
         elif size > SMALL_BYTES:
             queue = flow.principal, reservation.is_response
             self._requesters[reservation] = queue
-            if queue in self._waiting or not self._fits(queue, flow, size):
+            if queue in self._waiting or not self._may_reserve(queue, flow, size):
                 flows = self._waiting.setdefault(queue, {})
                 flows.setdefault(flow, {})[reservation] = size, granted
                 self._report(flow.principal, "throttled")
@@ -311,7 +311,7 @@ class Ledger:
         reservation.resize(size)
         return True
 
-    def _fits(self, queue: _Queue, flow: Flow, size: int) -> bool:
+    def _may_reserve(self, queue: _Queue, flow: Flow, size: int) -> bool:
         """
         Return whether a connection's client may reserve ``size`` more bytes.
 
@@ -327,7 +327,7 @@ class Ledger:
             or flow.principal.account.reserved_bytes + size <= free_bytes
         )
 
-    def _withdraw(self, queue: _Queue, reservation: Reservation) -> bool:
+    def _withdraw_request(self, queue: _Queue, reservation: Reservation) -> bool:
         """Remove a pending request for memory. Return False if there was none."""
         flows = self._waiting.get(queue, {})
         requests = flows.get(reservation.flow, {})
@@ -343,11 +343,11 @@ class Ledger:
         while flows := self._waiting.get(queue):
             flow = next(iter(flows))
             reservation, (size, granted) = next(iter(flows[flow].items()))
-            if not self._fits(queue, flow, size):
+            if not self._may_reserve(queue, flow, size):
                 return
             # Move this connection to the back, so that connections take turns.
             flows[flow] = flows.pop(flow)
-            self._withdraw(queue, reservation)
+            self._withdraw_request(queue, reservation)
             self._granted_counts[queue] = self._granted_counts.get(queue, 0) + 1
             reservation.resize(max(size, reservation.size))
             reservation.granted = granted
@@ -355,37 +355,37 @@ class Ledger:
 
     # -- Progress ----------------------------------------------------------------------
 
-    def watch(self, reservation: Reservation) -> None:
+    def start_stall_timer(self, reservation: Reservation) -> None:
         """Start or restart timing how long a reservation's client stalls."""
         self._watched.pop(reservation, None)
         self._watched[reservation] = None
         reservation.progress_at = self._clock.seconds()
-        self._schedule_sweep(_SWEEP_SECONDS)
+        self._schedule_stall_check(_SWEEP_SECONDS)
 
-    def _schedule_sweep(self, seconds: float) -> None:
+    def _schedule_stall_check(self, seconds: float) -> None:
         if self._watched and self._sweep_call is None:
-            self._sweep_call = self._clock.callLater(seconds, self._sweep)
+            self._sweep_call = self._clock.callLater(seconds, self._cancel_stalled)
 
-    def unwatch(self, reservation: Reservation) -> None:
+    def stop_stall_timer(self, reservation: Reservation) -> None:
         """Stop timing how long a reservation's client stalls."""
         del self._watched[reservation]
         reservation.progress_at = None
 
-    def _sweep(self) -> None:
+    def _cancel_stalled(self) -> None:
         self._sweep_call = None
         now = self._clock.seconds()
         until = now + _CANCEL_SECONDS
         pause = _SWEEP_SECONDS
-        for reservation in self._stalled(now):
-            if not self._is_overdue(reservation, now):
+        for reservation in self._stalled_reservations(now):
+            if not self._has_stalled_too_long(reservation, now):
                 continue
-            self._cancel(reservation, is_shed=False)
+            self._cancel_reservation(reservation, is_shed=False)
             if self._clock.seconds() >= until:
                 pause = 0.0
                 break
-        self._schedule_sweep(pause)
+        self._schedule_stall_check(pause)
 
-    def _stalled(self, now: float) -> list[Reservation]:
+    def _stalled_reservations(self, now: float) -> list[Reservation]:
         """
         List the reservations whose clients may have stalled too long, oldest first.
         """
@@ -399,7 +399,7 @@ class Ledger:
             stalled.append(reservation)
         return stalled
 
-    def _is_overdue(self, reservation: Reservation, now: float) -> bool:
+    def _has_stalled_too_long(self, reservation: Reservation, now: float) -> bool:
         """
         Return whether a reservation's client has stalled for too long.
 
@@ -432,7 +432,7 @@ class Ledger:
 
     # -- Shedding ----------------------------------------------------------------------
 
-    def _shed(self) -> None:
+    def _shed_top_consumers(self) -> None:
         """
         Cancel the top memory users' requests until an eighth of the budget is free.
         """
@@ -440,7 +440,7 @@ class Ledger:
         if self.used_bytes <= self.budget_bytes:
             return
         target_bytes = self.budget_bytes - self.budget_bytes // 8
-        flows = sorted(self._by_flow, key=_consumption, reverse=True)
+        flows = sorted(self._by_flow, key=_memory_usage, reverse=True)
         until = self._clock.seconds() + _CANCEL_SECONDS
         for flow in flows:
             for reservation in sorted(self._by_flow.get(flow, ()), key=_shed_order):
@@ -449,15 +449,15 @@ class Ledger:
                     # as freed, so that smaller consumers are not canceled in its place.
                     target_bytes += reservation.size
                 elif reservation.size:
-                    self._cancel(reservation, is_shed=True)
+                    self._cancel_reservation(reservation, is_shed=True)
                 if self.used_bytes <= target_bytes:
                     return
                 if self._clock.seconds() >= until:
                     self._is_shedding = True
-                    self._clock.callLater(0, self._shed)
+                    self._clock.callLater(0, self._shed_top_consumers)
                     return
 
-    def _cancel(self, reservation: Reservation, *, is_shed: bool) -> None:
+    def _cancel_reservation(self, reservation: Reservation, *, is_shed: bool) -> None:
         cancel = reservation.cancel
         self.release(reservation)
         if cancel is not None:
@@ -465,7 +465,7 @@ class Ledger:
             cancel(is_shed)
 
 
-def _consumption(flow: Flow) -> tuple[int, int, int]:
+def _memory_usage(flow: Flow) -> tuple[int, int, int]:
     principal = flow.principal
     return (
         principal.account.reserved_bytes,

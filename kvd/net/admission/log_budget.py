@@ -51,7 +51,7 @@ class LogBudget:
         """
         flow = self.scheduler.flow
         ticket = LogTicket(self, flow, max(least_seconds, LOG_SECONDS / _ENTRIES_MAX))
-        if not self._waiting and self._admit(ticket):
+        if not self._waiting and self._try_admit_ticket(ticket):
             ticket.notify()
         else:
             self._waiting.setdefault(ticket.principal, {})[ticket] = None
@@ -61,27 +61,27 @@ class LogBudget:
     def release(self, ticket: LogTicket) -> None:
         """Return a ticket's share of the budget, and admit waiting entries that fit."""
         self._admitted.pop(ticket, None)
-        self._dequeue(ticket)
+        self._dequeue_ticket(ticket)
         while self._waiting:
             principal = next(iter(self._waiting))
             ticket = next(iter(self._waiting[principal]))
-            if not self._admit(ticket):
+            if not self._try_admit_ticket(ticket):
                 return
             self._waiting[principal] = self._waiting.pop(principal)
-            self._dequeue(ticket)
+            self._dequeue_ticket(ticket)
             # Notify the ticket as background work. Its own connection may have many
             # tasks queued, which would delay it while other clients wait for the
             # budget.
             self.scheduler.later(ticket.notify, self.scheduler.background)
 
-    def _admit(self, ticket: LogTicket) -> bool:
+    def _try_admit_ticket(self, ticket: LogTicket) -> bool:
         seconds = max(ticket.least_seconds, ticket.principal.entry_seconds)
         if self._admitted and sum(self._admitted.values()) + seconds > LOG_SECONDS:
             return False
         self._admitted[ticket] = seconds
         return True
 
-    def _dequeue(self, ticket: LogTicket) -> None:
+    def _dequeue_ticket(self, ticket: LogTicket) -> None:
         tickets = self._waiting.get(ticket.principal)
         if tickets is not None:
             tickets.pop(ticket, None)

@@ -137,11 +137,11 @@ class Scheduler:
             previous.cpu_seconds += seconds
             self._left_seconds -= seconds
             if self._left_seconds <= 0 or self._is_scheduled:
-                _advance(previous, seconds)
+                _advance_virtual_time(previous, seconds)
         if used_seconds and flow is not None:
             flow.cpu_seconds += used_seconds
             if self._is_scheduled or used_seconds > QUANTUM_SECONDS:
-                _advance(flow, used_seconds)
+                _advance_virtual_time(flow, used_seconds)
         self.current, self.since = flow, now
         return previous
 
@@ -168,7 +168,7 @@ class Scheduler:
         flow.cpu_seconds += seconds
         self._left_seconds -= seconds
         if self._left_seconds <= 0 or self._is_scheduled:
-            _advance(flow, seconds)
+            _advance_virtual_time(flow, seconds)
 
     def has_time(self, size: int = STEP_BYTES) -> bool:
         """
@@ -184,7 +184,7 @@ class Scheduler:
             return now - self.since < self._left_seconds
         if not self._background_until:
             self._background_until = now + QUANTUM_SECONDS
-            self._schedule()
+            self._schedule_time_slice()
         return now < self._background_until
 
     def start(self, flow: Flow, task: Task) -> None:
@@ -209,7 +209,7 @@ class Scheduler:
             flow.ready_at = self._seconds()
         flow.tasks.append(task)
         self._enqueue(flow)
-        self._schedule()
+        self._schedule_time_slice()
 
     def start_later(self, flow: Flow, task: Task) -> None:
         """
@@ -220,15 +220,15 @@ class Scheduler:
         to cancel it.
         """
         if not flow.held and not flow.is_full:
-            self.later(partial(self._start_held, flow), flow)
+            self.later(partial(self._start_delayed_requests, flow), flow)
         flow.held[task] = None
 
     def resume(self, flow: Flow) -> None:
         """Start the requests that were delayed by a connection's unsent responses."""
         if flow.held:
-            self.later(partial(self._start_held, flow), flow)
+            self.later(partial(self._start_delayed_requests, flow), flow)
 
-    def _start_held(self, flow: Flow) -> None:
+    def _start_delayed_requests(self, flow: Flow) -> None:
         try:
             while flow.held and not flow.is_full:
                 task = next(iter(flow.held))
@@ -263,7 +263,7 @@ class Scheduler:
             the generator.
         """
         result: Deferred[T] = Deferred()
-        self.later(_Steps(self, steps, result).step, flow)
+        self.later(_GeneratorTask(self, steps, result).step, flow)
         return result
 
     def run(self, steps: Generator[None, None, T]) -> T | Deferred[T]:
@@ -296,26 +296,26 @@ class Scheduler:
             heappush(parent.queue, (seconds, self._sequence, share))
             share = parent
 
-    def _schedule(self) -> None:
+    def _schedule_time_slice(self) -> None:
         if not self._is_scheduled:
             self._is_scheduled = True
             # Run the time slice through after_reading.read(), so that the client writes
             # in it are batched into one WAL write.
-            self._clock.callLater(0, self._after_reading.read, self._run_quantum)
+            self._clock.callLater(0, self._after_reading.read, self._run_time_slice)
 
-    def _run_quantum(self) -> None:
+    def _run_time_slice(self) -> None:
         self._left_seconds = QUANTUM_SECONDS
         self._read_count = self._after_reading.read_count
         self._background_until = 0.0
         while self.root.queue and self._left_seconds > 0:
-            self._run_next()
+            self._run_next_task()
         self._is_scheduled = False
         if self.root.queue:
             self.contended_seconds += QUANTUM_SECONDS - self._left_seconds
         if self.root.queue or self._background_until:
-            self._schedule()
+            self._schedule_time_slice()
 
-    def _run_next(self) -> None:
+    def _run_next_task(self) -> None:
         """Run the oldest task of the connection that has had the least CPU time."""
         path: list[Share] = []
         share = self.root
@@ -343,7 +343,7 @@ class Scheduler:
                 self._enqueue(share)
 
 
-def _advance(flow: Flow, seconds: float) -> None:
+def _advance_virtual_time(flow: Flow, seconds: float) -> None:
     """Add CPU time to the fair-queuing clocks of a connection and its ancestors."""
     share: Share | None = flow
     while share is not None:
@@ -351,7 +351,7 @@ def _advance(flow: Flow, seconds: float) -> None:
         share = share.parent
 
 
-class _Steps(Generic[T]):
+class _GeneratorTask(Generic[T]):
     """
     A generator that runs as a series of tasks.
 

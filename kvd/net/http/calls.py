@@ -171,7 +171,7 @@ class Call:
     def cancel(self) -> None:
         """Cancel the request because its client has left. No more output is written."""
         if not self._finished:
-            self._end()
+            self._mark_finished()
 
     # -- Called by the port and the call queue -----------------------------------------
 
@@ -188,10 +188,10 @@ class Call:
         client = self._request.client
         self._flow = client.flow or server.open_flow(client)
         self._flow.requests += 1
-        self._run_task = partial(self._run, server)
+        self._run_task = partial(self._run_handler, server)
         server.scheduler.start(self._flow, self._run_task)
 
-    def _run(self, server: HttpPort) -> None:
+    def _run_handler(self, server: HttpPort) -> None:
         self._server, self._run_task = server, None
         try:
             handler, request = self._parse_and_route(server)
@@ -208,18 +208,18 @@ class Call:
             response = INTERNAL_ERROR
         if isinstance(response, Deferred):
             self._pending_response = response
-            response.addCallbacks(self._write, self._on_handler_failure)
+            response.addCallbacks(self._write_response, self._on_handler_failure)
             response.addErrback(self._on_write_failure)
             return
         try:
-            self._write(response)
+            self._write_response(response)
         except Exception:  # noqa: BLE001 -- later calls must still start
             self._on_write_failure(Failure())
 
     def reject(self, reason: str) -> None:
         """Reject a request that has not started to be served."""
         if not self._finished:
-            self._end()
+            self._mark_finished()
             self._sink.reject(reason)
 
     def drain(self) -> None:
@@ -252,13 +252,13 @@ class Call:
         if last:
             self._sink.write_chunk(last)
         self._stream = None
-        self._end()
+        self._mark_finished()
         self._sink.finish()
 
     def abort(self) -> None:
         """Abort the response, also if a graceful shutdown has timed out."""
         if not self._finished:
-            self._end()
+            self._mark_finished()
             self._sink.abort()
 
     # -- Internals ---------------------------------------------------------------------
@@ -289,7 +289,7 @@ class Call:
                 request.body = body
         return handler, request
 
-    def _write(self, response: AnyResponse) -> None:
+    def _write_response(self, response: AnyResponse) -> None:
         self._pending_response = None
         server = self._server
         if self._finished or server is None:
@@ -301,7 +301,7 @@ class Call:
             response = common_responses.plain_error(501, text)
         cors = server.framing.cors(self._origin) if response.cors else b""
         if isinstance(response, Response):
-            self._end()
+            self._mark_finished()
             self._sink.write_response(response, cors)
             return
         self._sink.write_headers(response.status, response.headers, cors)
@@ -321,18 +321,18 @@ class Call:
         if self._finished and isinstance(failure.value, CancelledError):
             return
         self._log.failure("internal error while handling a request", failure)
-        self._write(INTERNAL_ERROR)
+        self._write_response(INTERNAL_ERROR)
 
     def _on_write_failure(self, failure: Failure) -> None:
         """Abort the call after an unexpected error while writing the response."""
         self._log.failure("internal error after sending a response", failure)
         if not self._finished:
-            self._end()
+            self._mark_finished()
         # Abort the sink even if the request was marked as finished partway through
         # writing its response.
         self._sink.abort()
 
-    def _end(self) -> None:
+    def _mark_finished(self) -> None:
         self._finished = True
         stream, self._stream = self._stream, None
         response, self._pending_response = self._pending_response, None

@@ -136,7 +136,7 @@ class Connection:
         if self._is_large:
             self._request_memory.note_progress(len(data))
         if not self._can_start_request():
-            self._read_ahead()
+            self._limit_read_ahead()
             if self._on_input is not None:
                 self._on_input()
         elif self._scheduler.enter(self._flow):
@@ -154,7 +154,7 @@ class Connection:
         stream, self._stream = self._stream, None
         if stream is not None:
             stream.stop()
-        self._cancel()
+        self._cancel_pending_response()
         self._request_memory.close()
         self._unsent_memory.close()
         self._flow.close()
@@ -174,10 +174,10 @@ class Connection:
             self._stream.finish()
         elif not serves_half_closed:
             self._close()
-            self._cancel()
+            self._cancel_pending_response()
         elif self._request is not None and self._request.is_open_ended:
             self._close_after_response = True
-            self._cancel()
+            self._cancel_pending_response()
         elif self._can_start_request():
             self._process_requests()
 
@@ -214,7 +214,7 @@ class Connection:
         if self._closing:
             self._transport.abortConnection()
         else:
-            self._reject(BadRequestError("408 Request Timeout"))
+            self._reject_request(BadRequestError("408 Request Timeout"))
 
     def drain(self) -> None:
         """Close gracefully: complete the request in flight, but end a watch early."""
@@ -224,14 +224,14 @@ class Connection:
         elif self._request is None:
             self._close()
         elif self._request.is_open_ended:
-            self._cancel()
+            self._cancel_pending_response()
 
     def abort(self) -> None:
         """
         Close immediately, discarding unsent data and canceling a pending response.
         """
         self._closing = True
-        self._cancel()
+        self._cancel_pending_response()
         self._transport.abortConnection()
 
     @property
@@ -253,12 +253,12 @@ class Connection:
         """Whether there is no request, or only one that is waiting for an event."""
         parser = self._parser
         if self._request is None:
-            return not (parser.in_body or parser.unread)
+            return not (parser.is_reading_body or parser.unread)
         return not self.is_serving
 
     # -- Admission control -------------------------------------------------------------
 
-    def charge_unsent(self, now: float) -> bool:
+    def track_unsent_bytes(self, now: float) -> bool:
         """
         Count unsent response data against the memory budget of a stalled client.
 
@@ -278,7 +278,7 @@ class Connection:
             # is already in the Raft log and can still take effect.
             self.abort()
         elif is_shed:
-            self._reject(BadRequestError("429 Too Many Requests", SHED))
+            self._reject_request(BadRequestError("429 Too Many Requests", SHED))
         else:
             self.time_out()
 
@@ -300,7 +300,7 @@ class Connection:
         if not self._parser.unread:
             self._buffer.flush()
             if not self._closing:
-                self._wait_for_more()
+                self._wait_for_more_input()
         elif scheduler.may_run():
             previous = scheduler.switch(self._flow)
             try:
@@ -308,9 +308,9 @@ class Connection:
             finally:
                 scheduler.switch(previous)
         else:
-            self._yield()
+            self._yield_to_other_clients()
             self._buffer.flush()
-            self._read_ahead()
+            self._limit_read_ahead()
 
     def _must_yield(self) -> bool:
         """
@@ -320,7 +320,7 @@ class Connection:
             return False
         return not self._scheduler.has_time()
 
-    def _yield(self) -> None:
+    def _yield_to_other_clients(self) -> None:
         self._yielded = True
         self._scheduler.later(self._on_scheduled, self._flow)
 
@@ -346,25 +346,25 @@ class Connection:
                 # Check the time slice only for pipelined requests, which saves other
                 # clients the cost of reading the clock.
                 if is_pipelined and self._must_yield():
-                    self._yield()
+                    self._yield_to_other_clients()
                     break
                 is_pipelined = True
         except Http2PrefaceError as preface:
             self._upgrade_to_http2(preface)
         except BadRequestError as rejection:
-            self._reject(rejection)
+            self._reject_request(rejection)
         finally:
             self._is_processing = False
         self._buffer.flush()
         if not self._closing:
-            self._wait_for_more()
+            self._wait_for_more_input()
 
     def _upgrade_to_http2(self, preface: Http2PrefaceError) -> None:
         """Hand the transport to an HTTP/2 connection after its preface has arrived."""
-        data = preface.read + self._parser.rest()
+        data = preface.read + self._parser.unparsed_data()
         successor = self._port.upgrade_to_http2(self, self._client)
         if successor is None:
-            self._reject(preface)
+            self._reject_request(preface)
             return
         self._closing = True
         self._request_memory.close()
@@ -374,7 +374,7 @@ class Connection:
             self._transport.resumeProducing()
         replace_protocol(self._transport, successor, data)
 
-    def _wait_for_more(self) -> None:
+    def _wait_for_more_input(self) -> None:
         parser = self._parser
         if (
             self._request is not None
@@ -382,7 +382,7 @@ class Connection:
             or self._yielded
             or not self._port.is_open
         ):
-            self._read_ahead()
+            self._limit_read_ahead()
             return
         if self._input_ended:
             self._finish_input()
@@ -390,9 +390,9 @@ class Connection:
         needed = parser.needed_bytes
         if needed > SMALL_BYTES and not self._reserve_memory(needed):
             self._port.clear_timeout(self)
-            self._pause()
+            self._pause_reading()
             return
-        if parser.in_body:
+        if parser.is_reading_body:
             if not self._awaits_body:
                 self._awaits_body = True
                 # The headers arrived in time. The body gets its own timeout.
@@ -414,7 +414,7 @@ class Connection:
         try:
             parsed = self._parser.end()
         except BadRequestError as rejection:
-            self._reject(rejection)
+            self._reject_request(rejection)
             return
         if parsed is None:
             self._close()
@@ -429,11 +429,11 @@ class Connection:
         self._request_memory.await_client()
         return True
 
-    def _read_ahead(self) -> None:
+    def _limit_read_ahead(self) -> None:
         if self._parser.unread > _READ_AHEAD_MAX:
-            self._pause()
+            self._pause_reading()
 
-    def _pause(self) -> None:
+    def _pause_reading(self) -> None:
         if not self._paused:
             self._paused = True
             self._transport.pauseProducing()
@@ -480,7 +480,7 @@ class Connection:
             response.addErrback(self._on_write_failure)
             if request.is_open_ended and (self._input_ended or self._port.is_draining):
                 self._close_after_response = True
-                self._cancel()
+                self._cancel_pending_response()
 
     def _on_pending_response(self, response: AnyResponse) -> None:
         """Send a delayed response. Never raises, since the caller has other clients."""
@@ -494,7 +494,7 @@ class Connection:
         if self._request is not None and not self._closing:
             self._send_response(self._request, response)
 
-    def _cancel(self) -> None:
+    def _cancel_pending_response(self) -> None:
         awaited, self._pending_response = self._pending_response, None
         if awaited is not None:
             awaited.cancel()
@@ -524,7 +524,7 @@ class Connection:
             or request.is_http10
             or request.method == "HEAD"
         ):
-            data, self._close_after_response = self._framing.encode_special(
+            data, self._close_after_response = self._framing.encode_uncommon_response(
                 response, request, last=self._close_after_response
             )
             self._buffer.put(data)
@@ -582,7 +582,7 @@ class Connection:
         Reading from the socket pauses while too many bytes have not been taken.
         """
         self._on_input = on_more
-        data = self._parser.rest()
+        data = self._parser.unparsed_data()
         self._parser.clear()
         if self._paused and not data:
             self._paused = False
@@ -599,7 +599,7 @@ class Connection:
 
     # -- Closing -----------------------------------------------------------------------
 
-    def _reject(self, rejection: BadRequestError) -> None:
+    def _reject_request(self, rejection: BadRequestError) -> None:
         """Send the rejection's error response, if it has a status, and close."""
         if rejection.status:
             self._buffer.put(encode_rejection(rejection.status, rejection.body))

@@ -29,13 +29,13 @@ class ConnectionsByAddress:
         if group is not None and group.pop(connection, None) is not None and not group:
             del self._by_address[address]
 
-    def may_grow(self, address: str) -> bool:
+    def can_evict_for(self, address: str) -> bool:
         """
         Return whether a connection could be evicted to admit one from ``address``.
         """
-        return bool(self._evictable(address))
+        return bool(self._eviction_candidates(address))
 
-    def _evictable(self, address: str) -> dict[PortConnection, int]:
+    def _eviction_candidates(self, address: str) -> dict[PortConnection, int]:
         """
         Return the connections of the client address that has the most.
 
@@ -53,7 +53,7 @@ class ConnectionsByAddress:
         The victim belongs to the address with the most connections. The best one has
         been idle since the last search, and the worst one is serving a request.
         """
-        group = self._evictable(address)
+        group = self._eviction_candidates(address)
         victim = None
         for connection, served in list(islice(group.items(), CANDIDATES_MAX)):
             if connection.is_idle and connection.served == served:

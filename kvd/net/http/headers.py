@@ -168,10 +168,10 @@ class HeaderBlockCache:
         line_feeds = block.count(b"\n")
         usual = not is_http10 and line_feeds == block.count(b"\r\n")
         if usual and len(block) <= _CACHED_BLOCK_BYTES_MAX:
-            self._store(block, parsed)
+            self._add_to_cache(block, parsed)
         return parsed
 
-    def _store(self, block: bytes, parsed: HeaderBlock) -> None:
+    def _add_to_cache(self, block: bytes, parsed: HeaderBlock) -> None:
         if len(self.known) >= _CACHE_ENTRIES_MAX:
             self.known.clear()
         if parsed.authorization:

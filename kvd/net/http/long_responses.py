@@ -119,7 +119,7 @@ class BodyWriter:
         if self._chunks is None or self._is_waiting or self._outlet.blocked:
             return
         self._is_waiting = True
-        self._scheduler.later(self._write)
+        self._scheduler.later(self._write_next_chunk)
 
     def stop(self) -> None:
         """Drop the remaining chunks, because the client has disconnected."""
@@ -128,7 +128,7 @@ class BodyWriter:
     def finish(self) -> None:
         """Do nothing: the body is finite, so it may complete during shutdown."""
 
-    def _write(self) -> None:
+    def _write_next_chunk(self) -> None:
         self._is_waiting = False
         if self._chunks is None:
             return

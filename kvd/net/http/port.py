@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 class BlockedClient(Protocol):
     """An HTTP/1 connection or an HTTP/2 stream whose client is not reading."""
 
-    def charge_unsent(self, now: float) -> bool:
+    def track_unsent_bytes(self, now: float) -> bool:
         """Charge the data that is queued; return False if the client reads again."""
 
 
@@ -142,7 +142,7 @@ class HttpPort(Factory):
         if self.is_draining or (
             len(self.connections) >= self.connections_max
             and len(self._rejected) >= self._rejections_max
-            and not self._by_address.may_grow(address)
+            and not self._by_address.can_evict_for(address)
         ):
             return None
         return Connection(self, Client(address))
@@ -360,7 +360,7 @@ class HttpPort(Factory):
                 connection.drain()
             else:
                 connection.time_out()
-        self._blocked = {it for it in self._blocked if it.charge_unsent(now)}
+        self._blocked = {it for it in self._blocked if it.track_unsent_bytes(now)}
         if self.deadlines or self._blocked:
             self._schedule_timeout_check()
 

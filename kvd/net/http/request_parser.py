@@ -112,7 +112,7 @@ class RequestParser:
         self._position = 0
         self._body = None
 
-    def rest(self) -> bytes:
+    def unparsed_data(self) -> bytes:
         """Return all unparsed bytes."""
         return bytes(self._data[self._position :])
 
@@ -126,7 +126,7 @@ class RequestParser:
         return self._body is None and self._data.startswith(starts, self._position)
 
     @property
-    def in_body(self) -> bool:
+    def is_reading_body(self) -> bool:
         """Whether a request's headers have been parsed but its body is incomplete."""
         return self._body is not None
 

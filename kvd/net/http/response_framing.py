@@ -89,7 +89,7 @@ class ResponseEncoder:
             body,
         )
 
-    def encode_special(
+    def encode_uncommon_response(
         self, response: Response, request: Request, *, last: bool
     ) -> tuple[bytes, bool]:
         """

@@ -117,9 +117,9 @@ class WebSocket:
         headers += b"Sec-WebSocket-Accept: %b\r\n" % generate_accept_token(key)
         if subprotocol:
             headers += b"Sec-WebSocket-Protocol: %b\r\n" % subprotocol
-        return StreamedResponse(101, headers, self._begin, length=0, cors=False)
+        return StreamedResponse(101, headers, self._on_upgraded, length=0, cors=False)
 
-    def _begin(self, sink: BodySink) -> BodyProducer:
+    def _on_upgraded(self, sink: BodySink) -> BodyProducer:
         self._connection = cast(UpgradedConnection, sink)
         self._wanted = Deferred()
         self._wanted.addCallback(self._call_handler)
@@ -162,7 +162,7 @@ class WebSocket:
             self._read_later()
         return wanted
 
-    def _wake(self) -> None:
+    def _resume_reading(self) -> None:
         if not self._is_reading and self._may_read():
             self._is_reading = True
             self._scheduler.start(self._flow, self._read)
@@ -181,7 +181,7 @@ class WebSocket:
         while self._may_read():
             event = next(self._protocol.events(), None)
             if event is None:
-                data = self._connection.take_input(self._wake)
+                data = self._connection.take_input(self._resume_reading)
                 if not data:
                     break
                 self._protocol.receive_data(data)
@@ -274,7 +274,7 @@ class WebSocket:
         """Resume the response and the input, because the client is reading again."""
         if self._body is not None:
             self._body.resume()
-        self._wake()
+        self._resume_reading()
 
     def stop(self) -> None:
         """Cancel the handler and free its memory, because the WebSocket is closing."""

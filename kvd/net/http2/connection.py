@@ -42,7 +42,7 @@ _READ_AHEAD_MAX: Final = 16 << 10  # pause the transport beyond this many unpars
 _CHARGE_BYTES: Final = 64 << 10
 
 
-def _route(
+def _assign_receiver(
     receiver_for: Callable[[RequestHeaders, Client], StreamReceiver | None],
     http: HttpRequests,
     head: RequestHeaders,
@@ -52,11 +52,11 @@ def _route(
     head.receiver = http if receiver is None else receiver
 
 
-def _time_out(stream: Stream) -> None:
+def _time_out_stream(stream: Stream) -> None:
     stream.receiver.time_out(stream)
 
 
-def _drain(stream: Stream) -> None:
+def _drain_stream(stream: Stream) -> None:
     stream.receiver.drain(stream)
 
 
@@ -88,12 +88,16 @@ class Http2Connection:
         self._after_reading = port.admission.after_reading
         self._scheduler = port.scheduler
         self._flow = flow = client.flow or port.open_flow(client)
-        self._stream_memory = port.admission.ledger.reserve(flow, self._cancel)
-        self._unsent_memory = port.admission.ledger.reserve(flow, self._cancel)
+        self._stream_memory = port.admission.ledger.reserve(
+            flow, self._on_reservation_canceled
+        )
+        self._unsent_memory = port.admission.ledger.reserve(
+            flow, self._on_reservation_canceled
+        )
         self._stream_memory.closes_flow = self._unsent_memory.closes_flow = True
         self._http = HttpRequests(port, client)
         self._layer = FrameLayer(
-            partial(_route, receiver_for, self._http),
+            partial(_assign_receiver, receiver_for, self._http),
             port.admission,
             flow,
             streams_max=config.max_concurrent_streams,
@@ -227,7 +231,7 @@ class Http2Connection:
             late = self._overdue_streams.intersection(arriving)
             self._overdue_streams = set(arriving)
             self._start_request_timeout(body=True)
-            self._for_each_stream(list(late), _time_out)
+            self._for_each_stream(list(late), _time_out_stream)
 
     def _is_frame_stalled(self) -> bool:
         """
@@ -249,7 +253,7 @@ class Http2Connection:
         layer.ping()
         self._pongs_awaited = layer.pongs + 1
         self._port.start_linger_timeout(self)
-        self._for_each_stream(list(layer.streams.values()), _drain)
+        self._for_each_stream(list(layer.streams.values()), _drain_stream)
 
     def abort(self) -> None:
         """Close immediately, discarding unsent data and canceling pending responses."""
@@ -281,7 +285,7 @@ class Http2Connection:
         """Whether every stream, if any, is only waiting for an event, like a watch."""
         return all(stream.receiver.is_idle for stream in self._layer.streams.values())
 
-    def _cancel(self, _is_shed: bool) -> None:
+    def _on_reservation_canceled(self, _is_shed: bool) -> None:
         self.abort()
 
     # -- Operations on all streams -----------------------------------------------------
@@ -362,9 +366,9 @@ class Http2Connection:
             self.flush()
         elif not self._is_flush_due:
             self._is_flush_due = True
-            self._after_reading.call(self._flush_due)
+            self._after_reading.call(self._run_scheduled_flush)
 
-    def _flush_due(self) -> None:
+    def _run_scheduled_flush(self) -> None:
         self._is_flush_due = False
         self.flush()
 
@@ -429,7 +433,7 @@ class Http2Connection:
             self._layer.reset(stream, frames.REFUSED_STREAM)
         self._port.start_close_timeout(self)
         # Also drain the streams that were opened after the first GOAWAY.
-        self._for_each_stream(list(self._layer.streams.values()), _drain)
+        self._for_each_stream(list(self._layer.streams.values()), _drain_stream)
 
     def _close(self, *, linger: bool) -> None:
         """

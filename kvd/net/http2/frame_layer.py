@@ -103,7 +103,7 @@ class FrameLayer(FrameSender):
             return
         self._is_busy = True
         try:
-            self._read(self._unread + data if self._unread else data)
+            self._read_frames(self._unread + data if self._unread else data)
         except (Http2ConnectionError, HeaderBlockError) as fault:
             self.fault = str(fault)
             self._unread = b""
@@ -129,7 +129,7 @@ class FrameLayer(FrameSender):
             bool(self._unread) or self._open_block is not None or not self._has_preface
         )
 
-    def _read(self, data: bytes) -> None:
+    def _read_frames(self, data: bytes) -> None:
         at = 0
         end = len(data)
         self.has_backlog = False
@@ -211,7 +211,7 @@ class FrameLayer(FrameSender):
         if content:
             stream.receiver.received(stream, content, False)
         else:
-            self._charge_overhead(1)
+            self._rate_limit_frame(1)
 
     def _read_data_on_closed_stream(self, stream_id: int) -> None:
         """Handle a DATA frame for a stream that is closed or was never opened."""
@@ -219,7 +219,7 @@ class FrameLayer(FrameSender):
             raise Http2ConnectionError(
                 frames.PROTOCOL_ERROR, "DATA frame on an idle stream"
             )
-        self._charge_overhead(1)
+        self._rate_limit_frame(1)
         if stream_id not in self._abandoned:
             self._reject_frame(stream_id, frames.STREAM_CLOSED)
 
@@ -243,7 +243,7 @@ class FrameLayer(FrameSender):
                 frames.PROTOCOL_ERROR, "HEADERS before SETTINGS or on an invalid stream"
             )
         if flags & frames.END_HEADERS:
-            self._read_block(stream_id, flags, block)
+            self._read_header_block(stream_id, flags, block)
         else:
             self._open_block = stream_id, flags, block
 
@@ -258,14 +258,14 @@ class FrameLayer(FrameSender):
             raise Http2ConnectionError(
                 frames.ENHANCE_YOUR_CALM, "header block is too large"
             )
-        self._charge_overhead(_SETTINGS_COST)
+        self._rate_limit_frame(_SETTINGS_COST)
         if flags & frames.END_HEADERS:
             self._open_block = None
-            self._read_block(stream_id, first_flags, block)
+            self._read_header_block(stream_id, first_flags, block)
         else:
             self._open_block = stream_id, first_flags, block
 
-    def _read_block(self, stream_id: int, flags: int, block: bytes) -> None:
+    def _read_header_block(self, stream_id: int, flags: int, block: bytes) -> None:
         """
         Process a complete header block, which opens a stream or holds its trailers.
         """
@@ -306,7 +306,7 @@ class FrameLayer(FrameSender):
         are_valid = self._heads.read_trailers(block)
         stream = self.streams.get(stream_id)
         if stream is None:
-            self._charge_overhead(1)
+            self._rate_limit_frame(1)
             if stream_id not in self._abandoned:
                 raise Http2ConnectionError(
                     frames.STREAM_CLOSED, "HEADERS frame on a closed stream"
@@ -354,7 +354,7 @@ class FrameLayer(FrameSender):
         if stream.send_window > WINDOW_MAX:
             self.reset(stream, frames.FLOW_CONTROL_ERROR)
         elif stream.send_window > 0 and stream.unsent_bytes:
-            self._schedule(stream)
+            self._schedule_stream(stream)
 
     def _read_other_frame(
         self, kind: int, stream_id: int, flags: int, content: bytes
@@ -384,7 +384,7 @@ class FrameLayer(FrameSender):
                 frames.PROTOCOL_ERROR, "clients must not send PUSH_PROMISE"
             )
         else:
-            self._charge_overhead(1)
+            self._rate_limit_frame(1)
 
     def _read_reset(self, stream_id: int, content: bytes) -> None:
         if len(content) != 4:
@@ -395,7 +395,7 @@ class FrameLayer(FrameSender):
             raise Http2ConnectionError(
                 frames.PROTOCOL_ERROR, "RST_STREAM frame on an idle stream"
             )
-        self._charge_overhead(_RESET_COST)
+        self._rate_limit_frame(_RESET_COST)
         stream = self.streams.get(stream_id)
         if stream is not None:
             self.drop(stream)
@@ -410,7 +410,7 @@ class FrameLayer(FrameSender):
                 frames.FRAME_SIZE_ERROR, "SETTINGS frame has the wrong length"
             )
         if flags & frames.ACK:
-            self._charge_overhead(1)
+            self._rate_limit_frame(1)
             return
         self._has_settings = True
         for name, value in frames.SETTING.iter_unpack(content):
@@ -431,13 +431,13 @@ class FrameLayer(FrameSender):
                 raise Http2ConnectionError(
                     frames.PROTOCOL_ERROR, "SETTINGS_ENABLE_PUSH must be 0 or 1"
                 )
-        self._charge_overhead(_SETTINGS_COST)
+        self._rate_limit_frame(_SETTINGS_COST)
         self._output.append(frames.SETTINGS_ACK)
 
     def _resize_windows(self, increment: int) -> None:
         if not increment:
             return
-        self._charge_overhead(len(self.streams))
+        self._rate_limit_frame(len(self.streams))
         for stream in list(self.streams.values()):
             if stream.send_window + increment > WINDOW_MAX:
                 raise Http2ConnectionError(
@@ -457,12 +457,12 @@ class FrameLayer(FrameSender):
         if flags & frames.ACK:
             self.pongs += 1
             return
-        self._charge_overhead(1)
+        self._rate_limit_frame(1)
         self._output.append(frames.frame(frames.PING, frames.ACK, 0, content))
 
     def _read_priority(self, stream_id: int, content: bytes) -> None:
         """Validate a PRIORITY frame and ignore it. Streams are served round-robin."""
-        self._charge_overhead(1)
+        self._rate_limit_frame(1)
         if not stream_id:
             raise Http2ConnectionError(
                 frames.PROTOCOL_ERROR, "PRIORITY frame with stream ID 0"
@@ -481,11 +481,11 @@ class FrameLayer(FrameSender):
 
     def _reject_stream(self, stream_id: int, code: int) -> None:
         """Reset a new stream without starting its request."""
-        self._charge_overhead(_RESET_COST)
+        self._rate_limit_frame(_RESET_COST)
         self._remember_closed_stream(stream_id)
         self._output.append(frames.reset(stream_id, code))
 
-    def _charge_overhead(self, cost: int) -> None:
+    def _rate_limit_frame(self, cost: int) -> None:
         """Charge a frame that carries no request data against the rate limit."""
         self._allowance -= cost
         if self._allowance < 0:

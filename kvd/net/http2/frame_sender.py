@@ -121,7 +121,7 @@ class FrameSender:
                     )
                 )
             )
-            self._end(stream)
+            self._finish_stream(stream)
             self._flush_if_idle()
             return
         self._output.append(head.encode_for(stream_id))
@@ -138,7 +138,7 @@ class FrameSender:
         """
         self._output.append(head.encode_for(stream.id))
         if head.start[4] & frames.END_STREAM:
-            self._end(stream)
+            self._finish_stream(stream)
         self._flush_if_idle(more)
 
     def send(self, stream: Stream, data: bytes, *, more: bool = False) -> None:
@@ -161,8 +161,8 @@ class FrameSender:
             if size:
                 self._add_data(stream.id, data, size)
         else:
-            self._enqueue(stream, data, size)
-            self._schedule(stream)
+            self._enqueue_data(stream, data, size)
+            self._schedule_stream(stream)
         self._flush_if_idle(more)
 
     def send_chunks(
@@ -176,8 +176,8 @@ class FrameSender:
         :param size: the total size of the chunks.
         :param more: see :meth:`send_headers`.
         """
-        self._enqueue(stream, chunks, size)
-        self._schedule(stream)
+        self._enqueue_data(stream, chunks, size)
+        self._schedule_stream(stream)
         self._flush_if_idle(more)
 
     def end(self, stream: Stream, last: bytes = b"") -> None:
@@ -195,13 +195,13 @@ class FrameSender:
         else:
             end = last or frames.frame(frames.DATA, frames.END_STREAM, stream.id)
             self._output.append(end)
-            self._end(stream)
+            self._finish_stream(stream)
         self._flush_if_idle()
 
     def reset(self, stream: Stream, code: int) -> None:
         """Send RST_STREAM for a stream, and notify its receiver."""
         receiver = stream.receiver
-        self._drop(stream)
+        self._discard_stream(stream)
         self._remember_closed_stream(stream.id)
         self._output.append(frames.reset(stream.id, code))
         receiver.closed(stream)
@@ -250,21 +250,21 @@ class FrameSender:
     def drop(self, stream: Stream) -> None:
         """Remove a stream without sending RST_STREAM, and notify its receiver."""
         receiver = stream.receiver
-        self._drop(stream)
+        self._discard_stream(stream)
         receiver.closed(stream)
 
     def resume_later(self, stream: Stream) -> None:
         """Resume a stream without queued data once the connection is no longer full."""
-        stream.resume_task = task = partial(self._resume, stream)
+        stream.resume_task = task = partial(self._resume_stream, stream)
         self.scheduler.start_later(self.flow, task)
 
-    def _resume(self, stream: Stream) -> None:
+    def _resume_stream(self, stream: Stream) -> None:
         stream.resume_task = None
         if stream.was_blocked and not stream.blocked:
             stream.was_blocked = False
             stream.receiver.resumed(stream)
 
-    def retain(self, stream: Stream, size: int) -> None:
+    def add_stream_memory(self, stream: Stream, size: int) -> None:
         """
         Count ``size`` more bytes of memory for this connection until a stream ends.
         """
@@ -307,11 +307,11 @@ class FrameSender:
             size = min(stream.send_window, self._send_window, FRAME_BYTES_MAX)
             left -= self._send_data(stream, size)
             if stream.unsent_bytes:
-                self._schedule(stream)
+                self._schedule_stream(stream)
             elif stream.is_response_complete and stream.id in self.streams:
                 if stream.last:
                     self._output.append(stream.last)
-                self._end(stream)
+                self._finish_stream(stream)
             if stream.was_blocked and not stream.blocked:
                 stream.was_blocked = False
                 resumed.append(stream)
@@ -331,7 +331,7 @@ class FrameSender:
             self.reset(stream, frames.INTERNAL_ERROR)
             return 0
         sent = len(data)
-        self._charge_unsent(stream, sent)
+        self._track_unsent_bytes(stream, sent)
         stream.send_window -= sent
         self._send_window -= sent
         if sent:
@@ -372,13 +372,13 @@ class FrameSender:
             self._output[self._growing_from] = head
             self._growing_id = self._growing_bytes = 0
 
-    def _enqueue(
+    def _enqueue_data(
         self, stream: Stream, data: bytes | Iterator[bytes], size: int
     ) -> None:
         stream.put(data, size)
-        self._charge_unsent(stream, 0)
+        self._track_unsent_bytes(stream, 0)
 
-    def _charge_unsent(self, stream: Stream, sent: int) -> None:
+    def _track_unsent_bytes(self, stream: Stream, sent: int) -> None:
         """Update the memory that is charged for a stream's unsent response data."""
         memory = stream.response_memory
         if not stream.unsent_bytes:
@@ -393,26 +393,26 @@ class FrameSender:
         memory.await_client()
         memory.note_progress(sent, stream.unsent_bytes)
 
-    def _schedule(self, stream: Stream) -> None:
+    def _schedule_stream(self, stream: Stream) -> None:
         if not stream.is_scheduled and stream.send_window > 0:
             stream.is_scheduled = True
             self._scheduled.append(stream)
 
-    def _end(self, stream: Stream) -> None:
+    def _finish_stream(self, stream: Stream) -> None:
         """Remove a stream whose response has been sent completely."""
         self.served += 1
         del self.streams[stream.id]
-        self._release(stream)
+        self._release_stream(stream)
         if not stream.has_ended:
             # Tell the client not to send the rest of its request (RFC 9113 8.1).
             self._remember_closed_stream(stream.id)
             self._output.append(frames.reset(stream.id, frames.NO_ERROR))
 
-    def _drop(self, stream: Stream) -> None:
+    def _discard_stream(self, stream: Stream) -> None:
         stream.clear()
-        self._charge_unsent(stream, 0)
+        self._track_unsent_bytes(stream, 0)
         if self.streams.pop(stream.id, None) is not None:
-            self._release(stream)
+            self._release_stream(stream)
         # Purge closed streams from the queue, which never drains if the client is not
         # reading.
         if len(self._scheduled) > len(self.streams) + _DROPPED_MAX:
@@ -420,7 +420,7 @@ class FrameSender:
             self._scheduled.clear()
             self._scheduled.extend(left)
 
-    def _release(self, stream: Stream) -> None:
+    def _release_stream(self, stream: Stream) -> None:
         # Most receivers refer to their stream. Full garbage collections are rare, so
         # that cycle would retain the request long after the ledger has released it.
         stream.receiver = _RESPONSE_COMPLETE

@@ -78,8 +78,8 @@ class _HttpRequest(StreamReceiver):
     def opened(self, stream: Stream) -> None:
         """Look up the route's body limit, and send ``100 Continue`` if expected."""
         if not stream.has_ended:
-            self._body_max = body_bytes_max(self._owner.server, self._request())
-            self._expect_more(0)
+            self._body_max = body_bytes_max(self._owner.server, self._build_request())
+            self._reserve_body_memory(0)
             if self._body_max and _EXPECTED in stream.head.fields:
                 stream.layer.send_headers(stream, _CONTINUE)
 
@@ -90,11 +90,11 @@ class _HttpRequest(StreamReceiver):
         self._body += data
         if ended or len(self._body) > self._body_max:
             stream.layer.bodies.complete(stream, len(self._body))
-            self._submit()
+            self._submit_request()
         else:
-            self._expect_more(len(data))
+            self._reserve_body_memory(len(data))
 
-    def _expect_more(self, size: int) -> None:
+    def _reserve_body_memory(self, size: int) -> None:
         """
         Reserve memory for the rest of the request body, so the client can send it.
 
@@ -137,11 +137,11 @@ class _HttpRequest(StreamReceiver):
         if call is not None:
             call.cancel()
 
-    def _submit(self) -> None:
-        self._call = Call(self._request(), self)
+    def _submit_request(self) -> None:
+        self._call = Call(self._build_request(), self)
         self._owner.server.submit(self._call)
 
-    def _request(self) -> CallRequest:
+    def _build_request(self) -> CallRequest:
         head = self._stream.head
         return CallRequest(
             method=head.method,
@@ -189,19 +189,21 @@ class _HttpRequest(StreamReceiver):
         if self._call is not None:
             self._call.blocked = self._stream.blocked
             if self._call.blocked:
-                self._charge_producer(self._call.held_bytes)
+                self._track_producer_memory(self._call.held_bytes)
 
-    def _charge_producer(self, held_bytes: int) -> None:
+    def _track_producer_memory(self, held_bytes: int) -> None:
         """Charge the state of a paused producer, such as its next chunk."""
         size = min(held_bytes, _PRODUCER_BYTES_MAX)
         if size > self._producer_bytes:
-            self._stream.layer.retain(self._stream, size - self._producer_bytes)
+            self._stream.layer.add_stream_memory(
+                self._stream, size - self._producer_bytes
+            )
             self._producer_bytes = size
         if self._blocked_at is None:
             self._blocked_at = self._owner.server.clock.seconds()
             self._owner.server.client_blocked(self)
 
-    def charge_unsent(self, now: float) -> bool:
+    def track_unsent_bytes(self, now: float) -> bool:
         """Charge a stalled producer's whole backlog, as an HTTP/1 connection does."""
         since, call = self._blocked_at, self._call
         if since is None or call is None:

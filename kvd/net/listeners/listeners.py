@@ -116,7 +116,7 @@ class ListenerGroup:
         problems = []
         shared = self._shared_addresses()
         for url in self.urls:
-            is_shared = not url.startswith(PREFIX) and _address(url) in shared
+            is_shared = not url.startswith(PREFIX) and _host_and_port(url) in shared
             if is_shared and urlsplit(url).scheme == "https":
                 continue  # The port of the http URL serves both schemes.
             try:
@@ -136,7 +136,7 @@ class ListenerGroup:
     def _shared_addresses(self) -> frozenset[tuple[str, int]]:
         """Return the addresses that appear in both an http and an https URL."""
         plain, secure = (
-            {_address(url) for url in self.urls if urlsplit(url).scheme == scheme}
+            {_host_and_port(url) for url in self.urls if urlsplit(url).scheme == scheme}
             for scheme in ("http", "https")
         )
         # Port 0 is never shared, because each URL gets a different ephemeral port.
@@ -151,7 +151,7 @@ class ListenerGroup:
             )
             self._paths.append(path)
             return opened
-        host, port = _address(url)
+        host, port = _host_and_port(url)
         opened = self._reactor.listenTCP(
             port,
             self._factory_for(url, is_shared=is_shared),
@@ -210,7 +210,7 @@ def endpoint(
         return UNIXClientEndpoint(reactor, socket_path(url), seconds)  # type: ignore[no-untyped-call]
     if urlsplit(url).scheme != "http":
         raise ValueError(f"expected an http URL: {url}")
-    host, port = _address(url)
+    host, port = _host_and_port(url)
     try:
         version = ipaddress.ip_address(host).version
     except ValueError:
@@ -220,7 +220,7 @@ def endpoint(
     return result
 
 
-def _address(url: str) -> tuple[str, int]:
+def _host_and_port(url: str) -> tuple[str, int]:
     _, host, port = parse_address(url)
     if not host or port is None:
         raise ValueError(f"expected a URL like http://host:port: {url}")

@@ -151,7 +151,7 @@ class PortService(MultiService):
             self._stop_finished = Deferred()
             stopping = Deferred.fromCoroutine(self._stop())
             stopping.addErrback(lambda failure: self._log.failure("stopping", failure))
-            stopping.addCallback(lambda _: self._stopped())
+            stopping.addCallback(lambda _: self._on_stopped())
             stopping.addBoth(self._stop_finished.callback)
         return completion_of(self._stop_finished)
 
@@ -159,7 +159,7 @@ class PortService(MultiService):
         """Stop all components, including any that have only partly started."""
         raise NotImplementedError
 
-    def _stopped(self) -> None:
+    def _on_stopped(self) -> None:
         self._watchdog.stop()
         self._tls.stop()
         super().stopService()

@@ -30,10 +30,10 @@ _NAMES: Final = ("client", "peer")
 
 def handshakes_max(config: Config) -> int:
     """Return the limit on concurrent TLS handshakes across all ports."""
-    return _secure_ports(config) * config.tls_handshakes_max
+    return _count_https_urls(config) * config.tls_handshakes_max
 
 
-def _secure_ports(config: Config) -> int:
+def _count_https_urls(config: Config) -> int:
     urls = config.client_urls + config.listen_peer_urls + config.listen_metrics_urls
     return sum(urlsplit(url).scheme == "https" for url in urls)
 
@@ -81,14 +81,14 @@ class PortTls:
             clock=self._reactor,
             now=self._now,
             interval_seconds=config.tls_reload_interval / 1000,
-            renew=self._renew,
+            renew=self._renew_certificates,
         )
 
     def limit_handshakes(self, handshakes: int) -> None:
         """
         Lower the limit on concurrent handshakes, because file descriptors are scarce.
         """
-        share = max(handshakes // max(_secure_ports(self._config), 1), 1)
+        share = max(handshakes // max(_count_https_urls(self._config), 1), 1)
         for port in (self.client, self.peer):
             port.pending_max = min(port.pending_max, share)
 
@@ -103,7 +103,7 @@ class PortTls:
             try:
                 settings = port.settings
                 if settings.auto_tls_dir and not os.path.exists(settings.cert_file):
-                    self._issue(settings)
+                    self._issue_certificate(settings)
                 port.load()
             except ConfigError as error:
                 problems += error.problems
@@ -162,7 +162,7 @@ class PortTls:
         tcp_endpoint = endpoint(self._reactor, plain, seconds=seconds)
         return port.endpoint(tcp_endpoint, host or _host_of(url))
 
-    def _renew(self) -> bool:
+    def _renew_certificates(self) -> bool:
         """Renew ``auto-tls`` certificates that expire soon. Return whether any were."""
         renewed = False
         for port in (self.client, self.peer):
@@ -177,20 +177,20 @@ class PortTls:
                 try:
                     # Reuse the key, so that only one file changes and the certificate
                     # always matches the key.
-                    self._issue(settings, key)
+                    self._issue_certificate(settings, key)
                     renewed = True
                 except ConfigError as error:
                     for line in error.problems:
                         self._log.error("{line}", line=line)
         return renewed
 
-    def _issue(
+    def _issue_certificate(
         self, settings: TlsSettings, key: EllipticCurvePrivateKey | None = None
     ) -> None:
         issued = issue(
             None,
             "kvd",
-            hosts=sorted(self._hosts()),
+            hosts=sorted(self._configured_hosts()),
             usage=BOTH,
             now=self._now(),
             days=_SELF_SIGNED_DAYS,
@@ -213,7 +213,7 @@ class PortTls:
             folder=settings.auto_tls_dir,
         )
 
-    def _hosts(self) -> set[str]:
+    def _configured_hosts(self) -> set[str]:
         config = self._config
         urls = config.client_urls + config.advertise_client_urls
         urls += config.listen_peer_urls + config.initial_advertise_peer_urls

@@ -53,7 +53,7 @@ DEFAULT_SUITES: Final = tuple(
 )
 
 
-def openssl_list(names: Iterable[str]) -> bytes:
+def openssl_cipher_list(names: Iterable[str]) -> bytes:
     """
     Convert Go's cipher suite names to an OpenSSL cipher list for TLS 1.2.
 

@@ -11,14 +11,14 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from OpenSSL import SSL, crypto
 
 from kvd.errors import ConfigError
-from kvd.net.certificate_names import PARSE_ERRORS, NameKey, name_key
-from kvd.net.tls.ciphers import SUITES_1_3, openssl_list
+from kvd.net.certificate_names import PARSE_ERRORS, NameKey, normalize_name
+from kvd.net.tls.ciphers import SUITES_1_3, openssl_cipher_list
 from kvd.net.tls.material import TlsMaterial, utc_now
 from kvd.net.tls.rejections import (
     SELF_SIGNED_ERROR,
     VerifiedConnection,
+    describe_verify_error,
     error_text,
-    reason_for,
 )
 from kvd.net.tls.same_name_issuer import is_signed_by_trusted_ca
 from kvd.net.tls.settings import TlsSettings
@@ -50,7 +50,7 @@ def inbound_context(settings: TlsSettings, material: TlsMaterial) -> SSL.Context
         for authority in material.authorities:
             context.add_client_ca(authority)
         mode = SSL.VERIFY_PEER | SSL.VERIFY_FAIL_IF_NO_PEER_CERT
-        context.set_verify(mode, _verifier(material))
+        context.set_verify(mode, _make_verify_callback(material))
     return context
 
 
@@ -72,7 +72,7 @@ def outbound_context(settings: TlsSettings, material: TlsMaterial) -> SSL.Contex
         return context
     if not material.authorities:
         context.set_default_verify_paths()
-    context.set_verify(SSL.VERIFY_PEER, _verifier(material))
+    context.set_verify(SSL.VERIFY_PEER, _make_verify_callback(material))
     return context
 
 
@@ -87,7 +87,7 @@ def _base_context(settings: TlsSettings, material: TlsMaterial) -> SSL.Context:
     # Free the 32 KiB of buffers while a connection is idle, as most are.
     context.set_mode(SSL.MODE_RELEASE_BUFFERS)
     try:
-        context.set_cipher_list(openssl_list(settings.cipher_suites))
+        context.set_cipher_list(openssl_cipher_list(settings.cipher_suites))
         if material.chain and material.key is not None:
             context.use_certificate(material.chain[0])
             for certificate in material.chain[1:]:
@@ -115,7 +115,7 @@ def _base_context(settings: TlsSettings, material: TlsMaterial) -> SSL.Context:
     return context
 
 
-def _verifier(material: TlsMaterial) -> _Verify:
+def _make_verify_callback(material: TlsMaterial) -> _Verify:
     """
     Return an OpenSSL verify callback that records why it rejects a certificate.
 
@@ -137,7 +137,7 @@ def _verifier(material: TlsMaterial) -> _Verify:
         _depth: int,
         ok: int,
     ) -> bool:
-        reason = "" if ok else reason_for(error_number)
+        reason = "" if ok else describe_verify_error(error_number)
         certificate = None
         try:
             certificate = presented.to_cryptography()
@@ -155,7 +155,7 @@ def _verifier(material: TlsMaterial) -> _Verify:
 
 
 def _revocation_key(certificate: x509.Certificate) -> tuple[NameKey, int]:
-    return name_key(certificate.issuer), certificate.serial_number
+    return normalize_name(certificate.issuer), certificate.serial_number
 
 
 def _select_protocol(connection: SSL.Connection, offered: list[bytes]) -> Any:  # noqa: ANN401 -- the sentinel's type is private

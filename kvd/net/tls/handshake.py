@@ -214,10 +214,10 @@ class Handshake(PendingConnection):
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self._remove_from_pending()
         if not self._quiet:
-            why = self._why or self._reason(reason)
+            why = self._why or self._describe_failure(reason)
             self._factory.rules.on_failure(_format_address(self._address), why)
 
-    def _reason(self, reason: Failure) -> str:
+    def _describe_failure(self, reason: Failure) -> str:
         error = reason.value
         connection = self._connection
         if isinstance(connection, VerifiedConnection) and connection.rejection.reason:

@@ -16,7 +16,12 @@ from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
 from OpenSSL import SSL
 
 from kvd.errors import ConfigError
-from kvd.net.certificate_names import PARSE_ERRORS, NameKey, display_name, name_key
+from kvd.net.certificate_names import (
+    PARSE_ERRORS,
+    NameKey,
+    display_name,
+    normalize_name,
+)
 from kvd.net.tls.settings import TlsSettings
 
 FILE_BYTES_MAX = 4 << 20
@@ -80,7 +85,9 @@ def read_material(settings: TlsSettings, read_file: ReadFile) -> TlsMaterial:
         authorities=authorities,
         revoked=frozenset(
             (issuer, entry.serial_number)
-            for issuer, crl in ((name_key(crl.issuer), crl) for crl in revocations)
+            for issuer, crl in (
+                (normalize_name(crl.issuer), crl) for crl in revocations
+            )
             for entry in crl
         ),
         next_crl=min(
@@ -248,7 +255,7 @@ def _validate_certificate(certificate: x509.Certificate) -> None:
 
     :raises PARSE_ERRORS: a field is malformed.
     """
-    name_key(certificate.subject)
+    normalize_name(certificate.subject)
     certificate.public_key()
     _ = certificate.not_valid_after_utc
 
@@ -259,7 +266,7 @@ def _validate_crl(revocations: x509.CertificateRevocationList) -> None:
 
     :raises PARSE_ERRORS: a field is malformed.
     """
-    name_key(revocations.issuer)
+    normalize_name(revocations.issuer)
     _ = revocations.next_update_utc
     for entry in revocations:
         _ = entry.serial_number
@@ -268,7 +275,7 @@ def _validate_crl(revocations: x509.CertificateRevocationList) -> None:
 def _is_crl_signed_by(
     revocations: x509.CertificateRevocationList, authority: x509.Certificate
 ) -> bool:
-    if name_key(revocations.issuer) != name_key(authority.subject):
+    if normalize_name(revocations.issuer) != normalize_name(authority.subject):
         return False
     key = authority.public_key()
     try:

@@ -81,7 +81,7 @@ class CertificateNotAllowed(Exception):
     """Raised if the peer's certificate is valid but does not have an allowed name."""
 
 
-def reason_for(error_number: int) -> str:
+def describe_verify_error(error_number: int) -> str:
     """Describe an OpenSSL verification error code."""
     return _REASONS.get(error_number, f"verification error {error_number}")
 

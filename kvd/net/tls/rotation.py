@@ -91,14 +91,14 @@ class CertificateReloader:
                     "will use them",
                     port_name=port_name,
                 )
-                self._warn(port_name, port)
+                self._warn_if_expiring(port_name, port)
 
     def warn(self) -> None:
         """Log certificates and revocation lists that expire soon or have expired."""
         for port_name, port in self._ports.items():
-            self._warn(port_name, port)
+            self._warn_if_expiring(port_name, port)
 
-    def _warn(self, port_name: str, port: TlsPort) -> None:
+    def _warn_if_expiring(self, port_name: str, port: TlsPort) -> None:
         now = self._now()
         ends = [
             (f"the certificate of {subject}", end)

@@ -46,12 +46,12 @@ def is_signed_by_trusted_ca(
     if digest is not None and digest.digest_size < _DIGEST_BYTES_MIN:
         return False
     return any(
-        _may_sign(authority, now=now) and _has_signed(authority, certificate)
+        _is_valid_ca(authority, now=now) and _is_issuer_of(authority, certificate)
         for authority in authorities
     )
 
 
-def _has_signed(authority: x509.Certificate, certificate: x509.Certificate) -> bool:
+def _is_issuer_of(authority: x509.Certificate, certificate: x509.Certificate) -> bool:
     try:
         certificate.verify_directly_issued_by(authority)
     except (InvalidSignature, *PARSE_ERRORS):
@@ -59,7 +59,7 @@ def _has_signed(authority: x509.Certificate, certificate: x509.Certificate) -> b
     return True
 
 
-def _may_sign(authority: x509.Certificate, *, now: datetime) -> bool:
+def _is_valid_ca(authority: x509.Certificate, *, now: datetime) -> bool:
     if not authority.not_valid_before_utc <= now <= authority.not_valid_after_utc:
         return False
     key = authority.public_key()

@@ -48,7 +48,7 @@ class RecordBoundary:
         self._missing_bytes = 0  # content bytes still due for the current record
 
     @property
-    def is_reached(self) -> bool:
+    def is_at_boundary(self) -> bool:
         """Whether the bytes consumed so far end exactly at a record boundary."""
         return not (self._header or self._missing_bytes)
 
@@ -131,7 +131,9 @@ class RecordTransport(TLSTransport):
             # is still unfinished. The read that finishes it may also contain a large
             # request.
             cast(Handshake, self.wrappedProtocol).count_received(size_read)
-        path.is_between_records = self._boundary.is_reached and self.is_handshake_done
+        path.is_between_records = (
+            self._boundary.is_at_boundary and self.is_handshake_done
+        )
 
     def deliver_plaintext(self) -> None:
         """

@@ -262,7 +262,7 @@ class Autopilot:
 
         for work, seconds in (
             (pilot.survey, SURVEY_SECONDS),
-            (pilot.steer, parts.settings.tick_seconds),
+            (pilot.manage_membership, parts.settings.tick_seconds),
         ):
             self._start_task(repeat(work, seconds)).addErrback(on_failure)
 
@@ -282,7 +282,7 @@ class Autopilot:
         learner.
         """
         if is_graceful and self._pilot is not None and not self._pilot.is_removed:
-            await self._pilot.hand_over_vote()
+            await self._pilot.wait_for_demotion()
         self._is_stopped = True
         self._port.close()
         for task in self._tasks:

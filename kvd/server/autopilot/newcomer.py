@@ -68,30 +68,34 @@ class Newcomer:
             call.
         :returns: this member's identity and Raft log, or why it must keep waiting.
         """
-        if self._identity is None and (agreed := self._agreed_list(survey)):
-            await self._store_list(agreed)
-            await self._initialize(Identity(self._initial_id, _cluster_id(agreed)))
+        if self._identity is None and (agreed := self._agreed_bootstrap_list(survey)):
+            await self._store_bootstrap_list(agreed)
+            await self._store_identity(
+                Identity(self._own_initial_id, _cluster_id(agreed))
+            )
         if self._identity is not None:
-            return await self._start(self._identity, survey)
+            return await self._start_initial_member(self._identity, survey)
         # Never bootstrap after seeing a process that has data (safety rule 1).
         if any(report.has_data for report in survey.reports):
             self.report = attrs.evolve(self.report, has_data=True)
         if self.report.has_data or self._config.initial_cluster_state == "existing":
-            return await self._apply(survey)
-        return await self._propose_list(survey)
+            return await self._request_to_join(survey)
+        return await self._propose_bootstrap_list(survey)
 
-    async def _store_list(self, initial_members: InitialMembers) -> None:
+    async def _store_bootstrap_list(self, initial_members: InitialMembers) -> None:
         if initial_members != self.report.initial_members:
             await self._storage.save_initial_members(initial_members)
             self.report = attrs.evolve(self.report, initial_members=initial_members)
 
-    async def _initialize(self, identity: Identity) -> None:
+    async def _store_identity(self, identity: Identity) -> None:
         await self._storage.initialize(identity)
         self._identity = identity
 
     # -- Joining -----------------------------------------------------------------------
 
-    async def _apply(self, survey: Survey) -> tuple[Identity, InitialLog] | str:
+    async def _request_to_join(
+        self, survey: Survey
+    ) -> tuple[Identity, InitialLog] | str:
         own = self.report.record
         clusters = {report.cluster_id for report in survey.reports} - {0}
         self.report = attrs.evolve(
@@ -105,10 +109,10 @@ class Newcomer:
             )
         for report in survey.reports:
             if any(record.member_id == own.member_id for record in report.members):
-                await self._store_list(InitialMembers({}))
+                await self._store_bootstrap_list(InitialMembers({}))
                 identity = Identity(own.member_id, report.cluster_id)
-                await self._initialize(identity)
-                return await self._start(identity, survey)
+                await self._store_identity(identity)
+                return await self._start_initial_member(identity, survey)
         for report in survey.reports:
             if report.is_leader:
                 return (
@@ -118,15 +122,15 @@ class Newcomer:
 
     # -- Bootstrapping -----------------------------------------------------------------
 
-    def _id_of(self, record: MemberRecord) -> int:
+    def _initial_member_id_of(self, record: MemberRecord) -> int:
         """Return the member ID that a process has if it is an initial member."""
         return member_id_of(record.peer_urls, self._config.initial_cluster_token)
 
     @property
-    def _initial_id(self) -> int:
-        return self._id_of(self.report.record)
+    def _own_initial_id(self) -> int:
+        return self._initial_member_id_of(self.report.record)
 
-    async def _propose_list(self, survey: Survey) -> str:
+    async def _propose_bootstrap_list(self, survey: Survey) -> str:
         """Store the list of initial members, if all have responded and have no data."""
         config = self._config
         # Every configured peer must respond before a bootstrap (safety rule 1).
@@ -140,12 +144,15 @@ class Newcomer:
         records = [item.record for item in found if not item.record.stays_learner]
         for record in records:
             # Bootstrap only with exactly the expected members (safety rule 1).
-            if not self._is_listed(record):
+            if not self._is_in_initial_cluster(record):
                 return (
                     f"initial-cluster does not list {record.name}, which responds at "
                     "the URL of an initial member"
                 )
-        directory_ids = {self._id_of(record): record.directory_id for record in records}
+        directory_ids = {
+            self._initial_member_id_of(record): record.directory_id
+            for record in records
+        }
         names = {record.name for record in records}
         expected = max(len(config.initial_cluster), config.intended_voters)
         if not expected == len(records) == len(directory_ids) == len(names):  # rule 1
@@ -153,18 +160,18 @@ class Newcomer:
                 f"a new cluster needs exactly {expected} members with distinct names "
                 f"and peer URLs, but found {', '.join(sorted(r.name for r in records))}"
             )
-        if directory_ids.get(self._initial_id) != self.report.record.directory_id:
+        if directory_ids.get(self._own_initial_id) != self.report.record.directory_id:
             return "the initial members, which exclude this one, have not bootstrapped"
-        if not self._may_store(directory_ids):
+        if not self._may_store_members(directory_ids):
             return (
                 "this member has agreed to bootstrap a cluster with other members. "
                 "Start them, or delete the data directory if that cluster has never run"
             )
         level = min(record.feature_level for record in records)
-        await self._store_list(InitialMembers(directory_ids, level))
+        await self._store_bootstrap_list(InitialMembers(directory_ids, level))
         return "the initial members have not all agreed to bootstrap yet"
 
-    def _is_listed(self, record: MemberRecord) -> bool:
+    def _is_in_initial_cluster(self, record: MemberRecord) -> bool:
         """Return False if ``initial-cluster`` has neither a process's name nor URL."""
         listed = self._config.initial_cluster
         return not listed or any(
@@ -172,7 +179,7 @@ class Newcomer:
             for name, urls in listed
         )
 
-    def _may_store(self, member_ids: Iterable[int]) -> bool:
+    def _may_store_members(self, member_ids: Iterable[int]) -> bool:
         """
         Return False if a different set of initial members is already on disk.
 
@@ -181,40 +188,42 @@ class Newcomer:
         stored = self.report.initial_members.directory_ids
         return not stored or stored.keys() == set(member_ids)
 
-    def _agreed_list(self, survey: Survey) -> InitialMembers | None:
+    def _agreed_bootstrap_list(self, survey: Survey) -> InitialMembers | None:
         """
         Return the agreed list of initial members, or None if there is none yet.
 
         A list is agreed once all of its members report it, or once a member that has
         bootstrapped lists this data directory's ID (safety rule 2).
         """
-        own_id, stored = self._initial_id, self.report.initial_members
-        if own_id not in stored.directory_ids or self._has_run(survey.reports):
+        own_id, stored = self._own_initial_id, self.report.initial_members
+        if own_id not in stored.directory_ids or self._has_run_before(survey.reports):
             return None
         for report in survey.reports:
             listed = report.initial_members.directory_ids.get(own_id)
             if report.cluster_id and listed == self.report.record.directory_id:
                 return report.initial_members
         agreeing = {
-            self._id_of(report.record)
+            self._initial_member_id_of(report.record)
             for report in survey.reports
             if report.initial_members == stored and not report.has_data
         }
         return stored if agreeing == stored.directory_ids.keys() else None
 
-    def _has_run(self, reports: Sequence[Report]) -> bool:
+    def _has_run_before(self, reports: Sequence[Report]) -> bool:
         """
         Return whether peers say that this initial member ran before or was removed.
         """
         for report in reports:
             own = [
-                item for item in report.members if item.member_id == self._initial_id
+                item
+                for item in report.members
+                if item.member_id == self._own_initial_id
             ]
             if own[0].client_urls if own else report.is_leader:
                 return True
         return False
 
-    async def _start(
+    async def _start_initial_member(
         self, identity: Identity, survey: Survey
     ) -> tuple[Identity, InitialLog] | str:
         """Write the first log entries of an initial member, or wait for a leader."""
@@ -223,7 +232,7 @@ class Newcomer:
         )
         agreed = self.report.initial_members
         urls = {
-            self._id_of(record): tuple(sorted(record.peer_urls))
+            self._initial_member_id_of(record): tuple(sorted(record.peer_urls))
             for report in survey.reports
             for record in (report.record, *report.members)
         }

@@ -154,15 +154,15 @@ class Pilot:
         policy = self._policy()
         return policy is not None and policy.wants_voter(learner)
 
-    async def steer(self) -> None:
+    async def manage_membership(self) -> None:
         """Publish this member's attributes, and make at most one membership change."""
         # Ignore a failed membership change. The next call decides again, from the
         # cluster's state at that time.
         with suppress(Unavailable, ReconfigurationRejected):
-            await self._publish()
+            await self._publish_attributes()
             await self._change_membership()
 
-    async def _publish(self) -> None:
+    async def _publish_attributes(self) -> None:
         node, cluster, record = self._parts.node, self._parts.cluster, self._record
         own = cluster.member(record.member_id)
         if own is None or not node.leader_id:
@@ -204,7 +204,7 @@ class Pilot:
                 return
             self._wait(decision.reason)
 
-    async def hand_over_vote(self) -> None:
+    async def wait_for_demotion(self) -> None:
         """Before a shutdown, let the leader demote this voter if it can be spared."""
         parts = self._parts
         clock, settings = parts.environment.reactor, parts.settings

@@ -71,7 +71,7 @@ class Policy:
             record.cluster_size
             for record in self.members
             if not record.stays_learner
-            and not self._is_silent(record, ABSENT_ELECTIONS)
+            and not self._is_unresponsive(record, ABSENT_ELECTIONS)
         )
 
     def wants_voter(self, learner: MemberRecord) -> bool:
@@ -98,23 +98,23 @@ class Policy:
         for voter in filter(self._is_absent, managed):
             if len(voters) > voters_min(size):
                 why = "it is stopping" if voter.is_stopping else "it is unreachable"
-                yield self._take_vote(ChangeKind.ADD_LEARNER, voter, why)
+                yield self._remove_or_demote(ChangeKind.ADD_LEARNER, voter, why)
         for applicant in applicants:
-            yield self._admit(applicant)
+            yield self._decide_admission(applicant)
         is_steady = len(managed) == len(voters) and not any(
-            map(self._is_silent, voters)
+            map(self._is_unresponsive, voters)
         )
         if is_steady and len(voters) > size:
             why = f"cluster-size is {size}"
-            yield self._take_vote(ChangeKind.ADD_LEARNER, managed[0], why)
+            yield self._remove_or_demote(ChangeKind.ADD_LEARNER, managed[0], why)
         for record in self.members:
             silent_seconds = self.silent_seconds.get(record.member_id, 0)
             is_dead = 0 < self.dead_seconds <= silent_seconds
             if is_dead and record.learner and record.cluster_size:
                 why = "it has been unreachable for dead-member-timeout"
-                yield self._take_vote(ChangeKind.REMOVE, record, why)
+                yield self._remove_or_demote(ChangeKind.REMOVE, record, why)
 
-    def _admit(self, applicant: MemberRecord) -> Decision:
+    def _decide_admission(self, applicant: MemberRecord) -> Decision:
         """
         Decide how to admit a process that is asking to join the cluster.
 
@@ -131,7 +131,7 @@ class Policy:
                         "which has the same name or peer URL, stops responding"
                     )
                 why = f"{describe(applicant)} replaces it"
-                return self._take_vote(ChangeKind.REMOVE, record, why)
+                return self._remove_or_demote(ChangeKind.REMOVE, record, why)
         return Decision(
             f"adding {describe(applicant)} as a learner",
             ConfigChange(
@@ -145,9 +145,11 @@ class Policy:
 
         This is safety rule 4.
         """
-        return self._is_silent(record, REPLACE_ELECTIONS)
+        return self._is_unresponsive(record, REPLACE_ELECTIONS)
 
-    def _take_vote(self, kind: ChangeKind, record: MemberRecord, why: str) -> Decision:
+    def _remove_or_demote(
+        self, kind: ChangeKind, record: MemberRecord, why: str
+    ) -> Decision:
         """
         Decide to remove or demote a member, unless the other voters lack a quorum.
 
@@ -156,7 +158,9 @@ class Policy:
         action = "removing" if kind is ChangeKind.REMOVE else "demoting"
         reason = f"{action} {describe(record)} because {why}"
         rest = [voter for voter in self._voters if voter is not record]
-        if sum(not self._is_silent(voter) for voter in rest) < majority(len(rest)):
+        if sum(not self._is_unresponsive(voter) for voter in rest) < majority(
+            len(rest)
+        ):
             return Decision(f"not {reason}: the other voters would have no quorum")
         return Decision(reason, ConfigChange(kind, record.member_id))
 
@@ -164,9 +168,9 @@ class Policy:
     def _voters(self) -> list[MemberRecord]:
         return [record for record in self.members if not record.learner]
 
-    def _is_silent(self, record: MemberRecord, elections: int = 0) -> bool:
+    def _is_unresponsive(self, record: MemberRecord, elections: int = 0) -> bool:
         seconds = self.silent_seconds.get(record.member_id)
         return seconds is not None and seconds >= elections * self.election_seconds
 
     def _is_absent(self, record: MemberRecord) -> bool:
-        return record.is_stopping or self._is_silent(record, ABSENT_ELECTIONS)
+        return record.is_stopping or self._is_unresponsive(record, ABSENT_ELECTIONS)

@@ -233,7 +233,9 @@ class Surveyor:
 
     async def survey_callers(self) -> Survey:
         """Request the status of the processes that have recently requested ours."""
-        return Survey(_distinct((await self._query_all(self._caller_urls())).values()))
+        return Survey(
+            _deduplicate_reports((await self._query_all(self._caller_urls())).values())
+        )
 
     async def survey_all(self) -> Survey:
         """Request the status of the configured peers and all other known processes."""
@@ -246,7 +248,7 @@ class Surveyor:
         results = await self._query_all(
             [*urls, *self._caller_urls(), *self._voter_urls]
         )
-        reports = _distinct(results.values())
+        reports = _deduplicate_reports(results.values())
         self._voter_urls = [
             record.peer_urls[0]
             for report in reports
@@ -256,7 +258,9 @@ class Surveyor:
         problems += [
             f"{url}: {results[url]}" for url in urls if isinstance(results[url], str)
         ]
-        return Survey(reports, _distinct(results[url] for url in urls), problems)
+        return Survey(
+            reports, _deduplicate_reports(results[url] for url in urls), problems
+        )
 
     def _caller_urls(self) -> list[str]:
         now = self._clock.seconds()
@@ -300,7 +304,7 @@ class Surveyor:
         return AESGCM(self._key).decrypt(nonce, ciphertext, context)
 
 
-def _distinct(results: Iterable[Report | str]) -> list[Report]:
+def _deduplicate_reports(results: Iterable[Report | str]) -> list[Report]:
     """Return one status report per process, even if it responded at several URLs."""
     reports = (result for result in results if isinstance(result, Report))
     return list({report.record.member_id: report for report in reports}.values())

@@ -78,7 +78,7 @@ class InitialMemberDiscovery:
             else self._make_srv_discovery()
         )
         try:
-            return peer_urls(await discovery.observe())
+            return peer_urls(await discovery.find_members())
         except DiscoveryFailed as error:
             raise ConfigError(describe_discovery_failure(error, self._config)) from None
 

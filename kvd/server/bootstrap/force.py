@@ -17,10 +17,10 @@ from kvd.replica.storage.open import OpenedStorage
 from kvd.server.bootstrap.directories import storage_settings
 from kvd.server.bootstrap.forced_log import (
     build_forced_append,
-    bump_requests,
     forced_changes,
     replay_membership,
     restore_cluster,
+    revision_bump_requests,
 )
 from kvd.server.bootstrap.identity import InitialLog
 from kvd.store.membership.feature_level import NEWEST, REVISION_BUMP
@@ -124,7 +124,7 @@ async def force_new_cluster(
         await opened.persistence.claim()
     await opened.persistence.reset_directory_identity()
     await opened.persistence.register(FORCED_MARKER)
-    _log_bump(bool(requests))
+    _log_revision_bump(bool(requests))
     _log_result(recovered.backup_of, changes, names, cluster)
     return InitialLog(
         hard_state=hard_state, snapshot=recovered.snapshot, entries=entries
@@ -167,10 +167,10 @@ def _revision_bump_requests(
                 "with the number of revisions to skip"
             )
     body = encode_bump(minimum=minimum, increment=increment)
-    return bump_requests(cluster, body, time_ns)
+    return revision_bump_requests(cluster, body, time_ns)
 
 
-def _log_bump(is_bumped: bool) -> None:
+def _log_revision_bump(is_bumped: bool) -> None:
     if is_bumped:
         _log.info(
             "force-new-cluster: raising the v3 revision and the v2 index; older ones "

@@ -137,7 +137,9 @@ def _voter_to_remove_last(
     )
 
 
-def bump_requests(cluster: ClusterMachine, body: bytes, time_ns: int) -> list[Request]:
+def revision_bump_requests(
+    cluster: ClusterMachine, body: bytes, time_ns: int
+) -> list[Request]:
     """
     Return the Raft requests that bump the revisions of a single-member cluster.
 

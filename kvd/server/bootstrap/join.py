@@ -181,7 +181,7 @@ class JoinRequest:
                 "member count is unequal",
                 f"initial-cluster lists {len(wanted)}, but the cluster has "
                 f"{len(facts.members)}; "
-                f"{_count_advice(facts, wanted, self._config.name)}",
+                f"{_member_count_advice(facts, wanted, self._config.name)}",
             )
         found: dict[str, MemberRecord] = {}
         for record in facts.members:
@@ -236,7 +236,7 @@ class JoinRequest:
         return ConfigError([f"initial-cluster: {line}: {problem}; {advice}"])
 
 
-def _count_advice(
+def _member_count_advice(
     facts: ClusterInfo, wanted: Mapping[str, Sequence[str]], own_name: str
 ) -> str:
     """

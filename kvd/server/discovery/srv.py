@@ -121,7 +121,7 @@ class SrvDiscovery:
             self._join, self._clock, f"DNS records of {self._domain}"
         )
 
-    async def observe(self) -> InitialMembers:
+    async def find_members(self) -> InitialMembers:
         """
         Return the initial members, for a process that is not one of them.
 

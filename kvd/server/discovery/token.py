@@ -101,17 +101,17 @@ class TokenDiscovery:
             self._join, self._clock, f"discovery service at {self._url}"
         )
 
-    async def observe(self) -> InitialMembers:
+    async def find_members(self) -> InitialMembers:
         """
         Wait for all initial members to register, without registering this process.
 
         :raises DiscoveryFailed: a registration is invalid.
         """
         return await retry_until_reachable(
-            self._observe, self._clock, f"discovery service at {self._url}"
+            self._wait_for_members, self._clock, f"discovery service at {self._url}"
         )
 
-    async def _observe(self) -> InitialMembers:
+    async def _wait_for_members(self) -> InitialMembers:
         size = await self._registry.size()
         snapshot = await self._registry.entries()
         while len(snapshot.entries) < size:

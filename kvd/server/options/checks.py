@@ -54,7 +54,7 @@ def cross_option_problems(
             source=listens,
         )
     yield from _discovery_problems(config, given)
-    yield from _pair_problems(given)
+    yield from _option_pair_problems(given)
     if not unreliable & _AUTOPILOT_OPTIONS:
         yield from _autopilot_problems(config, given)
     yield from _timeout_problems(config, given, unreliable)
@@ -89,7 +89,7 @@ def _discovery_problems(config: Config, given: Mapping[str, Setting]) -> Iterato
         )
 
 
-def _pair_problems(given: Mapping[str, Setting]) -> Iterator[str]:
+def _option_pair_problems(given: Mapping[str, Setting]) -> Iterator[str]:
     """Yield an error for each option that is set without its counterpart."""
     for pair in (
         ("discovery-endpoints", "discovery-token"),

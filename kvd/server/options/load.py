@@ -165,7 +165,7 @@ class _SettingsCollector:
         else:
             self.problems.extend(problems)
             for name, given in options.items():
-                self._add(name, given)
+                self._add_setting(name, given)
 
     def add_environment(self, environ: Mapping[str, str]) -> None:
         """
@@ -191,12 +191,12 @@ class _SettingsCollector:
                     f"KVD_{rest} instead"
                 )
             else:
-                self._add(name, Setting(environ[variable], where))
+                self._add_setting(name, Setting(environ[variable], where))
 
     def add_flags(self, flags: Sequence[tuple[str, str]]) -> None:
         for name, text in flags:
             if name not in FILE_FLAGS:
-                self._add(name, Setting(text, f"flag --{name}", flag=True))
+                self._add_setting(name, Setting(text, f"flag --{name}", flag=True))
 
     def reject_value(self, name: str, error: ValueError, given: Setting) -> None:
         """Record an invalid value for an option."""
@@ -213,7 +213,7 @@ class _SettingsCollector:
             )
             self.warnings.append(f"these options are {NO_SUCH_FEATURE}: {names}")
 
-    def _add(self, name: str, given: Setting) -> None:
+    def _add_setting(self, name: str, given: Setting) -> None:
         if name in DEPRECATED_NAMES:
             self.warnings.append(
                 f"option {name} is deprecated and will be removed in kvd 2.0; use "

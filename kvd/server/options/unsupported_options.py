@@ -63,19 +63,19 @@ _COUNT = Integer(0, 10**18 - 1)
 _DURATION = Milliseconds()
 
 
-def _switch(name: str, why: str, *inert: str) -> UnsupportedOption:
+def _boolean_option(name: str, why: str, *inert: str) -> UnsupportedOption:
     return UnsupportedOption(
         name, why, ("", "false", *inert), boolean=True, kind=Boolean()
     )
 
 
-def _duration(name: str, why: str, default: str) -> UnsupportedOption:
+def _duration_option(name: str, why: str, default: str) -> UnsupportedOption:
     return UnsupportedOption(name, why, ("", default), kind=_DURATION)
 
 
 def _no_op_boolean(name: str, why: str) -> UnsupportedOption:
     """Define a boolean option for which both values are accepted without a warning."""
-    return _switch(name, f"{why}; both values are accepted", "true")
+    return _boolean_option(name, f"{why}; both values are accepted", "true")
 
 
 def _missing_feature(name: str, kind: ValueType, *default: str) -> UnsupportedOption:
@@ -143,7 +143,7 @@ UNSUPPORTED: Final = (
     _missing_feature("discovery-request-timeout", _DURATION, "5s"),
     _missing_feature("discovery-keepalive-time", _DURATION, "2s"),
     _missing_feature("discovery-keepalive-timeout", _DURATION, "6s"),
-    _duration(
+    _duration_option(
         "grpc-keepalive-min-time",
         "clients may ping at any rate below the flood limit",
         "5s",
@@ -160,10 +160,12 @@ UNSUPPORTED: Final = (
         "WAL records and snapshots are verified whenever they are read",
     ),
     _no_op_boolean("experimental-compact-hash-check-enabled", _USE_STATE_CHECK),
-    _duration("compact-hash-check-time", _USE_STATE_CHECK, "1m"),
-    _duration("corrupt-check-time", _USE_STATE_CHECK, "0s"),
-    _switch("memory-mlock", "kvd does not lock its memory; run it without swap"),
-    _switch(
+    _duration_option("compact-hash-check-time", _USE_STATE_CHECK, "1m"),
+    _duration_option("corrupt-check-time", _USE_STATE_CHECK, "0s"),
+    _boolean_option(
+        "memory-mlock", "kvd does not lock its memory; run it without swap"
+    ),
+    _boolean_option(
         "peer-skip-client-san-verification",
         "names in the certificates of connecting peers are checked only if a "
         "peer-cert-allowed-* option is set",
@@ -175,11 +177,13 @@ UNSUPPORTED: Final = (
         kind=_COUNT,
     ),
     _no_op_boolean("socket-reuse-address", "kvd always sets SO_REUSEADDR"),
-    _switch("socket-reuse-port", "kvd does not share a port between processes"),
-    _duration("warning-apply-duration", _STALL_WARNING_INSTEAD, "100ms"),
-    _switch("unsafe-no-fsync", "kvd always fsyncs a write before acknowledging it"),
-    _switch("enable-pprof", "pprof profiles only Go programs"),
-    _switch("enable-log-rotation", _USE_LOGROTATE),
+    _boolean_option("socket-reuse-port", "kvd does not share a port between processes"),
+    _duration_option("warning-apply-duration", _STALL_WARNING_INSTEAD, "100ms"),
+    _boolean_option(
+        "unsafe-no-fsync", "kvd always fsyncs a write before acknowledging it"
+    ),
+    _boolean_option("enable-pprof", "pprof profiles only Go programs"),
+    _boolean_option("enable-log-rotation", _USE_LOGROTATE),
     UnsupportedOption(
         "log-rotation-config-json", _USE_LOGROTATE, ("", _ROTATION_DEFAULT, "{}")
     ),

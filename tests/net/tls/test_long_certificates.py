@@ -9,8 +9,8 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 from OpenSSL import crypto
 
-from kvd.net.certificate_names import display_name, name_key
-from kvd.net.tls.contexts import _verifier
+from kvd.net.certificate_names import display_name, normalize_name
+from kvd.net.tls.contexts import _make_verify_callback
 from kvd.net.tls.rejections import SELF_SIGNED_ERROR
 from tests.net.tls.test_same_name_issuer import NOW
 from tests.reactor_timing import ITERATION_MAX_MS, iteration_ms
@@ -42,9 +42,9 @@ def test_verifying_a_huge_certificate_does_not_block_the_reactor(
 ):
     assert len(certificate.tbs_certificate_bytes) > 80_000
     known = SimpleNamespace(
-        authorities=[certificate], revoked={(name_key(certificate.issuer), 2)}
+        authorities=[certificate], revoked={(normalize_name(certificate.issuer), 2)}
     )
-    verify = _verifier(known)
+    verify = _make_verify_callback(known)
     shown = crypto.X509.from_cryptography(certificate)
 
     def handshake():

@@ -344,7 +344,7 @@ def test_tls_record_tracker_reports_a_boundary_exactly_at_each_record_end(
     places = [0, *sorted(cut for cut in cuts if cut < len(stream)), len(stream)]
     for begin, end in pairwise(places):
         assert boundary.take(stream[begin:end]) == (end - begin, ANY)
-        assert boundary.is_reached is (end in ends)
+        assert boundary.is_at_boundary is (end in ends)
 
 
 def test_tls_record_tracker_consumes_a_limited_number_of_records_per_call():
@@ -354,7 +354,7 @@ def test_tls_record_tracker_consumes_a_limited_number_of_records_per_call():
     stream = record[2:] + record * RECORDS_MAX
     size = RECORDS_MAX * len(record) - 2
     assert boundary.take(stream) == (size, RECORDS_MAX)
-    assert boundary.is_reached
+    assert boundary.is_at_boundary
     assert boundary.take(stream[size:]) == (len(record), 1)
 
 

@@ -70,9 +70,9 @@ def start_discovery(
         parse_members=kw.get("read", read),
     )
     found = []
-    Deferred.fromCoroutine(discovery.observe() if look else discovery.join()).addBoth(
-        found.append
-    )
+    Deferred.fromCoroutine(
+        discovery.find_members() if look else discovery.join()
+    ).addBoth(found.append)
     return found
 
 

@@ -32,7 +32,7 @@ class Member:
             may_be_registered=again,
         )
         self.joining = Deferred.fromCoroutine(
-            discovery.observe() if look else discovery.join()
+            discovery.find_members() if look else discovery.join()
         )
         self.joining.addBoth(self.on_result)
 

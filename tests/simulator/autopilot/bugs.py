@@ -12,9 +12,9 @@ from kvd.server.autopilot import autopilot, policy
 from kvd.server.autopilot.newcomer import Newcomer
 from kvd.server.autopilot.survey import Surveyor
 
-_propose_list = Newcomer._propose_list
+_propose_list = Newcomer._propose_bootstrap_list
 _survey_all = Surveyor.survey_all
-_apply = Newcomer._apply
+_apply = Newcomer._request_to_join
 _move = set_aside._move
 
 
