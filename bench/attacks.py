@@ -15,7 +15,7 @@ from collections.abc import Callable
 import attrs
 from v3_loads import PREFIX, PREFIX_END, key_of
 
-from kvd.frontend.grpc.messages import prefix
+from kvd.frontend.grpc.messages import encode_length_prefix
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.records import varint
 from tests.fuzzer.cases import request_step
@@ -98,7 +98,9 @@ class Attacker:
     def call(self, path: str, message: bytes, count: int, until: str = "end") -> None:
         """Start calls, and send them up to ``headers``, ``body`` or their ``end``."""
         step = request_step("v3", count=count, until=until)
-        self._take(step, _SameRequest(path, prefix(len(message)) + message))
+        self._take(
+            step, _SameRequest(path, encode_length_prefix(len(message)) + message)
+        )
 
     def complete_calls(self) -> None:
         self._take({"do": "continue", "every": 1, "reverse": False, "until": "end"})

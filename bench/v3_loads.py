@@ -18,7 +18,7 @@ from hpack import Encoder
 from loads import TIMEOUT_SECONDS, VALUE, Clients
 from table import BenchFailed, Measurement
 
-from kvd.frontend.grpc.messages import prefix
+from kvd.frontend.grpc.messages import encode_length_prefix
 from kvd.net.http2 import frames
 from kvd.store.mvcc import messages as pb
 from tests.servers import HOST, Server
@@ -220,4 +220,4 @@ def _call_preface(path: str) -> bytes:
 def _data_frame(request: pb.Message) -> bytes:
     """Encode a gRPC message as a DATA frame on stream 1."""
     data = request.SerializeToString()
-    return frames.frame(frames.DATA, 0, 1, prefix(len(data)) + data)
+    return frames.frame(frames.DATA, 0, 1, encode_length_prefix(len(data)) + data)

@@ -52,7 +52,7 @@ class BackupApi:
         if len(self._streams) >= STREAMS_MAX:
             return plain_error(429, "too many backups are in progress")
         applier = source.applier
-        lines = self._lines(
+        lines = self._response_lines(
             {"cluster_id": source.node.cluster_id, "point": point._asdict()},
             _checksum_chunks(applier.checksum()) if is_checksum else applier.snapshot(),
         )
@@ -60,7 +60,9 @@ class BackupApi:
         writer = partial(BodyWriter, self._port.scheduler, lines, _HELD_BYTES)
         return StreamedResponse(200, _HEADERS, writer, cors=False)
 
-    def _lines(self, header: object, chunks: Iterator[bytes]) -> Iterator[bytes]:
+    def _response_lines(
+        self, header: object, chunks: Iterator[bytes]
+    ) -> Iterator[bytes]:
         clock = self._source.clock
         deadline = clock.seconds() + SECONDS_MAX
         yield json.dumps(header).encode() + b"\n"

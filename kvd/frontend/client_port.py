@@ -61,7 +61,7 @@ _BODY_BYTES_MAX: Final = (
 )
 
 
-def _unaudited(handler: Handler, *, is_for_keys: bool = False) -> Handler:
+def _without_audit(handler: Handler, *, is_for_keys: bool = False) -> Handler:
     """
     Return a handler unchanged. This replaces ``Audit.wrap`` if auditing is disabled.
     """
@@ -138,7 +138,7 @@ class ClientPort(HttpPort):
             scheduler=self.scheduler,
         )
         # The audit log, if there is one, wraps all handlers that may change something.
-        self._audited = _unaudited if audit is None else audit.wrap
+        self._audited = _without_audit if audit is None else audit.wrap
         self.keys = self._audited(self._keys.handle, is_for_keys=True)
         self._render_audited = self._audited(self.render)
         self._foreign_write = self._audited(reject_cross_origin_write)
@@ -206,7 +206,7 @@ class ClientPort(HttpPort):
             return path, path_handler, 0
         if not self._has_v2 and path.startswith(_PATHS_OF_V2):
             return path, not_found, 0
-        if fields.origin and self._is_foreign_write(line, fields):
+        if fields.origin and self._is_cross_origin_write(line, fields):
             return path, self._foreign_write, 0
         if path.startswith(_BELOW_PREFIX) or path == PREFIX:
             wants_form = fields.form and line.method in {"PUT", "POST"}
@@ -247,9 +247,9 @@ class ClientPort(HttpPort):
 
         :param web_request: the original request, if a ``twisted.web`` site received it.
         """
-        return Deferred.fromCoroutine(self._render(request, web_request))
+        return Deferred.fromCoroutine(self._render_with_klein(request, web_request))
 
-    async def _render(
+    async def _render_with_klein(
         self, request: Request, web_request: server.Request | None
     ) -> AnyResponse:
         has_key = request.path.startswith((_BELOW_PREFIX, _BELOW_IMPORT))
@@ -263,15 +263,15 @@ class ClientPort(HttpPort):
         size = len(request.path) + len(request.body)
         if not self.scheduler.has_time(size):
             await self.scheduler.wait()
-        return await self._bridge.render(request, web_request)
+        return await self._klein_bridge.render(request, web_request)
 
     @cached_property
-    def _bridge(self) -> Bridge:
+    def _klein_bridge(self) -> Bridge:
         from kvd.net.http.bridge import Bridge  # noqa: PLC0415 -- a late import
 
         return Bridge(self._make_root(self), self.clock)
 
-    def _is_foreign_write(self, line: RequestLine, fields: HeaderBlock) -> bool:
+    def _is_cross_origin_write(self, line: RequestLine, fields: HeaderBlock) -> bool:
         """
         Return whether a request is a cross-origin write that no password authorizes.
 

@@ -24,7 +24,7 @@ from kvd.frontend.ui.member_report import METRICS
 from kvd.frontend.v2.audit import Audit as AuditOfV2
 from kvd.frontend.v3.audit import Audit as AuditOfV3
 from kvd.frontend.v3.context import ServiceContext
-from kvd.frontend.v3.quota import undelivered_bytes_max
+from kvd.frontend.v3.quota import watcher_history_bytes_max
 from kvd.net.admission.control import AdmissionControl
 from kvd.raft.core import Raft
 from kvd.raft.messages import RaftConfig
@@ -217,7 +217,7 @@ class Components:
     @cached_property
     def v3(self) -> V3:
         """The state machine for the keys, leases and users of the v3 API."""
-        untaken_max = undelivered_bytes_max(self.config.quota_backend_bytes)
+        untaken_max = watcher_history_bytes_max(self.config.quota_backend_bytes)
         return V3(undelivered_bytes_max=untaken_max)
 
     @cached_property

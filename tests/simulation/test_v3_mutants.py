@@ -148,13 +148,13 @@ def test_simulator_finds_snapshot_that_loses_permissions(monkeypatch):  # T04
 
 
 def test_simulator_finds_token_whose_ttl_restarts_on_log_replay(monkeypatch):
-    add = SimpleTokens._add
+    add = SimpleTokens._store_token
 
     def add_as_new(self, token, principal, time_ns):
         del time_ns
         add(self, token, principal, self._context.wall_time_ns())
 
-    monkeypatch.setattr(SimpleTokens, "_add", add_as_new)
+    monkeypatch.setattr(SimpleTokens, "_store_token", add_as_new)
     expect("a token that has ended is known", faults=("kill",), v3_grants=True)
 
 

@@ -44,7 +44,7 @@ def new_member_environment(
     :param name: the new member's name, which the cluster does not know yet.
     """
     initial_cluster = ",".join(
-        f"{name if member.member_id == added.member_id else member.shown}={url}"
+        f"{name if member.member_id == added.member_id else member.display_name}={url}"
         for member in listed
         for url in member.peer_urls
     )
@@ -136,7 +136,7 @@ def _find_member(membership: Membership, given: str) -> Member:
     found = [
         member for member in listed if member.member_id == given.lower().lstrip("0")
     ]
-    found = found or [member for member in listed if member.shown == given]
+    found = found or [member for member in listed if member.display_name == given]
     if not found:
         raise CommandError(
             f"Couldn't find a member in the cluster with an ID of {given}."

@@ -85,7 +85,7 @@ def build_rows(
     """
     found = []
     for observation in sorted(
-        now, key=lambda one: (one.member.shown, one.member.member_id)
+        now, key=lambda one: (one.member.display_name, one.member.member_id)
     ):
         earlier = (before or {}).get(observation.member.member_id)
         cells = (
@@ -145,7 +145,7 @@ def _number_cell(value: int | None) -> str:
 # Maps each column heading to a function that formats its cell. The function takes this
 # member's current status, the status of all members, and this member's previous status.
 _COLUMNS: Final[dict[str, Callable[..., str]]] = {
-    "MEMBER": lambda observed, *_: observed.member.shown,
+    "MEMBER": lambda observed, *_: observed.member.display_name,
     "STATE": lambda observed, *_: _state_cell(observed),
     "TERM": lambda observed, *_: _number_cell(observed.term),
     "APPLIED": lambda observed, *_: _number_cell(observed.applied),

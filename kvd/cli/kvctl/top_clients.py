@@ -62,7 +62,9 @@ class ClientSurvey:
         """
         members = [one for one in found.members if one.member_id in found.endpoints]
         reports = self._jobs.map(
-            lambda member: self._fetch_clients(found, member.member_id, member.shown),
+            lambda member: self._fetch_clients(
+                found, member.member_id, member.display_name
+            ),
             members,
         )
         rows = [row for report in reports if isinstance(report, list) for row in report]

@@ -149,14 +149,14 @@ def key_list_field(field: str, keys: Iterable[str | bytes]) -> str:
     return f',"{field}":[{",".join(shown)}]{more}' if shown else ""
 
 
-def _truncate_client(user: str, address: str) -> tuple[str, str]:
+def _truncate_user_and_address(user: str, address: str) -> tuple[str, str]:
     return user[:CLIENT_CHARACTERS_MAX], address[:CLIENT_CHARACTERS_MAX]
 
 
 _ErrorKey: TypeAlias = tuple[str, str, AuditResult]  # user, address and result
 
 
-class _ErrorAllowance:
+class _ErrorLineRateLimit:
     """Tracks one client's rate limit for audit lines about unsuccessful requests."""
 
     def __init__(self) -> None:
@@ -195,7 +195,7 @@ class AuditLog:
         # the batch being written and then for the whole buffer.
         self._batch_bytes = self._batch_error_bytes = 0
         self._waiting_bytes = self._error_bytes = 0
-        self._errors: dict[_ErrorKey, _ErrorAllowance] = {}
+        self._errors: dict[_ErrorKey, _ErrorLineRateLimit] = {}
         self._summary_call: IDelayedCall | None = None
         # Multi-line changes waiting to enter the buffer, oldest first. Each item holds
         # the arguments of a write_remaining() call.
@@ -224,7 +224,7 @@ class AuditLog:
         if self._output in _STREAMS:
             return
         try:
-            self._descriptor = self._open()
+            self._descriptor = self._open_file()
         except OSError as error:
             problem = (
                 f"audit-log: cannot write to {self._output}: {error.strerror}; "
@@ -237,7 +237,7 @@ class AuditLog:
         Reopen the file after log rotation, once the writes in flight have finished.
         """
         if self._output not in _STREAMS:
-            self._worker.call(self._open_again).addErrback(self._on_reopen_failed)
+            self._worker.call(self._reopen_file).addErrback(self._on_reopen_failed)
 
     def write(
         self,
@@ -255,12 +255,12 @@ class AuditLog:
         :param revision: the v3 revision that the request created, or 0. Its writer is
             recorded for :meth:`client_of`.
         """
-        if result == "ok" or self._admits_error(
+        if result == "ok" or self._may_log_error_line(
             (user, address, result), len(fields) + len(user) + _OTHER_FIELDS_BYTES
         ):
-            self._add(fields, user, address, result, revision)
+            self._buffer_line(fields, user, address, result, revision)
 
-    def _add(
+    def _buffer_line(
         self, fields: str, user: str, address: str, result: AuditResult, revision: int
     ) -> None:
         now_ms = self._wall_time_ns() // 1_000_000
@@ -277,7 +277,7 @@ class AuditLog:
             self._user, self._address, self._result = user, address, result
             client = f',"user":{json_string(user)},"address":{json_string(address)}'
             self._end = f'{client},"result":"{result}"}}\n'
-            self._client = _truncate_client(user, address)
+            self._client = _truncate_user_and_address(user, address)
         if revision:
             self._record_client(revision, self._client)
         line = f"{self._now}{fields}{self._end}".encode("utf-8", "backslashreplace")
@@ -296,21 +296,23 @@ class AuditLog:
             self._is_writing = True
             self._schedule_write(WRITE_SECONDS)
         if self._new_bytes - size < _FLUSH_BYTES <= self._new_bytes:
-            self._write_early()
+            self._flush_buffer_now()
 
-    def _write_early(self) -> None:
+    def _flush_buffer_now(self) -> None:
         """Write the buffered lines now, so that a burst does not fill the buffer."""
         if self._call is not None and not (self._is_failing or self._is_closed):
             self._call.reset(0)
 
-    def _admits_error(self, client: _ErrorKey, size: int) -> bool:
+    def _may_log_error_line(self, client: _ErrorKey, size: int) -> bool:
         """True if an unsuccessful request gets a line; otherwise it is only counted."""
         if client not in self._errors and len(self._errors) >= ERROR_CLIENTS_MAX:
             # Too many clients are tracked, so all further ones share one rate limit.
             client = ("", "", client[2])
         if self._summary_call is None and not self._is_closed:
-            self._summary_call = self._clock.callLater(SUMMARY_SECONDS, self._summarize)
-        errors = self._errors.setdefault(client, _ErrorAllowance())
+            self._summary_call = self._clock.callLater(
+                SUMMARY_SECONDS, self._log_suppressed_counts
+            )
+        errors = self._errors.setdefault(client, _ErrorLineRateLimit())
         if errors.size < ERROR_BYTES_PER_SECOND and self._has_space_for_errors():
             errors.size += size
             return True
@@ -320,17 +322,19 @@ class AuditLog:
     def _has_space_for_errors(self) -> bool:
         return self._error_bytes < ERROR_BYTES_MAX
 
-    def _summarize(self) -> None:
+    def _log_suppressed_counts(self) -> None:
         """Log how many lines each client had suppressed, and reset the rate limits."""
         self._summary_call = None
         if not (self._has_space_for_errors() or self._is_closed):
-            self._summary_call = self._clock.callLater(SUMMARY_SECONDS, self._summarize)
+            self._summary_call = self._clock.callLater(
+                SUMMARY_SECONDS, self._log_suppressed_counts
+            )
             return
         counted, self._errors = self._errors, {}
         for (user, address, result), errors in counted.items():
             if errors.suppressed:
                 fields = f'"what":"suppressed","count":{errors.suppressed}'
-                self._add(fields, user, address, result, 0)
+                self._buffer_line(fields, user, address, result, 0)
 
     def write_remaining(
         self, lines: Iterator[str], size: int, user: str, address: str
@@ -363,20 +367,20 @@ class AuditLog:
                 self._backlog.popleft()
                 self._backlog_bytes -= size
             else:
-                self._add(fields, user, address, "ok", 0)
+                self._buffer_line(fields, user, address, "ok", 0)
             if self._clock.seconds() >= deadline and not self._is_closed:
                 delay = 0.0
                 break
         if self._backlog and self._drain_call is None and not self._is_closed:
-            self._drain_call = self._clock.callLater(delay, self._continue_draining)
+            self._drain_call = self._clock.callLater(delay, self._resume_backlog_drain)
 
-    def _continue_draining(self) -> None:
+    def _resume_backlog_drain(self) -> None:
         self._drain_call = None
         self._drain_backlog()
 
     def record_client(self, revision: int, user: str, address: str) -> None:
         """Record who caused a v3 revision that was not created by a client request."""
-        self._record_client(revision, _truncate_client(user, address))
+        self._record_client(revision, _truncate_user_and_address(user, address))
 
     def _record_client(self, revision: int, client: tuple[str, str]) -> None:
         if len(self._clients) >= CLIENTS_MIN:
@@ -396,7 +400,7 @@ class AuditLog:
         for timer in (self._summary_call, self._drain_call):
             if timer is not None:
                 timer.cancel()
-        self._summarize()
+        self._log_suppressed_counts()
         # Raise the buffer limit, so that all waiting lines of large changes fit.
         self._waiting_bytes_max += 2 * BACKLOG_BYTES_MAX
         self._drain_backlog()
@@ -406,7 +410,7 @@ class AuditLog:
             self._call.cancel()
             last = self._batch + last
         if last:
-            written = self._worker.call(partial(self._append, last))
+            written = self._worker.call(partial(self._append_to_file, last))
             written.addErrback(self._on_write_failed)
         stopped = self._worker.stop().addTimeout(CLOSE_SECONDS, self._clock)
         with suppress(CancelledError, DeferredTimeoutError):
@@ -425,7 +429,7 @@ class AuditLog:
         self._batch_error_bytes = self._error_bytes
         self._new_bytes = 0
         self._lines.clear()
-        written = self._worker.call(partial(self._append, self._batch))
+        written = self._worker.call(partial(self._append_to_file, self._batch))
         written.addCallbacks(self._on_written, self._on_write_failed)
 
     def _on_written(self, _: None) -> None:
@@ -471,16 +475,16 @@ class AuditLog:
 
     # -- Methods that run in the worker thread -----------------------------------------
 
-    def _open(self) -> int:
+    def _open_file(self) -> int:
         flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC
         return os.open(self._output, flags, _MODE)
 
-    def _open_again(self) -> None:
-        new = self._open()
+    def _reopen_file(self) -> None:
+        new = self._open_file()
         os.dup2(new, self._descriptor, inheritable=False)
         os.close(new)
 
-    def _append(self, lines: bytes) -> None:
+    def _append_to_file(self, lines: bytes) -> None:
         """
         Append all lines or none, because a partial line would corrupt the next one.
         """

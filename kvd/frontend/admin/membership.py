@@ -35,7 +35,7 @@ class Membership:
     the leader rejects the reconfiguration, or with ``Unavailable``.
 
     :param join_as_voter: if false, a new member joins as a learner first.
-    :param observer: see :meth:`observed_by`.
+    :param observer: see :meth:`with_observer`.
     """
 
     _member: Node
@@ -43,7 +43,7 @@ class Membership:
     _join_as_voter: bool
     _observer: ApplyObserver | None = None
 
-    def observed_by(self, observer: ApplyObserver | None) -> Membership:
+    def with_observer(self, observer: ApplyObserver | None) -> Membership:
         """
         Return a copy that notifies ``observer`` of each applied membership change.
         """
@@ -68,25 +68,29 @@ class Membership:
         votes = self._join_as_voter and not stays_learner
         kind = ChangeKind.ADD_VOTER if votes else ChangeKind.ADD_LEARNER
         record = MemberRecord(member_id, "", peer_urls, (), stays_learner=stays_learner)
-        return self._change(kind, record, learners_max)
+        return self._propose_change(kind, record, learners_max)
 
     def move(
         self, member_id: int, peer_urls: tuple[str, ...]
     ) -> Deferred[MembershipResult]:
         """Update a member's peer URLs."""
-        return self._change(
+        return self._propose_change(
             ChangeKind.UPDATE, MemberRecord(member_id, "", peer_urls, ())
         )
 
     def remove(self, member_id: int) -> Deferred[MembershipResult]:
         """Remove a member. Its ID is never reused."""
-        return self._change(ChangeKind.REMOVE, MemberRecord(member_id, "", (), ()))
+        return self._propose_change(
+            ChangeKind.REMOVE, MemberRecord(member_id, "", (), ())
+        )
 
     def promote(self, member_id: int) -> Deferred[MembershipResult]:
         """Promote a learner to a voting member."""
-        return self._change(ChangeKind.ADD_VOTER, MemberRecord(member_id, "", (), ()))
+        return self._propose_change(
+            ChangeKind.ADD_VOTER, MemberRecord(member_id, "", (), ())
+        )
 
-    def _change(
+    def _propose_change(
         self, kind: ChangeKind, record: MemberRecord, learners_max: int = 1
     ) -> Deferred[MembershipResult]:
         """Propose a configuration change, including ``record`` if it has peer URLs."""

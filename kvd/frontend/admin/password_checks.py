@@ -126,13 +126,13 @@ class PasswordChecks:
 
         def cancel(_: Deferred[_T]) -> None:
             if check in self._queues.get(key, ()):
-                self._dequeue(key, check)
+                self._dequeue_check(key, check)
 
         deferred: Deferred[_T] = Deferred(cancel)
         check = _PendingCheck(call, deferred)
         self._queues.setdefault(key, deque()).append(check)
         self._waiting += 1
-        self._shares.update(_identities(key))
+        self._shares.update(_address_and_user_keys(key))
         self._start_pending_checks()
         if dropped is not None:
             # Fail the evicted check last, because its errback may queue another check.
@@ -141,7 +141,7 @@ class PasswordChecks:
 
     def record_result(self, key: QueueKey, *, right: bool) -> None:
         """Record a login's result. A failure deprioritizes its address and its user."""
-        for identity in _identities(key):
+        for identity in _address_and_user_keys(key):
             self._suspects.pop(identity, None)
             if not right:
                 self._suspects[identity] = None
@@ -149,14 +149,16 @@ class PasswordChecks:
             self._suspects.popitem(last=False)
 
     def _had_recent_failure(self, key: QueueKey) -> bool:
-        return any(identity in self._suspects for identity in _identities(key))
+        return any(
+            identity in self._suspects for identity in _address_and_user_keys(key)
+        )
 
     def _start_pending_checks(self) -> None:
         while self._running < self._running_max and self._queues:
             # Pick the first queue without a failed login, or else the first queue.
             key = min(self._queues, key=self._had_recent_failure)
             waiting = self._queues[key][0]
-            self._dequeue(key, waiting)
+            self._dequeue_check(key, waiting)
             if key in self._queues:
                 self._queues.move_to_end(key)
             self._running += 1
@@ -170,18 +172,18 @@ class PasswordChecks:
             deferred.callback(result)  # a Failure goes to the errbacks
         self._start_pending_checks()
 
-    def _dequeue(self, key: QueueKey, waiting: _PendingCheck) -> None:
+    def _dequeue_check(self, key: QueueKey, waiting: _PendingCheck) -> None:
         checks = self._queues[key]
         checks.remove(waiting)
         self._waiting -= 1
-        self._shares -= Counter(_identities(key))
+        self._shares -= Counter(_address_and_user_keys(key))
         if not checks:
             del self._queues[key]
 
     def _eviction_rank(self, key: QueueKey) -> tuple[bool, int]:
         """Rank a password-check queue. The highest-ranked one loses a check first."""
         return self._had_recent_failure(key), max(
-            self._shares[identity] for identity in _identities(key)
+            self._shares[identity] for identity in _address_and_user_keys(key)
         )
 
     def _evict_pending_check(self, key: QueueKey) -> _PendingCheck | None:
@@ -199,11 +201,11 @@ class PasswordChecks:
         if self._eviction_rank(worst) <= (suspected, share + 1):
             return None
         waiting = self._queues[worst][-1]
-        self._dequeue(worst, waiting)
+        self._dequeue_check(worst, waiting)
         return waiting
 
 
-def _identities(key: QueueKey) -> tuple[tuple[str, str], tuple[str, str]]:
+def _address_and_user_keys(key: QueueKey) -> tuple[tuple[str, str], tuple[str, str]]:
     """
     Return a queue's address and user, tagged so that equal strings do not collide.
     """

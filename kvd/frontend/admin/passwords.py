@@ -31,7 +31,7 @@ class PasswordCache:
 
     def has(self, password: bytes, password_hash: bytes) -> bool:
         """Return whether this password and hash are in the cache."""
-        key = self._key(password, password_hash)
+        key = self._cache_key(password, password_hash)
         if key not in self._known:
             return False
         self._known.move_to_end(key)
@@ -41,11 +41,11 @@ class PasswordCache:
         """
         Add a password and its hash, evicting the least recently used entry if full.
         """
-        self._known[self._key(password, password_hash)] = None
+        self._known[self._cache_key(password, password_hash)] = None
         if len(self._known) > self._size_max:
             self._known.popitem(last=False)
 
-    def _key(self, password: bytes, password_hash: bytes) -> bytes:
+    def _cache_key(self, password: bytes, password_hash: bytes) -> bytes:
         # A bcrypt hash contains no zero byte, so the separator is unambiguous.
         return blake2b(b"%b\0%b" % (password_hash, password), key=self._secret).digest()
 
@@ -70,7 +70,7 @@ def dummy_hash(cost: int) -> bytes:
     return b"$2a$%02d$%b" % (cost, b"." * 53)
 
 
-def matches(password: bytes, password_hash: bytes) -> bool:
+def password_matches(password: bytes, password_hash: bytes) -> bool:
     """Compare a password with a hash."""
     try:
         return bcrypt.checkpw(password[:_BYTES_MAX], password_hash)

@@ -22,7 +22,7 @@ _STEP_PRINCIPALS: Final = 200
 Row: TypeAlias = dict[str, Any]  # JSON
 
 
-class _Sample(NamedTuple):
+class _UsageSample(NamedTuple):
     """The total CPU time and requests of each principal, by name, at one time."""
 
     at_seconds: float
@@ -40,7 +40,7 @@ class TopClients:
     def __init__(self, admission: AdmissionControl, clock: IReactorTime) -> None:
         self._admission = admission
         self._clock = clock
-        self._samples: list[_Sample] = []  # at most two, oldest first
+        self._samples: list[_UsageSample] = []  # at most two, oldest first
         self._report: Row = {"seconds": None, "clients": []}
         self._is_sampling = False
 
@@ -54,14 +54,14 @@ class TopClients:
         if not self._is_sampling:
             self._is_sampling = True
             try:
-                self._report = yield from self._sample()
+                self._report = yield from self._build_report()
             finally:
                 self._is_sampling = False
         return self._report
 
-    def _sample(self) -> Generator[None, None, Row]:
+    def _build_report(self) -> Generator[None, None, Row]:
         now = self._clock.seconds()
-        sample = _Sample(now, {})
+        sample = _UsageSample(now, {})
         samples = [
             old for old in self._samples if now - old.at_seconds <= _SAMPLE_SECONDS_MAX
         ]
@@ -75,7 +75,7 @@ class TopClients:
             cpu, requests = principal.cpu_seconds, principal.requests
             cpu_before, requests_before = before.totals.get(principal.name, (0.0, 0))
             sample.totals[principal.name] = cpu, requests
-            row = _describe(principal)
+            row = _client_usage_row(principal)
             if seconds > 0:
                 # The totals restart if an idle principal was forgotten meanwhile.
                 row["cpu"] = max(cpu - cpu_before, 0) / seconds
@@ -84,13 +84,13 @@ class TopClients:
                 )
             rows.append(row)
             if not count % _STEP_PRINCIPALS:
-                rows = _heaviest(rows)
+                rows = _heaviest_clients(rows)
                 yield
         self._samples = samples
-        return {"seconds": seconds or None, "clients": _heaviest(rows)}
+        return {"seconds": seconds or None, "clients": _heaviest_clients(rows)}
 
 
-def _describe(principal: Principal) -> Row:
+def _client_usage_row(principal: Principal) -> Row:
     return {
         "name": principal.name,
         "cpu": 0.0,
@@ -103,7 +103,7 @@ def _describe(principal: Principal) -> Row:
     }
 
 
-def _heaviest(rows: list[Row]) -> list[Row]:
+def _heaviest_clients(rows: list[Row]) -> list[Row]:
     """Keep the rows that are among the largest for any resource, ordered by CPU."""
     kept = {
         row["name"]: row

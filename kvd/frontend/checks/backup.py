@@ -25,7 +25,7 @@ def check_backup(observations: Sequence[Observation]) -> Iterator[Finding]:
     if last:
         success = time.strftime("last upload at %Y-%m-%dT%H:%M:%SZ", time.gmtime(last))
     for observed in observations:
-        name, lag = observed.member.shown, observed.metric(_LAG)
+        name, lag = observed.member.display_name, observed.metric(_LAG)
         if lag is None:
             if observed.metric("etcd_server_is_learner") == 0:
                 yield warning(

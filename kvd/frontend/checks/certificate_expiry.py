@@ -20,7 +20,9 @@ def check_reported_certificates(
         days = observation.by_label("kvd_certificate_days_left", "file")
         for file, left in sorted(days.items()):
             if left <= WARN_DAYS:
-                yield check_days_left(f"{observation.member.shown}: {file}", left)
+                yield check_days_left(
+                    f"{observation.member.display_name}: {file}", left
+                )
 
 
 def check_days_left(what: str, days: float) -> Finding:

@@ -111,7 +111,7 @@ def file_system_type(directory: str, mounts: str) -> str:
 def check_members_disks(observations: Sequence[Observation]) -> Iterator[Finding]:
     """Rate each member's disk by its p99 WAL fsync latency since startup."""
     for observation in observations:
-        name = observation.member.shown
+        name = observation.member.display_name
         # cumulative fsync counts by bucket bound
         buckets = observation.by_label(_FSYNC, "le")
         count = max(buckets.values(), default=0)

@@ -33,7 +33,7 @@ def host_of(url: str) -> str:
         return ""
 
 
-def check_names(members: Sequence[Member], resolve: Resolve) -> Iterator[Finding]:
+def check_host_names(members: Sequence[Member], resolve: Resolve) -> Iterator[Finding]:
     """
     Resolve every advertised host from this machine, and check the addresses.
 
@@ -66,20 +66,22 @@ def check_addresses(
 
     def all_addresses_are(url: str, what: str) -> bool:
         host = host_of(url)
-        return all(is_address(address, what) for address in known.get(host, (host,)))
+        return all(
+            is_address_of_kind(address, what) for address in known.get(host, (host,))
+        )
 
     for member in members:
         for url in (*member.peer_urls, *member.client_urls):
             if all_addresses_are(url, "is_unspecified"):
                 yield problem(
-                    f"{member.shown} advertises {url}, a wildcard address that others "
+                    f"{member.display_name} advertises {url}, a wildcard address that others "
                     "cannot connect to",
                     "advertise an address that other machines can reach",
                 )
     if len(members) < 2:
         return
     inside = [
-        member.shown
+        member.display_name
         for member in members
         if any(all_addresses_are(url, "is_loopback") for url in member.peer_urls)
     ]
@@ -97,7 +99,7 @@ def check_addresses(
         )
 
 
-def is_address(host: str, what: str) -> bool:
+def is_address_of_kind(host: str, what: str) -> bool:
     """
     Return whether a host is an IP address whose ``ipaddress`` property ``what`` is
     true.

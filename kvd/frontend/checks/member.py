@@ -25,5 +25,5 @@ class Member(NamedTuple):
         return bool(self.name)
 
     @property
-    def shown(self) -> str:
+    def display_name(self) -> str:
         return self.name or self.member_id

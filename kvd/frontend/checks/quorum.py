@@ -35,7 +35,7 @@ def check_quorum(observations: Sequence[Observation]) -> Iterator[Finding]:
     yield from _check_quota_alarm(observations)
     yield from _check_leader([seen for seen in observations if seen.is_reachable])
     if roles_known:
-        yield from check_size(len(voters))
+        yield from check_voter_count(len(voters))
     yield from _check_cluster_id_and_versions(observations)
     yield from _check_data_consistency(observations, len(voters))
     yield from _check_authentication(observations)
@@ -110,7 +110,7 @@ def _check_majority(
 
 def _check_members(observations: Sequence[Observation]) -> Iterator[Finding]:
     for seen in observations:
-        name = seen.member.shown
+        name = seen.member.display_name
         if not seen.member.started:
             votes = _is_learner(seen) is False
             counts = ", but it already counts toward the quorum" if votes else ""
@@ -159,7 +159,7 @@ _NO_DETAIL: Final = "some checks were skipped for this member"
 def _check_lag_and_disk_space(
     seen: Observation, observations: Sequence[Observation]
 ) -> Iterator[Finding]:
-    name = seen.member.shown
+    name = seen.member.display_name
     lag = replication_lag(seen, observations)
     if lag is not None and lag > LAG_ENTRIES_MAX:
         yield warning(
@@ -194,7 +194,7 @@ def _check_lag_and_disk_space(
 
 def _check_leader(reachable: Sequence[Observation]) -> Iterator[Finding]:
     leaders = {seen.leader for seen in reachable if seen.leader is not None}
-    names = {seen.member.member_id: seen.member.shown for seen in reachable}
+    names = {seen.member.member_id: seen.member.display_name for seen in reachable}
     if not leaders:
         return
     if leaders == {""}:
@@ -206,7 +206,7 @@ def _check_leader(reachable: Sequence[Observation]) -> Iterator[Finding]:
         )
     elif len(leaders) > 1:
         views = ", ".join(
-            f"{seen.member.shown}: {names.get(seen.leader, seen.leader) or 'none'}"
+            f"{seen.member.display_name}: {names.get(seen.leader, seen.leader) or 'none'}"
             for seen in reachable
             if seen.leader is not None
         )
@@ -223,7 +223,7 @@ def _check_leader(reachable: Sequence[Observation]) -> Iterator[Finding]:
         yield ok("leader", f"{names.get(leader, leader)} is the leader{of_term}")
 
 
-def check_size(voters: int) -> Iterator[Finding]:
+def check_voter_count(voters: int) -> Iterator[Finding]:
     """Check the number of voting members."""
     if voters == 1:
         yield warning(
@@ -264,7 +264,7 @@ def _check_data_consistency(
     observations: Sequence[Observation], voters: int
 ) -> Iterator[Finding]:
     """Report data divergence that the members' corruption checks have detected."""
-    names = {seen.member.member_id: seen.member.shown for seen in observations}
+    names = {seen.member.member_id: seen.member.display_name for seen in observations}
     reports = (seen.by_label("kvd_state_differs", "To") for seen in observations)
     odd = Counter(id_ for report in reports for id_ in report if report[id_])
     wrong = [names.get(id_, id_) for id_ in odd if odd[id_] > voters // 2]

@@ -52,9 +52,9 @@ class Deadlines:
     def add(self, call: ExpiringCall, seconds: float) -> None:
         """Expire a call after ``seconds``, unless it is removed first."""
         now = self._clock.seconds()
-        self._add(call, now, now + seconds)
+        self._add_deadline(call, now, now + seconds)
 
-    def _add(self, call: ExpiringCall, now: float, deadline: float) -> None:
+    def _add_deadline(self, call: ExpiringCall, now: float, deadline: float) -> None:
         at = int(now / TICK_SECONDS)
         tick = min(int(deadline / TICK_SECONDS), at + _TICKS_MAX) + 1
         self._calls[call] = tick, deadline
@@ -62,7 +62,7 @@ class Deadlines:
         if due is None:
             self._due[tick] = {call: None}
             heappush(self._ticks, tick)
-            self._schedule()
+            self._schedule_timer()
         else:
             due[call] = None
 
@@ -74,7 +74,7 @@ class Deadlines:
             if due is not None:
                 due.pop(call, None)
 
-    def _schedule(self) -> None:
+    def _schedule_timer(self) -> None:
         """
         Set the timer for the earliest tick, unless it is already set early enough.
         """
@@ -84,9 +84,9 @@ class Deadlines:
             self._tick_call.cancel()
         self._next = self._ticks[0]
         seconds = max(self._next * TICK_SECONDS - self._clock.seconds(), 0.0)
-        self._tick_call = self._clock.callLater(seconds, self._expire)
+        self._tick_call = self._clock.callLater(seconds, self._on_timer)
 
-    def _expire(self) -> None:
+    def _on_timer(self) -> None:
         self._tick_call = None
         is_expiring = bool(self._overdue)
         while self._ticks and self._ticks[0] <= self._next:
@@ -97,7 +97,7 @@ class Deadlines:
         while self._ticks and not self._due[self._ticks[0]]:
             del self._due[heappop(self._ticks)]
         if self._ticks:
-            self._schedule()
+            self._schedule_timer()
 
     def _expire_batch(self) -> None:
         """
@@ -111,7 +111,7 @@ class Deadlines:
                 continue  # the call's deadline was already removed
             _, deadline = known
             if deadline > now:
-                self._add(call, now, deadline)
+                self._add_deadline(call, now, deadline)
             else:
                 call.expire()
         if self._overdue:

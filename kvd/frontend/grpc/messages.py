@@ -22,7 +22,7 @@ ENCODINGS: Final = (b"identity", b"gzip")
 _GZIP_FORMAT: Final = 16 + zlib.MAX_WBITS
 
 
-def prefix(size: int) -> bytes:
+def encode_length_prefix(size: int) -> bytes:
     """Encode the 5-byte prefix for an uncompressed message of the given size."""
     return size.to_bytes(PREFIX_BYTES, "big")
 
@@ -62,7 +62,7 @@ class MessageReader:
         """Minimum number of bytes still needed to complete the next message."""
         if self.unread < PREFIX_BYTES:
             return PREFIX_BYTES - self.unread
-        return max(self._size() + PREFIX_BYTES - self.unread, 0)
+        return max(self._next_message_size() + PREFIX_BYTES - self.unread, 0)
 
     def next(self) -> bytes | None:
         """
@@ -72,7 +72,7 @@ class MessageReader:
         """
         if self.unread < PREFIX_BYTES:
             return None
-        size = self._size()
+        size = self._next_message_size()
         if size > self._bytes_max:
             more = f"larger than max ({size} vs. {self._bytes_max})"
             text = f"grpc: received message {more}"
@@ -101,7 +101,7 @@ class MessageReader:
             raise RequestRejected(_BAD_GZIP)
         return message
 
-    def _size(self) -> int:
+    def _next_message_size(self) -> int:
         at = self._at
         return int.from_bytes(self._data[at + 1 : at + PREFIX_BYTES])
 

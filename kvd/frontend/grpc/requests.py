@@ -38,7 +38,7 @@ class MessageShape:
         self.packed: set[int] = set()
 
 
-def shape_of(
+def build_message_shape(
     descriptor: Any,  # noqa: ANN401 -- protobuf has no type for descriptors
     known: dict[str, MessageShape] | None = None,
 ) -> MessageShape:
@@ -49,7 +49,9 @@ def shape_of(
         shape = shapes[descriptor.full_name] = MessageShape()
         for field in descriptor.fields:
             if field.message_type is not None:
-                shape.messages[field.number] = shape_of(field.message_type, shapes)
+                shape.messages[field.number] = build_message_shape(
+                    field.message_type, shapes
+                )
             elif field.is_packed:
                 shape.packed.add(field.number)
     return shape
@@ -76,13 +78,13 @@ def exceeds_field_limit(shape: MessageShape, body: bytes, fields_max: int) -> bo
             tag = body[at]
             at += 1
             if tag >= 0x80:
-                tag, at = _varint(body, at - 1)
+                tag, at = _decode_varint(body, at - 1)
             kind = tag & 7
             if kind == 2:
                 size = body[at]
                 at += 1
                 if size >= 0x80:
-                    size, at = _varint(body, at - 1)
+                    size, at = _decode_varint(body, at - 1)
                 inner = shape.messages.get(tag >> 3)
                 if inner is not None:
                     outer.append((shape, end))
@@ -92,7 +94,7 @@ def exceeds_field_limit(shape: MessageShape, body: bytes, fields_max: int) -> bo
                     left -= size
                 at += size
             elif kind == 0:
-                _, at = _varint(body, at)
+                _, at = _decode_varint(body, at)
             elif kind == 1:
                 at += 8
             elif kind == 5:
@@ -101,7 +103,7 @@ def exceeds_field_limit(shape: MessageShape, body: bytes, fields_max: int) -> bo
         return False
 
 
-def _varint(body: bytes, at: int) -> tuple[int, int]:
+def _decode_varint(body: bytes, at: int) -> tuple[int, int]:
     """Decode a varint, and return its value and the position after it."""
     value = shift = 0
     for position in range(at, at + _VARINT_BYTES_MAX):
@@ -118,7 +120,7 @@ class RequestParser:
 
     def __init__(self, method: Method) -> None:
         self._read = method.request.FromString
-        self._shape = shape_of(method.request.DESCRIPTOR)
+        self._shape = build_message_shape(method.request.DESCRIPTOR)
         self._is_long_lived = method.server_streams or "patient" in method.traits
         self._too_many = (
             TOO_MANY_OPS

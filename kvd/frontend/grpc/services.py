@@ -52,11 +52,11 @@ class Services:
         self.counts = [CallCounts(rpc.method, slow_requests) for rpc in rpcs.values()]
         self._names = {path.split("/")[1] for path in rpcs}
         self._methods = {
-            path.encode("ascii"): self._method(rpc, counts)
+            path.encode("ascii"): self._build_method_receiver(rpc, counts)
             for (path, rpc), counts in zip(rpcs.items(), self.counts, strict=True)
         }
 
-    def _method(self, rpc: Rpc, counts: CallCounts) -> StreamReceiver:
+    def _build_method_receiver(self, rpc: Rpc, counts: CallCounts) -> StreamReceiver:
         if rpc.unary is not None:
             return UnaryMethod(rpc, self, counts)
         if rpc.open is None:

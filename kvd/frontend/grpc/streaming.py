@@ -16,7 +16,7 @@ from kvd.frontend.grpc.messages import (
     MULTIPLE_REQUESTS,
     TRUNCATED_MESSAGE,
     MessageReader,
-    prefix,
+    encode_length_prefix,
 )
 from kvd.frontend.grpc.metadata import (
     OK_TRAILERS,
@@ -132,7 +132,7 @@ class StreamingCall(StreamReceiver):
         """Buffer request data, and pass each complete message to the service."""
         self._reader.feed(data)
         self._input_ended = ended
-        self._read()
+        self._read_requests()
         if self._reader.unread and not self._has_ended:
             missing = 0 if self._is_waiting else self._reader.missing
             stream.layer.bodies.received(
@@ -169,19 +169,19 @@ class StreamingCall(StreamReceiver):
             self._method.counts.count_failed(Status.CANCELLED)
             self._method.deadlines.remove(self)
             self._release_request()
-            self._stop()
+            self._stop_service()
 
     def expire(self) -> None:
         """Abort the call with ``DEADLINE_EXCEEDED``."""
         self._abort(rpc_errors.DEADLINE_EXCEEDED)
 
-    def _read(self) -> None:
+    def _read_requests(self) -> None:
         """Deliver buffered requests to the service for as long as it accepts them."""
         if self._is_reading or self._is_waiting:
             return
         self._is_reading = True
         try:
-            self._read_all()
+            self._deliver_buffered()
         except Exception:  # noqa: BLE001 -- any error fails the call
             self._fail(Failure())
         finally:
@@ -190,7 +190,7 @@ class StreamingCall(StreamReceiver):
             # request in memory.
             self._reader.release()
 
-    def _read_all(self) -> None:
+    def _deliver_buffered(self) -> None:
         reader = self._reader
         stream = self._stream
         scheduler, flow = stream.layer.scheduler, stream.layer.flow
@@ -202,7 +202,7 @@ class StreamingCall(StreamReceiver):
             if self._has_request and not self._method.is_client_streaming:
                 raise RequestRejected(MULTIPLE_REQUESTS)
             self._has_request = True
-            ready = self._admit(body)
+            ready = self._admit_request(body)
             if ready is not None:
                 self._is_waiting = True
                 ready.addCallbacks(self._resume_reading, self._on_failure)
@@ -232,7 +232,7 @@ class StreamingCall(StreamReceiver):
             self._is_half_closed = True
             self._requests.half_closed()
 
-    def _admit(self, body: bytes) -> Deferred[Any] | None:
+    def _admit_request(self, body: bytes) -> Deferred[Any] | None:
         """Charge a request, and deliver it once its credentials have been checked."""
         stream = self._stream
         if len(body) > STREAM_BYTES:
@@ -242,10 +242,10 @@ class StreamingCall(StreamReceiver):
             caller = cast(Caller, stream.head.context)
             checked = self._method.rpc.check_credentials(caller, len(body))
             if checked is not None:
-                return checked.addCallback(partial(self._deliver, body))
-        return self._deliver(body)
+                return checked.addCallback(partial(self._deliver_request, body))
+        return self._deliver_request(body)
 
-    def _deliver(self, body: bytes, _: object = None) -> Deferred[None] | None:
+    def _deliver_request(self, body: bytes, _: object = None) -> Deferred[None] | None:
         requests = self._requests
         if requests is None:
             return None
@@ -264,7 +264,7 @@ class StreamingCall(StreamReceiver):
         if self._method.is_client_streaming:
             self._release_request()
         if not self._has_ended:
-            self._read()
+            self._read_requests()
 
     def _on_failure(self, failure: Failure) -> None:
         if not self._has_ended:
@@ -275,10 +275,10 @@ class StreamingCall(StreamReceiver):
         self._abort(translate_failure(failure, f"handling {path}"))
 
     def _abort(self, rejection: Rejection) -> None:
-        self._stop()
+        self._stop_service()
         self.end(rejection)
 
-    def _stop(self) -> None:
+    def _stop_service(self) -> None:
         requests, self._requests = self._requests, None
         if requests is not None:
             requests.stop()
@@ -302,10 +302,10 @@ class StreamingCall(StreamReceiver):
             layer.send_headers(stream, RESPONSE_HEADERS, more=True)
         if isinstance(response, bytes):
             size = len(response)
-            layer.send(stream, prefix(size) + response)
+            layer.send(stream, encode_length_prefix(size) + response)
         else:
             size = response.size
-            layer.send(stream, prefix(size), more=True)
+            layer.send(stream, encode_length_prefix(size), more=True)
             layer.send_chunks(stream, response.chunks, size)
         self._method.counts.sent_bytes += size
 

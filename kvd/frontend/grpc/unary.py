@@ -16,7 +16,7 @@ from kvd.frontend.grpc.messages import (
     PREFIX_BYTES,
     TRUNCATED_MESSAGE,
     MessageReader,
-    prefix,
+    encode_length_prefix,
 )
 from kvd.frontend.grpc.metadata import (
     OK_TRAILERS,
@@ -33,7 +33,7 @@ from kvd.frontend.v3.calls import (
     Rpc,
     UnaryHandler,
     UnaryResult,
-    chainable,
+    as_callback_result,
     parse_grpc_timeout,
 )
 from kvd.frontend.v3.failures import translate_failure
@@ -79,7 +79,7 @@ class UnaryMethod(StreamReceiver):
             ended
             and size >= 0
             and size <= self.bytes_max
-            and data.startswith(prefix(size))
+            and data.startswith(encode_length_prefix(size))
         ):
             stream.layer.add_stream_memory(stream, size)
             self.call(stream, data[PREFIX_BYTES:])
@@ -105,15 +105,17 @@ class UnaryMethod(StreamReceiver):
             if ready is None and layer.flow.is_full:
                 ready = scheduler.wait()
             if ready is None:
-                response = self._invoke(scheduler, timing, caller, body)
+                response = self._invoke_handler(scheduler, timing, caller, body)
             else:
-                response = self._invoke_after(ready, scheduler, timing, caller, body)
+                response = self._invoke_when_ready(
+                    ready, scheduler, timing, caller, body
+                )
         except RequestRejected as rejected:
-            self.counts.time_failed(timing, self.seconds())
+            self.counts.record_failure_latency(timing, self.seconds())
             self.reject(stream, rejected.rejection)
             return
         except Exception:  # noqa: BLE001 -- a bug must not stop the member
-            self.counts.time_failed(timing, self.seconds())
+            self.counts.record_failure_latency(timing, self.seconds())
             self.fail(stream, Failure())
             return
         if isinstance(response, (bytes, ChunkedMessage)):
@@ -129,7 +131,7 @@ class UnaryMethod(StreamReceiver):
         else:
             response.addCallbacks(pending.on_response, pending.on_failure)
 
-    def _invoke(
+    def _invoke_handler(
         self, scheduler: Scheduler, timing: RequestTiming, caller: Caller, body: bytes
     ) -> UnaryResult:
         request = self._parse(body)
@@ -143,7 +145,7 @@ class UnaryMethod(StreamReceiver):
         finally:
             scheduler.timing = None
 
-    def _invoke_after(
+    def _invoke_when_ready(
         self,
         ready: Deferred[Any],
         scheduler: Scheduler,
@@ -152,7 +154,9 @@ class UnaryMethod(StreamReceiver):
         body: bytes,
     ) -> Deferred[Encoded]:
         return ready.addCallback(
-            lambda _: chainable(self._invoke(scheduler, timing, caller, body))
+            lambda _: as_callback_result(
+                self._invoke_handler(scheduler, timing, caller, body)
+            )
         )
 
     def respond(self, stream: Stream, response: Encoded, timing: RequestTiming) -> None:
@@ -163,12 +167,15 @@ class UnaryMethod(StreamReceiver):
             size = len(response)
             self.counts.sent_bytes += size
             layer.send_response(
-                stream, RESPONSE_HEADERS, prefix(size) + response, OK_TRAILERS
+                stream,
+                RESPONSE_HEADERS,
+                encode_length_prefix(size) + response,
+                OK_TRAILERS,
             )
             return
         self.counts.sent_bytes += response.size
         layer.send_headers(stream, RESPONSE_HEADERS, more=True)
-        layer.send(stream, prefix(response.size), more=True)
+        layer.send(stream, encode_length_prefix(response.size), more=True)
         layer.send_chunks(stream, response.chunks, response.size, more=True)
         layer.end(stream, OK_TRAILERS.encode_for(stream.id))
 
@@ -253,7 +260,7 @@ class _PendingCall(StreamReceiver):
     def on_response(self, response: Encoded) -> None:
         """Send the response."""
         if self._response is not None:
-            self._end()
+            self._end_call()
             try:
                 self._method.respond(self._stream, response, self._timing)
             except Exception:  # noqa: BLE001 -- a bug must not stop the member
@@ -271,7 +278,7 @@ class _PendingCall(StreamReceiver):
             if not isinstance(failure.value, CancelledError | RequestRejected):
                 _log.failure("internal error after a gRPC call was canceled", failure)
             return
-        self._end_failed()
+        self._end_failed_call()
         self._method.fail(self._stream, failure)
 
     def _reset_stream(self) -> None:
@@ -306,24 +313,26 @@ class _PendingCall(StreamReceiver):
 
     def _abort(self, rejection: Rejection) -> None:
         response = self._response
-        self._end_failed()
+        self._end_failed_call()
         self._method.reject(self._stream, rejection)
         if response is not None:
             response.cancel()
 
-    def _end_failed(self) -> None:
+    def _end_failed_call(self) -> None:
         if self._response is not None:
-            self._method.counts.time_failed(self._timing, self._method.seconds())
-        self._end()
+            self._method.counts.record_failure_latency(
+                self._timing, self._method.seconds()
+            )
+        self._end_call()
 
-    def _end(self) -> None:
+    def _end_call(self) -> None:
         self._response = None
         self._method.deadlines.remove(self)
 
     def closed(self, stream: Stream) -> None:  # noqa: ARG002
         """Stop waiting for the response, because the stream was reset or lost."""
         response = self._response
-        self._end_failed()
+        self._end_failed_call()
         if response is not None:
             self._method.counts.count_failed(Status.CANCELLED)
             response.cancel()

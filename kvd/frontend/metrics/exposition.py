@@ -85,11 +85,11 @@ def group_into_families(
     for metric in described:
         found = by_name.pop(metric.name, None)
         if found:
-            yield _family(metric, found)
+            yield _build_metric_family(metric, found)
             if old_name := DEPRECATED_NAMES.get(metric.name):
                 meaning = f"Deprecated: use {metric.name} instead"
                 alias = attrs.evolve(metric, name=old_name, meaning=meaning)
-                yield _family(alias, found)
+                yield _build_metric_family(alias, found)
     invariant(not by_name, f"metrics without a description: {by_name}")
 
 
@@ -132,7 +132,9 @@ class ProcessMetricsCollector(Collector):
         yield from group_into_families(PROCESS, samples)
 
 
-def _family(described: MetricDescription, samples: Iterable[Sample]) -> Metric:
+def _build_metric_family(
+    described: MetricDescription, samples: Iterable[Sample]
+) -> Metric:
     name = described.name
     if described.kind == "counter":
         # prometheus_client appends "_total" to a counter's name itself.

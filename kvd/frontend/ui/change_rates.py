@@ -36,9 +36,9 @@ class ChangeRates:
         second = time_ms // 1000
         self._seconds[second] = self._seconds.get(second, 0) + number
         span = second // _SPAN_SECONDS
-        return self._spans.get(span) or self._start_span(span)
+        return self._spans.get(span) or self._start_counting_period(span)
 
-    def _start_span(self, span: int) -> dict[str, int]:
+    def _start_counting_period(self, span: int) -> dict[str, int]:
         while len(self._seconds) > SECONDS_KEPT:
             del self._seconds[next(iter(self._seconds))]
         while len(self._spans) > BUSY_SECONDS // _SPAN_SECONDS:
@@ -56,7 +56,7 @@ class ChangeRates:
         """Return the number of changes in the last complete second."""
         return self._seconds.get(now - 1, 0)
 
-    def busiest(self, now: int) -> Sequence[tuple[str, int]]:
+    def busiest_directories(self, now: int) -> Sequence[tuple[str, int]]:
         """Return the last minute's change count per directory, busiest first."""
         total: Counter[str] = Counter()
         for span, counts in self._spans.items():

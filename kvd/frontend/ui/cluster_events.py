@@ -15,7 +15,7 @@ from kvd.frontend.ui.formatting import (
 )
 from kvd.frontend.ui.member_history import Incident, IncidentRecord
 from kvd.frontend.ui.metric_rings import SampledMetric, Samples
-from kvd.frontend.ui.timelines import Leadership, TimelineSpan, TimelineState
+from kvd.frontend.ui.timelines import LeadershipPeriod, TimelineSpan, TimelineState
 
 NEAR_MS: Final = 15_000
 """How close in time a cause, such as a slow fsync, must be to a cluster event."""
@@ -45,7 +45,7 @@ def build_cluster_events(
     *,
     names: Mapping[int, str],
     former: Mapping[int, str],
-    leaderships: Sequence[Leadership],
+    leaderships: Sequence[LeadershipPeriod],
     timelines: Mapping[int, Sequence[TimelineSpan]],
     notes: Iterable[IncidentRecord],
 ) -> list[ClusterEvent]:
@@ -105,9 +105,9 @@ The template's arguments are a member name and a size.
 
 
 def _election_events(
-    names: Mapping[int, str], leaderships: Sequence[Leadership]
+    names: Mapping[int, str], leaderships: Sequence[LeadershipPeriod]
 ) -> Iterable[ClusterEvent]:
-    before: Leadership | None = None
+    before: LeadershipPeriod | None = None
     for leadership in leaderships:
         name = names.get(leadership.member_id, f"{leadership.member_id:x}")
         gap = leadership.begin - before.end if before is not None else 0
@@ -126,7 +126,7 @@ def _election_events(
 
 def explain_lost_leadership(
     names: Mapping[int, str],
-    leaderships: Sequence[Leadership],
+    leaderships: Sequence[LeadershipPeriod],
     samples: Mapping[int, Samples],
 ) -> Iterator[ClusterEvent]:
     """

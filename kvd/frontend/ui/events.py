@@ -51,7 +51,7 @@ class Scope:
         reads = self.readable_tree.can_read
         return [change for change in changes if reads(change[3])]
 
-    def may_count(self, directory: str) -> bool:
+    def may_count_directory(self, directory: str) -> bool:
         """Return whether a directory is below the requested path and fully readable."""
         return self.covers(directory) and (
             self.readable_tree is None or self.readable_tree.can_read_all(directory)
@@ -153,8 +153,10 @@ class EventsEndpoint:
         """Return the selected directories with the most changes in the last minute."""
         found: Iterator[dict[str, object]] = (
             {"path": path, "count": count}
-            for name, count in self.memory.store_history(scope.root).rates.busiest(now)
-            if scope.may_count(path := _display_path(scope.root, name))
+            for name, count in self.memory.store_history(
+                scope.root
+            ).rates.busiest_directories(now)
+            if scope.may_count_directory(path := _display_path(scope.root, name))
         )
         return list(islice(found, _DIRECTORIES_MAX))
 
@@ -210,19 +212,19 @@ class LineCollector:
             if not second:
                 second = -change[0]
             if second != self._second:
-                self._flush_second()
+                self._finish_current_second()
                 self._second = second
                 if len(self.found) >= self._limit:
                     self._has_more = True
                     return False
             self._pending.append(change)
         if len(self._pending) > _WAITING_MAX and not self._single:
-            self._pending = self._fold_pending()
+            self._pending = self._summarize_pending()
         return True
 
     def complete(self) -> bool:
         """Finish the list of lines, and return whether any lines were left out."""
-        self._flush_second()
+        self._finish_current_second()
         found = self.found
         count = count_names_that_fit((len(path_of(line)) for line in found), len(found))
         if count < len(found):
@@ -230,9 +232,9 @@ class LineCollector:
             self._has_more = True
         return self._has_more
 
-    def _flush_second(self) -> None:
-        self.found += self._pending if self._single else self._fold_pending()
+    def _finish_current_second(self) -> None:
+        self.found += self._pending if self._single else self._summarize_pending()
         self._pending = []
 
-    def _fold_pending(self) -> list[Line]:
+    def _summarize_pending(self) -> list[Line]:
         return fold_changes(self._root, self._pending, lines_max=LINES_PER_SECOND)

@@ -81,7 +81,7 @@ def _observation_from_report(
     if record.member_id in cluster.declined:
         why = "its kvd version is too old for this web UI"
         return Observation(
-            member=member, at_seconds=0.0, endpoint=member.shown, problem=why
+            member=member, at_seconds=0.0, endpoint=member.display_name, problem=why
         )
     report = cluster.reports.get(record.member_id)
     if report is None:
@@ -89,7 +89,7 @@ def _observation_from_report(
     return Observation(
         member=member,
         at_seconds=report.now / 1000,
-        endpoint=member.shown,
+        endpoint=member.display_name,
         healthy=report.healthy,
         store_is_full=report.store_is_full,
         state=report.role,

@@ -65,7 +65,7 @@ class FoldedChanges:
 Line: TypeAlias = Change | FoldedChanges
 
 
-def index_of(line: Line) -> int:
+def last_index_of(line: Line) -> int:
     """Return the highest store index in a change or summary line, for sorting."""
     return line.last if isinstance(line, FoldedChanges) else line[0]
 
@@ -75,7 +75,7 @@ def first_index_of(line: Line) -> int:
     return line.first if isinstance(line, FoldedChanges) else line[0]
 
 
-def count_of(line: Line) -> int:
+def change_count_of(line: Line) -> int:
     """Return the number of key changes that a change or summary line represents."""
     return line.kinds.total() if isinstance(line, FoldedChanges) else 1
 
@@ -126,7 +126,7 @@ def fold_changes(root: Root, lines: Sequence[Line], *, lines_max: int) -> list[L
             (parent_directory(root, directory), line)
             for directory, line in by_directory
         ]
-    return sorted([line for _, line in by_directory], key=index_of, reverse=True)
+    return sorted([line for _, line in by_directory], key=last_index_of, reverse=True)
 
 
 def _fold_one_level(

@@ -46,7 +46,7 @@ class KeyCounter:
         """
         now = self._clock.seconds()
         if now - self._counted >= CACHE_SECONDS:
-            counting = self._scheduler.run(self._count())
+            counting = self._scheduler.run(self._count_v2_keys())
             if isinstance(counting, Deferred):
                 self._counted = now
                 counting.addErrback(
@@ -58,7 +58,7 @@ class KeyCounter:
             return None
         return self._keys + self._v3.count(prefix_interval(b""))
 
-    def _count(self) -> Generator[None, None, None]:
+    def _count_v2_keys(self) -> Generator[None, None, None]:
         """Count the v2 keys in a frozen view of the tree, excluding directories."""
         top = self._v2.find("/")
         self._v2.freeze()

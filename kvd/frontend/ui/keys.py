@@ -56,9 +56,9 @@ class KeysEndpoints:
 
     def children(self, query: Query) -> EndpointResult | Deferred[EndpointResult]:
         """Return one page of a directory listing."""
-        return self.scheduler.run(self._children(query))
+        return self.scheduler.run(self._list_children(query))
 
-    def _children(self, query: Query) -> Steps:
+    def _list_children(self, query: Query) -> Steps:
         request = ListingQuery(
             self._readable_path(query, "of"),
             after=query.text("after"),
@@ -78,7 +78,7 @@ class KeysEndpoints:
         if query.flag("quorum"):
             await self.member.node.read_index()
         if query.root == "v2":
-            found = self.scheduler.run(self._v2_key(query))
+            found = self.scheduler.run(self._describe_v2_key(query))
             return await found if isinstance(found, Deferred) else found
         path, tree = (
             self._readable_path(query, "path"),
@@ -96,9 +96,9 @@ class KeysEndpoints:
             # The key may have been deleted, so include its history in the error.
             error.details["changes"] = changes
             raise
-        result = self._with_history(query, path, tree.store.revision, description) | {
-            "changes": changes
-        }
+        result = self._add_key_history(
+            query, path, tree.store.revision, description
+        ) | {"changes": changes}
         if not description["dir"]:
             result["changes_since"] = self._v3_history_start(path)
         lease = description.get("lease")
@@ -106,7 +106,7 @@ class KeysEndpoints:
             result |= await self.lease_ttl(int(lease, 16))
         return result
 
-    def _v2_key(self, query: Query) -> Steps:
+    def _describe_v2_key(self, query: Query) -> Steps:
         path, index = self._readable_path(query, "path"), self.member.v2.index
         readable = query.viewer.readable_tree
         try:
@@ -117,14 +117,14 @@ class KeysEndpoints:
             raise
         if not (description["dir"] or readable.can_read(path)):
             raise forbidden(query.viewer, path)
-        result = self._with_history(query, path, index, description)
+        result = self._add_key_history(query, path, index, description)
         # Hide the path's history, because the directory may once have been a key that
         # the viewer may not read.
         if not readable.can_read(path):
             result["changes"] = []
         return result
 
-    def _with_history(
+    def _add_key_history(
         self, query: Query, path: str, index: int, description: dict[str, object]
     ) -> dict[str, object]:
         """Combine the current state of a key with its recorded history."""

@@ -61,12 +61,14 @@ class LeasesEndpoint:
         memory = admission.ledger.reserve(flow, None, is_response=True)
         try:
             await memory.acquire(LISTING_BYTES)
-            return await self._list(query)
+            return await self._list_leases(query)
         finally:
             memory.close()
 
-    async def _list(self, query: Query) -> Row:
-        result = await self._admission.scheduler.run_later(self._collect(query))
+    async def _list_leases(self, query: Query) -> Row:
+        result = await self._admission.scheduler.run_later(
+            self._collect_lease_rows(query)
+        )
         rows = result["leases"]
         requests = [self._lease_ttl(int(row["id"], 16)) for row in rows]
         ttls = await gatherResults(map(Deferred.fromCoroutine, requests))
@@ -74,7 +76,7 @@ class LeasesEndpoint:
             row.update(ttl)
         return result
 
-    def _collect(self, query: Query) -> Generator[None, None, Row]:
+    def _collect_lease_rows(self, query: Query) -> Generator[None, None, Row]:
         keys, is_root = require_v3_keys(query.viewer), query.viewer.is_v3_root
         match = query.text("match")
         rows: list[Row] = []

@@ -22,7 +22,7 @@ from kvd.frontend.ui.folding import (
     FoldedChanges,
     Line,
     fold_changes,
-    index_of,
+    last_index_of,
     line_json,
     parent_directory,
     path_of,
@@ -63,13 +63,13 @@ class LiveChanges:
         self._budget_bytes = min(
             _BURST_BYTES, self._budget_bytes + BYTES_PER_SECOND // _TICKS
         )
-        lines = self._lines(changes)
-        encoded = self._encode(lines, changes, index=index, missed=missed)
+        lines = self._build_update_lines(changes)
+        encoded = self._encode_update(lines, changes, index=index, missed=missed)
         # The bandwidth budget may go negative until it is refilled.
         self._budget_bytes -= len(encoded)
         return encoded
 
-    def _lines(self, changes: list[Change]) -> list[Line]:
+    def _build_update_lines(self, changes: list[Change]) -> list[Line]:
         """
         Return the lines for a live update, newest first.
 
@@ -106,9 +106,9 @@ class LiveChanges:
                 folds[line.path] = grown[line.path] = line
                 self._lines_sent += 1
         self._lines_sent += len(single)
-        return sorted([*single, *grown.values()], key=index_of, reverse=True)
+        return sorted([*single, *grown.values()], key=last_index_of, reverse=True)
 
-    def _encode(
+    def _encode_update(
         self, lines: list[Line], changes: list[Change], *, index: int, missed: int
     ) -> bytes:
         """

@@ -30,7 +30,7 @@ class SampledMetric(IntEnum):
     SYNC_MS = 1  # slowest WAL fsync
     LOOP_MS = 2  # longest event-loop delay
     BEHIND = 3  # lag of the slowest follower in entries; only set on the leader
-    BEHIND_MEMBER = 4  # identifies the slowest follower; see member_code
+    BEHIND_MEMBER = 4  # identifies the slowest follower; see truncate_member_id
     LEADS = 5  # 1 if the member was the leader
     REQUESTS = 6  # successful client requests per second
     REQUEST_MS = 7  # mean latency of successful client requests
@@ -51,7 +51,7 @@ CHUNK_SAMPLES_MAX: Final = 500
 _CODES: Final = 1 << 24  # a 32-bit float represents integers below this exactly
 
 
-def member_code(member_id: int) -> int:
+def truncate_member_id(member_id: int) -> int:
     """Truncate a member ID so that it fits into a 32-bit float sample."""
     return member_id % _CODES
 
@@ -140,7 +140,7 @@ class _Ring:
     def add(self, second: int, sample: Sequence[float]) -> None:
         slot = second // self.step_seconds
         if slot != self._newest:
-            self._advance_to(slot)
+            self._advance_to_slot(slot)
         self._seconds += 1
         at = slot % self._length
         behind = self._columns[SampledMetric.BEHIND][at]
@@ -176,7 +176,7 @@ class _Ring:
             ]
         return Samples(step, first, tuple(columns))
 
-    def _advance_to(self, slot: int) -> None:
+    def _advance_to_slot(self, slot: int) -> None:
         """
         Make ``slot`` the newest slot of the ring, and clear the slots in between.
 

@@ -14,7 +14,7 @@ from kvd.base.histogram import Histogram, Peak
 from kvd.base.timers import Timers
 from kvd.frontend.admin.served_member import ServedMember
 from kvd.frontend.ui.member_history import Incident, IncidentRecord, MemberHistory
-from kvd.frontend.ui.metric_rings import MetricRings, SampledMetric, member_code
+from kvd.frontend.ui.metric_rings import MetricRings, SampledMetric, truncate_member_id
 from kvd.raft.messages import Role
 from kvd.replica.node.interfaces import MemberStatus
 
@@ -65,16 +65,18 @@ class MetricSampler:
 
     def start(self) -> None:
         """Start sampling once a second, and subscribe to leader changes."""
-        self._node.on_leader_changed(lambda _: self._observe(self._node.status()))
-        self._timers.every(1.0, self._sample)
+        self._node.on_leader_changed(
+            lambda _: self._update_member_history(self._node.status())
+        )
+        self._timers.every(1.0, self._take_sample)
 
     def stop(self) -> None:
         """Stop sampling."""
         self._timers.stop()
 
-    def _sample(self) -> None:
+    def _take_sample(self) -> None:
         status = self._node.status()
-        self._observe(status)
+        self._update_member_history(status)
         self._record_new_snapshot()
         self._record_disk_space_change(out_of_space=status.out_of_space)
         self._record_failed_election(status)
@@ -86,18 +88,18 @@ class MetricSampler:
         if before is not None and written >= before:
             sample[SampledMetric.WRITES] = written - before
         sync = self._sync()
-        sample[SampledMetric.SYNC_MS] = _milliseconds(sync.take() if sync else None)
-        sample[SampledMetric.LOOP_MS] = _milliseconds(self._loop_lag.take())
+        sample[SampledMetric.SYNC_MS] = _to_milliseconds(sync.take() if sync else None)
+        sample[SampledMetric.LOOP_MS] = _to_milliseconds(self._loop_lag.take())
         sample[SampledMetric.BEHIND], sample[SampledMetric.BEHIND_MEMBER] = (
             _slowest_follower(status)
         )
         sample[SampledMetric.LEADS] = status.is_leader
         sample[SampledMetric.REQUESTS], sample[SampledMetric.REQUEST_MS] = (
-            self._take_requests()
+            self._request_stats_delta()
         )
-        self.rings.add(self._next_second(), sample)
+        self.rings.add(self._next_sample_second(), sample)
 
-    def _take_requests(self) -> tuple[int, float]:
+    def _request_stats_delta(self) -> tuple[int, float]:
         """Return the number of requests since the last call, and their mean latency."""
         count, seconds = 0, 0.0
         for histogram in self._latencies():
@@ -105,9 +107,9 @@ class MetricSampler:
             seconds += histogram.total
         before, self._request_totals = self._request_totals, (count, seconds)
         count, seconds = count - before[0], max(0.0, seconds - before[1])
-        return count, _milliseconds(seconds / count if count else None)
+        return count, _to_milliseconds(seconds / count if count else None)
 
-    def _next_second(self) -> int:
+    def _next_sample_second(self) -> int:
         """
         Return the next sample's timestamp, keeping seconds consecutive despite jitter.
         """
@@ -118,7 +120,7 @@ class MetricSampler:
 
     # -- Incident history --------------------------------------------------------------
 
-    def _observe(self, status: MemberStatus) -> None:
+    def _update_member_history(self, status: MemberStatus) -> None:
         configuration = status.raft.configuration
         others = configuration.voters | configuration.learners
         # Record member removals only while there is a leader. Without one, the removal
@@ -214,8 +216,8 @@ def _slowest_follower(status: MemberStatus) -> tuple[float, float]:
     if not lags:
         return nan, nan
     last = max(lags, key=lags.__getitem__)
-    return lags[last], member_code(last)
+    return lags[last], truncate_member_id(last)
 
 
-def _milliseconds(seconds: float | None) -> float:
+def _to_milliseconds(seconds: float | None) -> float:
     return nan if seconds is None else seconds * 1000

@@ -24,7 +24,7 @@ from kvd.store.membership.members import MemberRecord
 _TRIPS: Final = "etcd_network_peer_round_trip_time_seconds"
 
 
-def address_of(record: MemberRecord) -> str:
+def member_address(record: MemberRecord) -> str:
     """
     Return the host from a member's client URL, or its peer URL if it never started.
     """
@@ -34,7 +34,7 @@ def address_of(record: MemberRecord) -> str:
     return ""
 
 
-def name_of(record: MemberRecord) -> str:
+def member_display_name(record: MemberRecord) -> str:
     """Return a member's name, or its peer address if it has not started yet."""
     if record.name:
         return record.name
@@ -67,9 +67,11 @@ class ClusterOverview:
     _former: Mapping[int, MemberRecord] = attrs.field(factory=dict)
 
     def __attrs_post_init__(self) -> None:
-        self.records = sorted(self._records, key=name_of)
+        self.records = sorted(self._records, key=member_display_name)
         self._own_id = self._status.raft.member_id
-        self.names = {item.member_id: name_of(item) for item in self.records}
+        self.names = {
+            item.member_id: member_display_name(item) for item in self.records
+        }
         responses = {
             id_: item
             for id_, item in self._responses.items()
@@ -166,7 +168,10 @@ class ClusterOverview:
             notes += report.notes
         return build_cluster_events(
             names=self.names,
-            former={item: name_of(record) for item, record in self._former.items()},
+            former={
+                item: member_display_name(record)
+                for item, record in self._former.items()
+            },
             leaderships=self.leaderships,
             timelines=self.timelines,
             notes=notes,
@@ -202,15 +207,15 @@ class ClusterOverview:
 
     def rows(self) -> list[dict[str, object]]:
         """Return one row per member for the member table."""
-        return [self._row(item) for item in self.records]
+        return [self._member_table_row(item) for item in self.records]
 
-    def _row(self, record: MemberRecord) -> dict[str, object]:
+    def _member_table_row(self, record: MemberRecord) -> dict[str, object]:
         member_id = record.member_id
         timeline = self.timelines[member_id]
         row: dict[str, object] = {
             "id": f"{member_id:x}",
             "name": self.names[member_id],
-            "address": address_of(record),
+            "address": member_address(record),
             "client_urls": list(record.client_urls),
             "state": self._display_state(record),
             "since": timeline[-1].begin if timeline else None,

@@ -12,7 +12,7 @@ from kvd.frontend.ui.metric_rings import (
     SampledMetric,
     Samples,
     SampleWindow,
-    member_code,
+    truncate_member_id,
 )
 
 POINTS_MAX: Final = 720
@@ -79,7 +79,9 @@ def build_chart_series(
         # about.
         if metric is SampledMetric.BEHIND:
             code = samples[member_id].column(SampledMetric.BEHIND_MEMBER)[at]
-            member_id = next((item for item in names if member_code(item) == code), 0)
+            member_id = next(
+                (item for item in names if truncate_member_id(item) == code), 0
+            )
         name = names.get(member_id, "")
         peaks[key] = {"time": times[at], "value": round(peak, 1), "member": name}
     return {**found, "peaks": peaks}

@@ -27,7 +27,7 @@ from kvd.frontend.ui.endpoints import (
     encode_sse_event,
 )
 from kvd.frontend.ui.events import LineCollector, Scope, parse_scope
-from kvd.frontend.ui.folding import count_of, first_index_of, line_json
+from kvd.frontend.ui.folding import change_count_of, first_index_of, line_json
 from kvd.frontend.ui.live_changes import LiveChanges, changes_message
 from kvd.net.admission.scheduler import Scheduler
 from kvd.net.http.exchange import BodySink
@@ -197,7 +197,7 @@ class LiveUpdateStreams:
             if after is None:
                 self._subscribe(tab, tab.scope, None)
             else:
-                self._catch_up(tab, tab.scope, after)
+                self._send_missed_changes(tab, tab.scope, after)
         return tab
 
     def remove_stream(self, tab: TabStream) -> None:
@@ -220,7 +220,7 @@ class LiveUpdateStreams:
     def _close_all_if_permissions_changed(self) -> None:
         if self._permissions_version != self._current_permissions_version:
             self._permissions_version = self._current_permissions_version
-            self._close_all()
+            self._close_all_streams()
 
     @property
     def _current_permissions_version(self) -> tuple[int, object]:
@@ -228,14 +228,14 @@ class LiveUpdateStreams:
         # The v3 auth revision is not enough: enabling authentication leaves it as is.
         return self._member.auth.index, self._member.v3.accounts.stamp
 
-    def _close_all(self) -> None:
+    def _close_all_streams(self) -> None:
         for tab in list(self._tabs):
             tab.finish()
 
     def _on_error(self, failure: Failure) -> None:
         """Log an unexpected error and close all streams. The tabs then reconnect."""
         self._log.failure("error while sending updates to web UI clients", failure)
-        self._close_all()
+        self._close_all_streams()
 
     # -- Broadcasting ------------------------------------------------------------------
 
@@ -306,7 +306,7 @@ class LiveUpdateStreams:
 
     # -- Reconnecting tabs -------------------------------------------------------------
 
-    def _catch_up(self, tab: TabStream, scope: Scope, after: int) -> None:
+    def _send_missed_changes(self, tab: TabStream, scope: Scope, after: int) -> None:
         """Send a reconnecting tab the changes that it missed, then subscribe it."""
         steps = self._send_history(tab, scope, after)
         caught_up = self._scheduler.run_later(steps)
@@ -352,7 +352,7 @@ class LiveUpdateStreams:
             payload = [
                 line_json(root, line, text_max=_CAUGHT_UP_TEXT) for line in lines.found
             ]
-            count = sum(map(count_of, lines.found))
+            count = sum(map(change_count_of, lines.found))
             tab.try_send(
                 changes_message(payload, index=index, count=count, missed=missed)
             )

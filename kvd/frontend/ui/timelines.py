@@ -52,7 +52,7 @@ class TimelineSpan:
 
 
 @attrs.frozen
-class Leadership:
+class LeadershipPeriod:
     """The period in which a member was the leader of one Raft term."""
 
     member_id: int
@@ -61,21 +61,21 @@ class Leadership:
     end: int
 
 
-def merge_leaderships(reports: Iterable[MemberReport]) -> list[Leadership]:
+def merge_leaderships(reports: Iterable[MemberReport]) -> list[LeadershipPeriod]:
     """
     Merge the leadership periods that the members recorded, ordered by term.
 
     A period lasts from when the first member learned of the leader until the last
     member lost it.
     """
-    found: dict[int, Leadership] = {}
+    found: dict[int, LeadershipPeriod] = {}
     for report in reports:
         for span in report.spans:
             if span.view is not PeerState.LEADS:
                 continue
             end = report.now if span.end is None else span.end
             other = found.get(span.term)
-            found[span.term] = Leadership(
+            found[span.term] = LeadershipPeriod(
                 span.member_id,
                 span.term,
                 min(span.begin, other.begin) if other else span.begin,
@@ -93,7 +93,7 @@ def merge_leaderships(reports: Iterable[MemberReport]) -> list[Leadership]:
 def build_timelines(
     members: Mapping[int, bool],
     reports: Mapping[int, MemberReport],
-    led: Iterable[Leadership],
+    led: Iterable[LeadershipPeriod],
 ) -> dict[int, list[TimelineSpan]]:
     """
     Build each member's timeline, from the oldest record until now.
@@ -132,7 +132,7 @@ def build_timelines(
             else:
                 state = TimelineState.SILENT
             views[span.member_id].append((span.begin, end, state, 0))
-    return {member_id: _merge_views(views[member_id]) for member_id in members}
+    return {member_id: _merge_observed_spans(views[member_id]) for member_id in members}
 
 
 def clip_timeline(
@@ -154,7 +154,7 @@ This is a tuple because hundreds of them are created.
 """
 
 
-def _merge_views(views: Iterable[_View]) -> list[TimelineSpan]:
+def _merge_observed_spans(views: Iterable[_View]) -> list[TimelineSpan]:
     """
     Merge overlapping intervals into one timeline, joining neighbors with equal states.
     """

@@ -45,7 +45,7 @@ class V2Tree:
         :raises QueryError: the path does not exist or is not a directory.
         """
         path, index = query.directory, self._store.index
-        directory = self._find(path)
+        directory = self._find_node(path)
         if not isinstance(directory, Directory):
             raise QueryError(400, "not-a-directory", f"{path} is not a directory.")
         count, names = yield from self._select_page_names(
@@ -69,7 +69,7 @@ class V2Tree:
 
         :raises QueryError: the path does not exist.
         """
-        node = self._find(path)
+        node = self._find_node(path)
         if isinstance(node, Directory):
             count = len(node)
             if not readable_tree.can_read(path):
@@ -99,12 +99,12 @@ class V2Tree:
 
         :raises QueryError: the path does not exist or is a directory.
         """
-        node = self._find(path)
+        node = self._find_node(path)
         if isinstance(node, Directory):
             raise QueryError(400, "bad-request", f"{path} is a directory.")
         return decode_file(node)[0]
 
-    def _find(self, path: str) -> Node:
+    def _find_node(self, path: str) -> Node:
         try:
             return self._store.find(path)
         except RequestError as error:

@@ -62,7 +62,7 @@ class V3Tree:
             raise self._not_found_error(prefix)
         selector = _PageSelector(prefix, query)
         left = _STEP_KEYS
-        for keys, records, work in self._entries(prefix):
+        for keys, records, work in self._iter_entry_batches(prefix):
             selector.add(keys, records)
             left -= _BATCH_KEYS_MIN + work * selector.weight
             if left < 0:
@@ -89,7 +89,7 @@ class V3Tree:
         key = encode_path(path)
         is_directory = not key or key.endswith(_SLASH)
         keys = self.store.count(prefix_interval(key)) if is_directory else 0
-        record = self._record(key)
+        record = self._get_record(key)
         if record is not None and keys < 2:
             created, modified, version = revisions_and_version(record)
             lease = lease_of(record)
@@ -116,12 +116,12 @@ class V3Tree:
         :raises QueryError: the key does not exist.
         """
         key = encode_path(path)
-        record = self._record(key)
+        record = self._get_record(key)
         if record is None:
             raise self._not_found_error(key)
         return value_memoryview(record)
 
-    def _record(self, key: bytes) -> bytes | None:
+    def _get_record(self, key: bytes) -> bytes | None:
         _, records = self.store.scan((key, key + b"\0"), 1)
         return records[0] if records else None
 
@@ -140,7 +140,9 @@ class V3Tree:
             else:
                 high = end - 1
 
-    def _entries(self, prefix: bytes) -> Iterator[tuple[list[bytes], list[bytes], int]]:
+    def _iter_entry_batches(
+        self, prefix: bytes
+    ) -> Iterator[tuple[list[bytes], list[bytes], int]]:
         """
         Iterate over the entries of a directory in key order, in batches.
 

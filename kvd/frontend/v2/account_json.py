@@ -51,9 +51,9 @@ def read_user(body: bytes, depth_max: int) -> UserForm:
     return UserForm(
         fields.get("user", ""),
         fields.get("password", ""),
-        _string_tuple(fields, "roles"),
-        _string_tuple(fields, "grant") or (),
-        _string_tuple(fields, "revoke") or (),
+        _parse_string_list(fields, "roles"),
+        _parse_string_list(fields, "grant") or (),
+        _parse_string_list(fields, "revoke") or (),
     )
 
 
@@ -67,24 +67,24 @@ def read_role(body: bytes, depth_max: int) -> PutRole:
     fields = json_struct.unmarshal_struct(document, _ROLE)
     return PutRole(
         fields.get("role", ""),
-        _permissions(fields.get("permissions")) or NOTHING,
-        _permissions(fields.get("grant")),
-        _permissions(fields.get("revoke")),
+        _parse_permissions(fields.get("permissions")) or NOTHING,
+        _parse_permissions(fields.get("grant")),
+        _parse_permissions(fields.get("revoke")),
     )
 
 
-def _string_tuple(fields: Fields, name: str) -> OptionalStrings:
+def _parse_string_list(fields: Fields, name: str) -> OptionalStrings:
     texts = fields.get(name)
     return None if texts is None else tuple(texts)
 
 
-def _permissions(fields: Fields | None) -> Permissions | None:
+def _parse_permissions(fields: Fields | None) -> Permissions | None:
     if fields is None:
         return None
     kv = fields.get("kv")
     if kv is None:
         return NOTHING
-    return Permissions(_string_tuple(kv, "read"), _string_tuple(kv, "write"))
+    return Permissions(_parse_string_list(kv, "read"), _parse_string_list(kv, "write"))
 
 
 def changed_user_json_parts(user: User) -> Iterator[str]:

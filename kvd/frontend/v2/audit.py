@@ -45,7 +45,9 @@ class Audit:
 
         :param is_for_keys: whether the handler serves ``/v2/keys``.
         """
-        on_applied = self._on_key_applied if is_for_keys else self._on_other_applied
+        on_applied = (
+            self._on_key_applied if is_for_keys else self._on_non_key_write_applied
+        )
 
         def audited(
             request: Request,
@@ -69,7 +71,7 @@ class Audit:
         if not isinstance(result, Event):
             return
         request.on_applied = None
-        method, key, index = request.method, _key_of(request), result.etcd_index
+        method, key, index = request.method, _request_key(request), result.etcd_index
         if method == "PUT":
             fields = f'{_PUT}{json_string(key)},"index":{index}'
         elif method == "DELETE":
@@ -79,7 +81,7 @@ class Audit:
             fields = f'{_POST}{json_string(key)},"index":{index}'
         self._log.write(fields, request.user, request.client.address, "ok")
 
-    def _on_other_applied(self, request: Request, result: object) -> None:
+    def _on_non_key_write_applied(self, request: Request, result: object) -> None:
         """Record an applied import, or a change to users, roles or members."""
         if isinstance(result, (Event, AuthResult, MemberRecord)):
             request.on_applied = None
@@ -133,7 +135,9 @@ class Audit:
             return
         if is_for_keys:
             what = json_string(f"{method} {PREFIX}")
-            fields = f'"api":"v2","what":{what},"key":{json_string(_key_of(request))}'
+            fields = (
+                f'"api":"v2","what":{what},"key":{json_string(_request_key(request))}'
+            )
         else:
             fields = f'"api":"v2","what":{json_string(f"{method} {path}")}'
         result: AuditResult = "ok"
@@ -149,5 +153,5 @@ class Audit:
         self._log.write(fields, request.user, request.client.address, result)
 
 
-def _key_of(request: Request) -> str:
+def _request_key(request: Request) -> str:
     return request.path[_KEY_AT:].removesuffix("/") or "/"

@@ -93,9 +93,9 @@ class AuthApi:
     @endpoint
     def status(self, _request: server.Request) -> RouteResult:
         """Report whether authentication is enabled."""
-        self._count_get(self._member.auth.written)
+        self._count_store_read(self._member.auth.written)
         enabled = "true" if self._member.auth.enabled else "false"
-        return self._json(iter((f'{{"enabled":{enabled}}}',)))
+        return self._json_response(iter((f'{{"enabled":{enabled}}}',)))
 
     @app.route("/enable", methods=["PUT", "DELETE"])
     @endpoint
@@ -113,7 +113,7 @@ class AuthApi:
         """List all users or all roles."""
         http_request = parsed(request)
         return self._authorization.as_root(
-            http_request, lambda _: self._list(kind, http_request)
+            http_request, lambda _: self._list_accounts(kind, http_request)
         )
 
     @app.route(
@@ -140,10 +140,10 @@ class AuthApi:
 
     # -- lists --
 
-    def _list(self, kind: str, request: Request) -> RouteResult:
+    def _list_accounts(self, kind: str, request: Request) -> RouteResult:
         """List all users or roles. As in etcd, each one is read when it is rendered."""
         auth = self._member.auth
-        self._count_get(auth.written)
+        self._count_store_read(auth.written)
         if add_query({}, request.query):
             return self._internal_error()
         if kind == "users":
@@ -151,7 +151,7 @@ class AuthApi:
         else:
             roles = self._existing_roles(auth.role_names())
             documents = map(account_json.role_json_parts, roles)
-        return self._json(account_json.list_json_parts(kind, documents))
+        return self._json_response(account_json.list_json_parts(kind, documents))
 
     def _user_json_parts(self, name: str) -> Iterator[str]:
         user = self._get_user(name)
@@ -170,36 +170,42 @@ class AuthApi:
         if request.method == "PUT":
             return self._put_user(by, name, request)
         # etcd reads the enabled flag here, to check whether root may be removed.
-        self._count_get(self._member.auth.written)
+        self._count_store_read(self._member.auth.written)
         return self._propose_change(request, by, RemoveUser(name))
 
     def _user_response(self, name: str, request: Request) -> RouteResult:
         user = self._get_user(name)
         if user is None:
-            return self._message(404, f"auth: User {name} does not exist.")
+            return self._message_response(404, f"auth: User {name} does not exist.")
         if add_query({}, request.query):
             return self._internal_error()
         roles = []
         for role_name in user.roles or ():
             role = self._get_role(role_name)
             if role is None:
-                return self._message(404, f"auth: Role {role_name} does not exist.")
+                return self._message_response(
+                    404, f"auth: Role {role_name} does not exist."
+                )
             roles.append(role)
-        return self._json(account_json.user_json_parts(name, roles))
+        return self._json_response(account_json.user_json_parts(name, roles))
 
     def _put_user(self, by: Principal, name: str, request: Request) -> RouteResult:
         form = self._parse_body(request, account_json.read_user)
         if isinstance(form, Response):
             return form
         if form.name != name:
-            return self._message(
+            return self._message_response(
                 400, "User JSON name does not match the name in the URL"
             )
         updates = bool(form.grant or form.revoke)
         if form.roles and updates:
-            return self._message(400, "User JSON contains both roles and grant/revoke")
+            return self._message_response(
+                400, "User JSON contains both roles and grant/revoke"
+            )
         if not form.roles and self._get_user(name) is not None and not updates:
-            self._count_get(True)  # etcd reads the user once more before updating it
+            self._count_store_read(
+                True
+            )  # etcd reads the user once more before updating it
 
         def put(password_hash: str) -> Deferred[AnyResponse]:
             change = PutUser(name, password_hash, form.roles, form.grant, form.revoke)
@@ -215,8 +221,8 @@ class AuthApi:
         if request.method == "GET":
             role = self._get_role(name)
             if role is None:
-                return self._message(404, f"auth: Role {name} does not exist.")
-            return self._json(account_json.role_json_parts(role))
+                return self._message_response(404, f"auth: Role {name} does not exist.")
+            return self._json_response(account_json.role_json_parts(role))
         if request.method == "PUT":
             return self._put_role(by, name, request)
         return self._propose_change(request, by, RemoveRole(name))
@@ -226,12 +232,12 @@ class AuthApi:
         if isinstance(role, Response):
             return role
         if role.name != name:
-            return self._message(
+            return self._message_response(
                 400, "Role JSON name does not match the name in the URL"
             )
         if not role.creates:
             if not role.permissions.empty:
-                return self._message(
+                return self._message_response(
                     400, "Role JSON contains both permissions and grant/revoke"
                 )
             self._get_role(name)
@@ -245,7 +251,7 @@ class AuthApi:
         auth = self._member.auth
         # etcd reads the enabled flag twice: in the handler, then in the store.
         for _ in range(2):
-            self._count_get(auth.written)
+            self._count_store_read(auth.written)
         if on and not auth.enabled and self._get_user(ROOT) is not None:
             self._get_role(GUEST)
         return self._propose_change(request, by, SetAuthEnabled(on))
@@ -256,8 +262,10 @@ class AuthApi:
         self, request: Request, by: Principal, change: Change
     ) -> Deferred[AnyResponse]:
         is_full = self._member.auth.size >= ACCOUNTS_BYTES_MAX
-        if is_full and self._grows_accounts(change):
-            full = self._message(403, "auth: Users and roles have reached 1 MiB.")
+        if is_full and self._adds_account_data(change):
+            full = self._message_response(
+                403, "auth: Users and roles have reached 1 MiB."
+            )
             return succeed(full)
         body = encode_auth_request(AuthRequest(by, change))
         applied = self._member.node.propose("auth", body, request.apply_observer())
@@ -265,7 +273,7 @@ class AuthApi:
             self._on_applied, self._on_failure, callbackArgs=(by, change)
         )
 
-    def _grows_accounts(self, change: Change) -> bool:
+    def _adds_account_data(self, change: Change) -> bool:
         """
         Return whether a change creates a user or role, or grants something to one.
         """
@@ -285,7 +293,7 @@ class AuthApi:
             else:
                 has_v3 = self._member.v3.accounts.enabled
                 text = _ENABLED_MESSAGE if has_v3 else _ENABLED_V2_ONLY_MESSAGE
-                self._log.info(text, user=who, roots=", ".join(self._root_names()))
+                self._log.info(text, user=who, roots=", ".join(self._root_user_names()))
         match value:
             case AuthResult(account=User() as user, created=created):
                 # etcd responds with 200 to a PUT with roles, even if it creates the
@@ -303,16 +311,16 @@ class AuthApi:
             case AuthRejection(status=401):
                 return DENIED
             case AuthRejection(status=status, message=text):
-                return self._message(status, text)
+                return self._message_response(status, text)
             case _:
                 invariant(
                     isinstance(value, RequestError),
                     "a v2 auth change returned neither a result nor an error",
                 )
                 return self._internal_error()
-        return self._json(parts, status)
+        return self._json_response(parts, status)
 
-    def _root_names(self) -> list[str]:
+    def _root_user_names(self) -> list[str]:
         """
         List the first few users with the root role, for the operator to review in the
         log.
@@ -334,19 +342,19 @@ class AuthApi:
     ) -> T | Response:
         """Parse a user or role from a request body, or return an error response."""
         if request.form_problem == TOO_LARGE:
-            return self._message(413, "request body too large")
+            return self._message_response(413, "request body too large")
         with suppress(BadDocumentError):
             if not request.form_problem:
                 return read(request.body, self._member.config.json_depth_max)
-        return self._message(400, "Invalid JSON in request body.")
+        return self._message_response(400, "Invalid JSON in request body.")
 
     def _internal_error(self) -> Response:
-        return self._message(500, "Internal Server Error")
+        return self._message_response(500, "Internal Server Error")
 
-    def _message(self, status: int, text: str) -> Response:
+    def _message_response(self, status: int, text: str) -> Response:
         return common_responses.message(status, text, self._member.cluster_header)
 
-    def _json(
+    def _json_response(
         self, document: Iterator[str], status: int = 200
     ) -> Response | Deferred[AnyResponse]:
         return whole_or_incremental_response(
@@ -360,16 +368,16 @@ class AuthApi:
 
     # -- reads, counted in the store's statistics as etcd counts them --
 
-    def _count_get(self, found: bool) -> None:
+    def _count_store_read(self, found: bool) -> None:
         self._member.v2.stats.count_get(ok=found)
 
     def _get_user(self, name: str) -> User | None:
         user = self._member.auth.user(name)
-        self._count_get(user is not None)
+        self._count_store_read(user is not None)
         return user
 
     def _get_role(self, name: str) -> Role | None:
         role = self._member.auth.role(name)
         if name != ROOT:  # etcd does not read the root role from its store
-            self._count_get(role is not None)
+            self._count_store_read(role is not None)
         return role

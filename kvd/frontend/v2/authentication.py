@@ -17,7 +17,7 @@ from kvd.frontend.admin.passwords import (
     PasswordCache,
     dummy_hash,
     hash_password,
-    matches,
+    password_matches,
 )
 from kvd.net.admission.principals import Flow
 from kvd.net.admission.scheduler import Scheduler
@@ -115,7 +115,7 @@ class Authentication:
         credentials = read_credentials(value)
         if credentials is None or not credentials.user:
             return None
-        password_hash = self._hash_of(credentials.user)
+        password_hash = self._password_hash_of(credentials.user)
         count_get(password_hash != self._unknown_user_hash)
         if self._accepted.has(value, password_hash):
             return Principal(credentials.user, self._auth_index())
@@ -129,10 +129,10 @@ class Authentication:
 
         :raises Unavailable: too many password checks are queued.
         """
-        call = partial(_hash, password, self._cost)
+        call = partial(_hash_password, password, self._cost)
         return self._checks.run(call, QueueKey(address, ""))
 
-    def _hash_of(self, user: str) -> bytes:
+    def _password_hash_of(self, user: str) -> bytes:
         return self._find_hash(user).encode() or self._unknown_user_hash
 
     def _wait_for_check(
@@ -151,12 +151,12 @@ class Authentication:
         check.waiters[waiter] = self._scheduler.flow
         if check.result is None:
             self._in_flight[field] = check
-            checking = self._check(field, credentials, address)
+            checking = self._verify_password(field, credentials, address)
             check.result = Deferred.fromCoroutine(checking)
             check.result.addBoth(self._on_check_done, field, check)
         return waiter
 
-    async def _check(
+    async def _verify_password(
         self, field: bytes, credentials: Credentials, address: str
     ) -> Principal | None:
         """
@@ -164,9 +164,9 @@ class Authentication:
         """
         user, password_hash, is_equal = credentials.user, b"", False
         lane = queue_key_for(address, user)
-        while self._hash_of(user) != password_hash:
-            password_hash = self._hash_of(user)
-            compare = partial(matches, credentials.password, password_hash)
+        while self._password_hash_of(user) != password_hash:
+            password_hash = self._password_hash_of(user)
+            compare = partial(password_matches, credentials.password, password_hash)
             is_equal = await self._checks.run(compare, lane)
         right = is_equal and password_hash != self._unknown_user_hash
         self._checks.record_result(lane, right=right)
@@ -179,12 +179,12 @@ class Authentication:
         """Resume the waiting requests in their flows. There may be thousands."""
         self._in_flight.pop(field, None)
         user = result.user if isinstance(result, Principal) else ""
-        password_hash, scheduler = self._hash_of(user), self._scheduler
+        password_hash, scheduler = self._password_hash_of(user), self._scheduler
 
         def resume(waiter: Deferred[Principal | None]) -> None:
             if not waiter.called:
                 # The password may have changed while the request was queued.
-                is_current = self._hash_of(user) == password_hash
+                is_current = self._password_hash_of(user) == password_hash
                 waiter.callback(result if is_current else None)
 
         waiters, check.waiters = check.waiters, {}
@@ -197,6 +197,6 @@ class Authentication:
                 scheduler.later(partial(resume, waiter), flow)
 
 
-def _hash(password: str, cost: int) -> str:
+def _hash_password(password: str, cost: int) -> str:
     """Hash a password, or return ``""`` if it is empty. Runs in a worker thread."""
     return hash_password(password.encode("utf-8", "replace"), cost) if password else ""

@@ -28,7 +28,7 @@ ONLY_V3 = (
 _DENIED_BY_V3 = common_responses.message(401, f"{INSUFFICIENT}: {ONLY_V3}")
 
 
-class _Authenticated(NamedTuple):
+class _CachedLogin(NamedTuple):
     """An accepted ``Authorization`` header and its user, cached on the connection."""
 
     value: bytes
@@ -86,15 +86,17 @@ class Authorization:
         if not self._auth.enabled:
             return self._roots.authenticate_root(value, request.client)
         if value:
-            return self._by_password(value, request.client)
+            return self._authenticate_password(value, request.client)
         for name in request.client.names:
             known = bool(self._auth.password_hash(name))
-            self._count_get(known)
+            self._count_store_read(known)
             if known:
                 return Principal(name, self._auth.index)
         return _GUEST
 
-    def _by_password(self, value: bytes, client: Client) -> AuthenticationResult:
+    def _authenticate_password(
+        self, value: bytes, client: Client
+    ) -> AuthenticationResult:
         """
         Authenticate by an ``Authorization`` header.
 
@@ -102,16 +104,16 @@ class Authorization:
         skipped until the auth state changes.
         """
         known = client.authenticated
-        if isinstance(known, _Authenticated) and known.value is value:
+        if isinstance(known, _CachedLogin) and known.value is value:
             if known.principal.index == self._auth.index:
-                self._count_get(True)
+                self._count_store_read(True)
                 return known.principal
             client.authenticated = None
         found = self._authentication.authenticate(
-            value, client.address, self._count_get
+            value, client.address, self._count_store_read
         )
         if isinstance(found, Principal):
-            client.authenticated = _Authenticated(value, found)
+            client.authenticated = _CachedLogin(value, found)
         return found
 
     def allows(
@@ -142,19 +144,21 @@ class Authorization:
         """
         Call ``handle`` if the request's user is root or no authentication is required.
         """
-        self._count_get(self._auth.written)
+        self._count_store_read(self._auth.written)
         is_write = request.method not in {"GET", "HEAD"}
         if not (self._auth.enabled or (is_write and self.protects_writes)):
             return handle(_GUEST)
         principal = self.authenticate(request)
         if isinstance(principal, Deferred):
             response: Deferred[AnyResponse] = principal.addCallbacks(
-                self._as_root, _on_check_overload, callbackArgs=(request, handle)
+                self._call_if_root,
+                _on_password_queue_full,
+                callbackArgs=(request, handle),
             )
             return response
-        return self._as_root(principal, request, handle)
+        return self._call_if_root(principal, request, handle)
 
-    def _as_root(
+    def _call_if_root(
         self,
         principal: Principal | None,
         request: Request,
@@ -173,11 +177,11 @@ class Authorization:
         if principal.user:
             self._member.admission.identify(request.client.flow, principal.user)
 
-    def _count_get(self, found: bool) -> None:
+    def _count_store_read(self, found: bool) -> None:
         self._stats.count_get(ok=found)
 
 
-def _on_check_overload(failure: Failure) -> AnyResponse:
+def _on_password_queue_full(failure: Failure) -> AnyResponse:
     if isinstance(failure.value, Unavailable):
         return common_responses.message(500, f"etcdserver: {failure.value}")
     return failure  # type: ignore[return-value]  # propagate the failure

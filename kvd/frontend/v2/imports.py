@@ -46,17 +46,19 @@ class Imports:
 
     def handle(self, request: Request) -> AnyResponse | Deferred[AnyResponse]:
         """Handle a PUT request for a path below :data:`PREFIX`."""
-        result = self._authorization.as_root(request, partial(self._start, request))
+        result = self._authorization.as_root(
+            request, partial(self._start_import, request)
+        )
         return cast("AnyResponse | Deferred[AnyResponse]", result)
 
-    def _start(self, request: Request, by: Principal) -> Deferred[Response]:
-        return Deferred.fromCoroutine(self._import(request, by))
+    def _start_import(self, request: Request, by: Principal) -> Deferred[Response]:
+        return Deferred.fromCoroutine(self._import_key(request, by))
 
-    async def _import(self, request: Request, by: Principal) -> Response:
+    async def _import_key(self, request: Request, by: Principal) -> Response:
         if len(request.body) > LONG_BYTES:
             request = await read_long_form(self._scheduler, request)
         try:
-            body = encode_command(self._command(request, by))
+            body = encode_command(self._build_import_command(request, by))
             observer = request.apply_observer()
             result = (await self._member.node.propose("v2", body, observer)).value
         except RequestError as error:
@@ -73,7 +75,7 @@ class Imports:
         headers = error_headers(event.etcd_index, self._cluster_id)
         return Response(200, headers, event_json(event, now_ns=event.time_ns))
 
-    def _command(self, request: Request, by: Principal) -> Command:
+    def _build_import_command(self, request: Request, by: Principal) -> Command:
         """
         Build the store command for an import request.
 

@@ -119,7 +119,11 @@ def _node_parts(root: NodeView, now_ns: int) -> Iterator[str]:
             if data is not None and len(data) > STEP_BYTES:
                 yield f'{separator}{{"key":{quoted(node.key)},"value":"'
                 yield from escape_in_chunks(data)
-                fields = ['"', *_fields_after_value(node, now_ns), *_indexes(node)]
+                fields = [
+                    '"',
+                    *_fields_after_value(node, now_ns),
+                    *_index_json_fields(node),
+                ]
                 yield ",".join(fields) + "}"
             elif data is not None and node.expiration_ns is None:
                 yield separator + _node_json(node, now_ns)
@@ -129,10 +133,13 @@ def _node_parts(root: NodeView, now_ns: int) -> Iterator[str]:
                     yield f"{separator}{{{','.join(fields)}"
                     above.append((children, ending))
                     children = iter(node.nodes)
-                    ending = "".join([f",{field}" for field in _indexes(node)]) + "}"
+                    ending = (
+                        "".join([f",{field}" for field in _index_json_fields(node)])
+                        + "}"
+                    )
                     separator = ',"nodes":['
                     break
-                fields += _indexes(node)
+                fields += _index_json_fields(node)
                 yield f"{separator}{{{','.join(fields)}}}"
             separator = ","
         else:
@@ -165,7 +172,7 @@ def _fields_after_value(node: NodeView, now_ns: int) -> list[str]:
     return fields
 
 
-def _indexes(node: NodeView) -> list[str]:
+def _index_json_fields(node: NodeView) -> list[str]:
     fields = []
     if node.modified_index:
         fields.append(f'"modifiedIndex":{node.modified_index}')

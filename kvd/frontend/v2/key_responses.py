@@ -89,7 +89,7 @@ class KeyResponses:
         value = event.node.data
         if event.prev is None and value is not None and len(value) <= SHORT_BYTES:
             return Response(status, headers, event_json(event, now_ns=now_ns))
-        size = event_bytes(event)
+        size = estimate_event_size(event)
         if self._scheduler.has_time(size):
             return Response(status, headers, event_json(event, now_ns=now_ns))
         return incremental_response(
@@ -118,7 +118,7 @@ class KeyResponses:
         )
 
 
-def event_bytes(event: Event) -> int:
+def estimate_event_size(event: Event) -> int:
     """Estimate the size of an event in JSON, without the children of a directory."""
     node, prev = event.node, event.prev
     size = len(node.key) + len(node.data or b"")

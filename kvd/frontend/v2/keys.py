@@ -130,7 +130,7 @@ class Keys:
         if auth.enabled:
             return self._authenticate(request, parsed)
         if method in {"GET", "HEAD"}:
-            return self._execute(request, parsed, None)
+            return self._execute_request(request, parsed, None)
         if self._authorization.protects_writes:
             return self._authenticate(request, parsed)
         self._received[method] += 1
@@ -147,7 +147,9 @@ class Keys:
         """
         method = parsed.method
         try:
-            body = self._encode(parsed, principal, slash=request.path.endswith("/"))
+            body = self._encode_command(
+                parsed, principal, slash=request.path.endswith("/")
+            )
         except RequestError as error:
             return self._error_response(method, error)
         write = _PendingWrite(self, parsed)
@@ -192,11 +194,11 @@ class Keys:
         if allowed:
             # A v2 log entry can name only a v2 user, so omit the user if only v3
             # authentication is enabled.
-            return self._execute(request, parsed, principal if is_on else None)
+            return self._execute_request(request, parsed, principal if is_on else None)
         error = RequestError(UNAUTHORIZED, INSUFFICIENT if is_on else ONLY_V3)
         return error_response(error, self._cluster_id)
 
-    def _execute(
+    def _execute_request(
         self, request: Request, parsed: _KeysRequest, principal: Principal | None
     ) -> AnyResponse | Deferred[AnyResponse]:
         """
@@ -239,7 +241,9 @@ class Keys:
             )
         except RequestError as error:
             response = self._error_response(method, error)
-            return self._timed(response, method, path, started_at, timing)
+            return self._with_slow_request_log(
+                response, method, path, started_at, timing
+            )
         response = self._responses.event(
             200, self._raft_headers(event.etcd_index), event, bodiless=method == "HEAD"
         )
@@ -247,9 +251,9 @@ class Keys:
         self._durations[method].observe(seconds)
         if seconds < self._slow_seconds and isinstance(response, Response):
             return response
-        return self._timed(response, method, path, started_at, timing)
+        return self._with_slow_request_log(response, method, path, started_at, timing)
 
-    def _timed(
+    def _with_slow_request_log(
         self,
         response: AnyResponse | Deferred[AnyResponse],
         method: str,
@@ -260,7 +264,9 @@ class Keys:
         """Return a response, and log its request if it is slow to be ready."""
         timing = timing or RequestTiming(self._scheduler.flow, started_at)
         if isinstance(response, Deferred):
-            return response.addCallback(self._timed, method, path, started_at, timing)
+            return response.addCallback(
+                self._with_slow_request_log, method, path, started_at, timing
+            )
         self._log_if_slow(method, path, timing)
         return response
 
@@ -280,17 +286,17 @@ class Keys:
         if not (parsed.params.wait or self._auth.enabled):
             self._received["QGET"] += 1
 
-        def confirmed(_index: int) -> AnyResponse | Deferred[AnyResponse]:
+        def on_read_index(_index: int) -> AnyResponse | Deferred[AnyResponse]:
             if self._auth.enabled:
                 return self._authenticate(request, parsed)
-            return self._execute(request, parsed, None)
+            return self._execute_request(request, parsed, None)
 
         self._scheduler.timing = parsed.timing
         try:
             confirming = self._member.read_index()
         finally:
             self._scheduler.timing = None
-        response: Deferred[AnyResponse] = confirming.addCallback(confirmed)
+        response: Deferred[AnyResponse] = confirming.addCallback(on_read_index)
         return response.addErrback(self._on_failure, "QGET", parsed)
 
     def _watch(
@@ -307,7 +313,7 @@ class Keys:
         except RequestError as error:
             return self._error_response("GET", error)
 
-    def _encode(
+    def _encode_command(
         self, parsed: _KeysRequest, principal: Principal | None, *, slash: bool
     ) -> bytes:
         """
@@ -318,7 +324,7 @@ class Keys:
         params = parsed.params
         ttl = params.ttl
         command = Command(
-            _operation(parsed.method, params),
+            _store_operation_for(parsed.method, params),
             parsed.path,
             params.value,
             params.dir,
@@ -456,7 +462,7 @@ class _PendingWrite:
         self.response.deliver(self._keys.failed(error, self._parsed))
 
 
-def _operation(method: str, params: KeyParams) -> Op:
+def _store_operation_for(method: str, params: KeyParams) -> Op:
     """Return the store operation for a write's HTTP method and parameters."""
     compares = params.prev_value is not None or params.prev_index > 0
     if method == "PUT":

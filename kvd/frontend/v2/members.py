@@ -63,18 +63,18 @@ class MembersApi:
     def list_members(self, _request: server.Request) -> Response:
         """List all members."""
         shown = ",".join(map(_member_json, self._member.cluster.members()))
-        return self._json(200, f'{{"members":[{shown}]}}\n')
+        return self._json_response(200, f'{{"members":[{shown}]}}\n')
 
     @app.route("/<path:name>", methods=["GET"])
     @endpoint
     def get_member(self, _request: server.Request, name: str) -> Response:
         """Show the leader. As in etcd, other members cannot be read individually."""
         if name != "leader":
-            return self._message(404, "Not found")
+            return self._message_response(404, "Not found")
         leader = self._member.cluster.member(self._member.node.status().leader)
         if leader is None:
-            return self._message(503, "During election")
-        return self._json(200, f"{_member_json(leader)}\n")
+            return self._message_response(503, "During election")
+        return self._json_response(200, f"{_member_json(leader)}\n")
 
     @app.route("/", methods=["POST", "PUT", "DELETE"])
     @app.route("/<path:member_id>", methods=["POST", "PUT", "DELETE"])
@@ -87,7 +87,9 @@ class MembersApi:
 
         def change(by: Principal) -> Deferred[Response]:
             who = f"{by.user or 'a client'} at {http_request.client.address}"
-            return Deferred.fromCoroutine(self._change(http_request, member_id, who))
+            return Deferred.fromCoroutine(
+                self._propose_change(http_request, member_id, who)
+            )
 
         return self._authorization.as_root(http_request, change)
 
@@ -107,7 +109,7 @@ class MembersApi:
 
     # -- changes -----------------------------------------------------------------------
 
-    async def _change(self, request: Request, rest: str, who: str) -> Response:
+    async def _propose_change(self, request: Request, rest: str, who: str) -> Response:
         """
         Propose a membership change, and respond once it is applied or has failed.
 
@@ -123,8 +125,8 @@ class MembersApi:
             member_id = 0 if method == "POST" else read_member_id(rest)
             urls = () if method == "DELETE" else read_peer_urls(request, depth_max)
         except BadFormError as error:
-            return self._message(error.status, error.text)
-        membership = self._membership.observed_by(request.apply_observer())
+            return self._message_response(error.status, error.text)
+        membership = self._membership.with_observer(request.apply_observer())
         try:
             if method == "POST":
                 what = f"request from {who} to add a member at {','.join(urls)}"
@@ -142,10 +144,12 @@ class MembersApi:
             return self._internal_error(what, _describe_failure(error))
         if isinstance(changed, RejectedChange):
             if method == "DELETE" and changed.reason is RejectionReason.REMOVED:
-                return self._message(410, f"Member permanently removed: {member_id:x}")
+                return self._message_response(
+                    410, f"Member permanently removed: {member_id:x}"
+                )
             return self._rejection_response(changed, what)
         if method == "POST":
-            return self._json(201, f"{_member_json(changed)}\n")
+            return self._json_response(201, f"{_member_json(changed)}\n")
         return Response(204, self._member.cluster_header, b"", framed=False)
 
     def _rejection_response(self, rejection: RejectedChange, what: str) -> Response:
@@ -153,19 +157,21 @@ class MembersApi:
         Build the response to a membership change that was rejected when it was applied.
         """
         if rejection.reason in _CONFLICTS:
-            return self._message(409, _CONFLICTS[rejection.reason])
+            return self._message_response(409, _CONFLICTS[rejection.reason])
         if rejection.reason is RejectionReason.NOT_FOUND:
-            return self._message(404, f"No such member: {rejection.member_id:x}")
+            return self._message_response(
+                404, f"No such member: {rejection.member_id:x}"
+            )
         return self._internal_error(what, rejection.reason.value)
 
     def _internal_error(self, what: str, why: str) -> Response:
         self._log.warn("{what} failed: {why}", what=what, why=why)
-        return self._message(500, "Internal Server Error")
+        return self._message_response(500, "Internal Server Error")
 
-    def _message(self, status: int, text: str) -> Response:
+    def _message_response(self, status: int, text: str) -> Response:
         return common_responses.message(status, text, self._member.cluster_header)
 
-    def _json(self, status: int, document: str) -> Response:
+    def _json_response(self, status: int, document: str) -> Response:
         headers = common_responses.JSON + self._member.cluster_header
         return Response(status, headers, encode(document))
 

@@ -57,7 +57,7 @@ class StatsApi:
         uptime_ns = round(seconds * _SECOND_NS)
         state = "StateLeader" if status.is_leader else "StateFollower"
         leader = f"{status.leader:x}" if status.leader else ""
-        return _json(
+        return _json_response(
             f'{{"name":{quoted(member.config.name)},"id":"{member.node.member_id:x}",'
             f'"state":"{state}",'
             f'"startTime":"{_format_local_time(self._started_ns)}",'
@@ -78,21 +78,23 @@ class StatsApi:
         if not self._member.node.status().is_leader:
             return common_responses.message(403, "not current leader")
         followers = {
-            f"{member_id:x}": _latency(latency)
+            f"{member_id:x}": _follower_latency_json(latency)
             for member_id, latency in self._member.node.traffic.followers.items()
         }
         document = {
             "leader": f"{self._member.node.member_id:x}",
             "followers": dict(sorted(followers.items())),
         }
-        return _json(json.dumps(document, separators=(",", ":")))
+        return _json_response(json.dumps(document, separators=(",", ":")))
 
     @app.route("/store", methods=["GET"])
     @endpoint
     def store(self, _request: Request) -> Response:
         """Handle ``/v2/stats/store``: operations on the v2 store."""
         counted = zip(_COUNTERS, self._member.v2.stats.values(), strict=True)
-        return _json("{" + ",".join(f'"{name}":{n}' for name, n in counted) + "}")
+        return _json_response(
+            "{" + ",".join(f'"{name}":{n}' for name, n in counted) + "}"
+        )
 
     app.handle_errors(default_errors)
 
@@ -117,7 +119,7 @@ def _format_local_time(time_ns: int) -> str:
     return rfc3339_nano(time_ns, offset_seconds=offset_seconds)
 
 
-def _latency(latency: LatencyStats) -> dict[str, dict[str, float]]:
+def _follower_latency_json(latency: LatencyStats) -> dict[str, dict[str, float]]:
     return {
         "latency": {
             "current": latency.current,
@@ -130,5 +132,5 @@ def _latency(latency: LatencyStats) -> dict[str, dict[str, float]]:
     }
 
 
-def _json(document: str) -> Response:
+def _json_response(document: str) -> Response:
     return Response(200, common_responses.JSON, encode(document))

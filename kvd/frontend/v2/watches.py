@@ -12,7 +12,7 @@ from twisted.logger import Logger
 from kvd.errors import ErrorCode, RequestError
 from kvd.frontend.admin.served_member import ServedMember
 from kvd.frontend.v2.key_json import event_json, event_json_chunks
-from kvd.frontend.v2.key_responses import error_response, event_bytes
+from kvd.frontend.v2.key_responses import error_response, estimate_event_size
 from kvd.net.admission.scheduler import STEP_BYTES, Scheduler
 from kvd.net.http.exchange import BodySink, Response, StreamedResponse
 from kvd.store.v2.events import Event
@@ -108,7 +108,7 @@ class Watches:
         """Render an event, once for all watchers."""
         if event is not self._event:
             now_ns = self._wall_time_ns()
-            size = event_bytes(event)
+            size = estimate_event_size(event)
             if self.scheduler.has_time(size):
                 self._rendered = event_json(event, now_ns=now_ns)
             else:
@@ -194,14 +194,14 @@ class Watch:
             and not outlet.blocked
             and not self._backlog
             and self._chunks is None
-            and self._has_time(rendered)
+            and self._has_time_to_send(rendered)
         ):
             self._send(outlet, rendered)
             return
         backlog = self._backlog
         if backlog is None:
             backlog = self._backlog = deque()
-        size = _size(rendered)
+        size = _rendered_event_size(rendered)
         if (
             not backlog
             or rendered is None
@@ -235,14 +235,14 @@ class Watch:
             if (
                 self._chunks is not None
                 or not backlog
-                or not self._has_time(backlog[0])
+                or not self._has_time_to_send(backlog[0])
             ):
                 if not self._is_scheduled:
                     self._is_scheduled = True
                     self._watches.scheduler.later(self._write, self.flow)
                 return
-            left -= _size(backlog[0])
-            self._send(outlet, self._next(backlog))
+            left -= _rendered_event_size(backlog[0])
+            self._send(outlet, self._pop_queued_event(backlog))
 
     @property
     def is_idle(self) -> bool:
@@ -258,22 +258,22 @@ class Watch:
         """Release the watcher, because the client has disconnected."""
         if self._outlet is not None:
             self._outlet = None
-            self._release()
+            self._release_watcher()
 
     def finish(self) -> None:
         """End the response after the event that is being sent."""
         if self._outlet is not None:
             self._end_after_event(self._outlet)
 
-    def _has_time(self, rendered: Rendered | None) -> bool:
+    def _has_time_to_send(self, rendered: Rendered | None) -> bool:
         return rendered is None or (
             isinstance(rendered, bytes)
             and self._watches.scheduler.has_time(len(rendered) // _SEND_COST_DIVISOR)
         )
 
-    def _next(self, backlog: deque[Rendered | None]) -> Rendered | None:
+    def _pop_queued_event(self, backlog: deque[Rendered | None]) -> Rendered | None:
         rendered = backlog.popleft()
-        self._backlog_bytes -= _size(rendered)
+        self._backlog_bytes -= _rendered_event_size(rendered)
         return rendered
 
     def _write(self) -> None:
@@ -288,7 +288,7 @@ class Watch:
                 if self._chunks is not None:
                     left -= self._write_chunk(outlet, self._chunks)
                 elif self._backlog:
-                    rendered = self._next(self._backlog)
+                    rendered = self._pop_queued_event(self._backlog)
                     left -= len(rendered) if isinstance(rendered, bytes) else 0
                     self._send(outlet, rendered)
             self.resume()
@@ -331,10 +331,10 @@ class Watch:
 
     def _end(self, outlet: BodySink, last: bytes = b"") -> None:
         self._outlet = None
-        self._release()
+        self._release_watcher()
         outlet.end(last)
 
-    def _release(self) -> None:
+    def _release_watcher(self) -> None:
         self._backlog = None
         self._chunks = None
         self._watches.watcher_count -= 1
@@ -349,7 +349,7 @@ class Watch:
             outlet.abort()
 
 
-def _size(rendered: Rendered | None) -> int:
+def _rendered_event_size(rendered: Rendered | None) -> int:
     if rendered is None:
         return 0
     return len(rendered) if isinstance(rendered, bytes) else rendered.size

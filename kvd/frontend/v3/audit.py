@@ -30,9 +30,9 @@ from kvd.frontend.v3.calls import (
     StreamHandler,
     UnaryHandler,
     UnaryResult,
-    chainable,
+    as_callback_result,
     intercept,
-    lists_alarms,
+    is_alarm_list_request,
 )
 from kvd.frontend.v3.failures import translate_error
 from kvd.store.membership.members import MemberRecord
@@ -150,7 +150,7 @@ class Audit:
             call.may_write = (
                 not method.traits & _UNAUDITED_TRAITS
                 # Listing alarms changes nothing, and every health check does it.
-                and not lists_alarms(request)
+                and not is_alarm_list_request(request)
                 and (method.path != _TXN or bool(call.request_fields))
             )
         try:
@@ -162,7 +162,7 @@ class Audit:
             # Add no callback to the response, which would be a quarter of the cost of
             # auditing a put.
             return response
-        result = chainable(response)
+        result = as_callback_result(response)
         if not isinstance(result, Deferred):
             return call.on_response(result)
         return result.addCallbacks(call.on_response, call.on_failure)
@@ -284,7 +284,7 @@ class AuditedCall(Caller):
     def on_response(self, response: Encoded) -> Encoded:
         """Record a successful call that had no proposal of its own, such as a login."""
         if self.audit_record is not None and self.may_write:
-            self._write(self.request_fields, "ok")
+            self._write_audit_line(self.request_fields, "ok")
         self.audit_record = None
         return response
 
@@ -312,11 +312,11 @@ class AuditedCall(Caller):
             result = (
                 "unknown" if rejection.status in _INDETERMINATE_STATUSES else "failed"
             )
-        self._write(
+        self._write_audit_line(
             f'{self.request_fields},"status":"{Status(rejection.status).name}"', result
         )
 
-    def _write(self, fields: str, result: AuditResult) -> None:
+    def _write_audit_line(self, fields: str, result: AuditResult) -> None:
         self._log.write(
             self._method_fields() + fields, self.user, self.client.address, result
         )

@@ -14,7 +14,7 @@ from kvd.frontend.admin.passwords import (
     PasswordCache,
     dummy_hash,
     hash_password,
-    matches,
+    password_matches,
 )
 from kvd.frontend.v3.authorization import Authorize, Tokens
 from kvd.frontend.v3.calls import Caller, Encoded
@@ -100,7 +100,7 @@ class Auth:
         password = request.password.encode()
         if not self._known.has(password, password_hash):
             is_correct = await self._checks.run(
-                partial(matches, password, password_hash), lane
+                partial(password_matches, password, password_hash), lane
             )
             self._checks.record_result(lane, right=is_correct)
             if not is_correct:

@@ -16,9 +16,9 @@ from kvd.frontend.v3.calls import (
     StreamHandler,
     UnaryHandler,
     UnaryResult,
-    chainable,
+    as_callback_result,
     intercept,
-    lists_alarms,
+    is_alarm_list_request,
 )
 from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.failures import raise_as_rpc_error
@@ -91,7 +91,7 @@ class Authorization:
         )
         for rpc in protected.values():
             if "no-user" not in rpc.method.traits:
-                rpc.authenticate, rpc.deny = self._authenticate, self._deny
+                rpc.authenticate, rpc.deny = self._authenticate, self._raise_auth_error
         return protected
 
     def _authenticate(
@@ -103,11 +103,11 @@ class Authorization:
         if not self.is_anonymous(caller):
             return None
         return self._member.read_index().addCallbacks(
-            lambda _: chainable(deny()) if self.is_anonymous(caller) else b"",
+            lambda _: as_callback_result(deny()) if self.is_anonymous(caller) else b"",
             raise_as_rpc_error,
         )
 
-    def _deny(self, caller: Caller, _request: Message) -> NoReturn:
+    def _raise_auth_error(self, caller: Caller, _request: Message) -> NoReturn:
         raise RequestRejected(cast(Rejection, self._find_principal(caller)))
 
     def call_if_permitted(
@@ -124,16 +124,16 @@ class Authorization:
         identified = self.with_principal(caller)
         if self.denial_for(identified, request) is None:
             return handler(identified, request)
-        later = self._recheck_and_call(caller, request, handler)
+        later = self._reauthorize_and_call(caller, request, handler)
         return Deferred.fromCoroutine(later).addErrback(raise_as_rpc_error)
 
-    async def _recheck_and_call(
+    async def _reauthorize_and_call(
         self, caller: Caller, request: Message, handler: UnaryHandler
     ) -> Encoded:
         await self._member.read_index()
         identified = self.with_principal(caller)
         self.check(identified, request)
-        response = chainable(handler(identified, request))
+        response = as_callback_result(handler(identified, request))
         return await response if isinstance(response, Deferred) else response
 
     def check(self, caller: Caller, request: Message) -> None:
@@ -153,7 +153,7 @@ class Authorization:
         principal = self._find_principal(caller)
         if isinstance(principal, Rejection):
             return principal
-        if type(request) in _FOR_ANY_USER or lists_alarms(request):
+        if type(request) in _FOR_ANY_USER or is_alarm_list_request(request):
             return None
         return self._store.check_permission(principal, request)
 
@@ -163,7 +163,7 @@ class Authorization:
             self._find_principal(caller), Rejection
         )
 
-    def recheck_denial(self, caller: Caller, request: Message) -> Rejection | None:
+    def recheck_permission(self, caller: Caller, request: Message) -> Rejection | None:
         """
         Recheck a long-lived request, such as a watch, after permissions have changed.
 
@@ -265,9 +265,9 @@ class _AuthorizedStream:
         # This member may be lagging, so check again after it has applied all committed
         # entries. If that wait fails, its current state decides.
         caught_up = self._member.read_index()
-        return caught_up.addBoth(lambda _: self._recheck_and_receive(request))
+        return caught_up.addBoth(lambda _: self._reauthorize_request(request))
 
-    def _recheck_and_receive(self, request: Message) -> Deferred[None] | None:
+    def _reauthorize_request(self, request: Message) -> Deferred[None] | None:
         if self._has_ended:
             return None
         if self._caller.principal is None:

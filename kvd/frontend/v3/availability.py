@@ -81,7 +81,9 @@ class Availability:
             rpcs, unary=self._intercept_unary, open_=self._intercept_stream
         )
 
-    def _check(self, method: Method, caller: Caller, request: object = None) -> None:
+    def _check_can_serve(
+        self, method: Method, caller: Caller, request: object = None
+    ) -> None:
         """
         Check that this member can serve a call.
 
@@ -100,7 +102,7 @@ class Availability:
     def _intercept_unary(
         self, method: Method, handler: UnaryHandler, caller: Caller, request: Message
     ) -> UnaryResult:
-        self._check(method, caller, request)
+        self._check_can_serve(method, caller, request)
         return handler(caller, request)
 
     def _intercept_stream(
@@ -110,7 +112,7 @@ class Availability:
         caller: Caller,
         outlet: ResponseOutlet,
     ) -> RequestStream:
-        self._check(method, caller)
+        self._check_can_serve(method, caller)
         if not _requires_leader(caller):
             return open_(caller, outlet)
         stream = _RequireLeaderStream(outlet, self._streams)

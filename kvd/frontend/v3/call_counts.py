@@ -51,22 +51,22 @@ class CallCounts:
         seconds = now - timing.started_at
         self.durations.observe(seconds)
         if seconds >= self._slow_seconds:
-            self._log_slow(timing, seconds)
+            self._log_slow_call(timing, seconds)
 
     def count_failed(self, status: int) -> None:
         """Count a call that failed or was canceled."""
         self.failed[status] = self.failed.get(status, 0) + 1
 
-    def time_failed(self, timing: RequestTiming, now: float) -> None:
+    def record_failure_latency(self, timing: RequestTiming, now: float) -> None:
         """Record the latency of a unary call that failed or was canceled."""
         seconds = now - timing.started_at
         self.failed_durations.observe(seconds)
         if seconds >= self._slow_seconds:
-            self._log_slow(timing, seconds)
+            self._log_slow_call(timing, seconds)
         # Raft may still refer to the timing, but the request is no longer charged.
         timing.request = None
 
-    def _log_slow(self, timing: RequestTiming, seconds: float) -> None:
+    def _log_slow_call(self, timing: RequestTiming, seconds: float) -> None:
         if not self.is_patient:
             keys = partial(_describe_keys, self.method, timing.request)
             self._slow_requests.add(timing, seconds, self.method.path, keys)

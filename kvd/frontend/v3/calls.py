@@ -29,7 +29,7 @@ Cross-origin requests may call such methods.
 """
 
 
-def lists_alarms(request: Message) -> bool:
+def is_alarm_list_request(request: Message) -> bool:
     """
     Return whether a request only lists alarms, as ``etcdctl endpoint health`` does.
 
@@ -260,7 +260,7 @@ UnaryResult: TypeAlias = Encoded | Deferred[Encoded] | PendingResponse
 """The return value of a unary method: its response, immediate or pending."""
 
 
-def chainable(result: UnaryResult) -> Encoded | Deferred[Encoded]:
+def as_callback_result(result: UnaryResult) -> Encoded | Deferred[Encoded]:
     """Convert a unary result to a value that a Deferred callback can return."""
     return result.deferred() if isinstance(result, PendingResponse) else result
 
@@ -328,7 +328,7 @@ class Rpc:
         """
         handler = cast(UnaryHandler, self.unary)
         return succeed(request).addCallback(
-            lambda _: chainable(handler(caller, request))
+            lambda _: as_callback_result(handler(caller, request))
         )
 
 

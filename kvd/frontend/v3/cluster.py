@@ -101,7 +101,7 @@ class Cluster:
         return self._respond(pb.MemberPromoteResponse)
 
     def _membership_for(self, caller: Caller) -> Membership:
-        return self._membership.observed_by(caller.apply_observer())
+        return self._membership.with_observer(caller.apply_observer())
 
     def _respond(self, kind: Callable[..., pb.Message], **others: pb.Member) -> Encoded:
         """

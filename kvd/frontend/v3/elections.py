@@ -50,16 +50,16 @@ class Elections:
             name=request.name, key=entry.key, rev=entry.revision, lease=entry.lease
         )
         if entry.value != request.value:
-            await self._put(caller, leader, request.value)
+            await self._put_candidate_value(caller, leader, request.value)
         header = await queue.wait(entry)
         return pb.CampaignResponse(header=header, leader=leader).SerializeToString()
 
     async def proclaim(self, caller: Caller, request: pb.ProclaimRequest) -> Encoded:
         leader = _require_leader_key(request)
-        header = await self._put(caller, leader, request.value)
+        header = await self._put_candidate_value(caller, leader, request.value)
         return pb.ProclaimResponse(header=header).SerializeToString()
 
-    async def _put(
+    async def _put_candidate_value(
         self, caller: Caller, leader: pb.LeaderKey, value: bytes
     ) -> pb.ResponseHeader:
         """
@@ -125,7 +125,7 @@ class _ObserveStream:
     # -- RequestStream -----------------------------------------------------------------
 
     def received(self, request: pb.LeaderRequest) -> Deferred[None] | None:
-        self._running = Deferred.fromCoroutine(self._run(request.name))
+        self._running = Deferred.fromCoroutine(self._stream_leaders(request.name))
         self._running.addErrback(self._on_failure)
         return None
 
@@ -143,7 +143,7 @@ class _ObserveStream:
 
     # -- Following the leader ----------------------------------------------------------
 
-    async def _run(self, name: bytes) -> None:
+    async def _stream_leaders(self, name: bytes) -> None:
         while True:
             header, key = await self._find_leader(name)
             await self._wait_until_unblocked()

@@ -156,17 +156,17 @@ class Gateway:
         if method is None:
             return common_responses.plain_error(404, "Not Found")
         if request.method == "POST":
-            return self._call(method, request)
+            return self._dispatch_call(method, request)
         is_upgrade = request.headers.get(b"upgrade").lower() == b"websocket"
         if request.method == "GET" and is_upgrade:
-            return self._upgrade(method, request)
+            return self._upgrade_to_websocket(method, request)
         return common_responses.plain_error(405, "Method Not Allowed")
 
-    def _call(
+    def _dispatch_call(
         self, method: Method, request: Request, more: MoreInput | None = None
     ) -> AnyResponse | Deferred[AnyResponse]:
         try:
-            rpc = self._rpc(method)
+            rpc = self._find_rpc(method)
             caller = Caller(_identify_client(request), _read_metadata(request))
             seconds = _timeout_seconds(request)
             _check_body(request)
@@ -176,7 +176,7 @@ class Gateway:
         except RequestRejected as error:
             return error_response(error.rejection)
 
-    def _rpc(self, method: Method) -> Rpc:
+    def _find_rpc(self, method: Method) -> Rpc:
         rpc = self._rpcs.get(method.path)
         if rpc is None:
             service, _, name = method.path[1:].partition("/")
@@ -184,7 +184,7 @@ class Gateway:
             raise RequestRejected(Rejection(Status.UNIMPLEMENTED, text))
         return rpc
 
-    def _upgrade(self, method: Method, request: Request) -> AnyResponse:
+    def _upgrade_to_websocket(self, method: Method, request: Request) -> AnyResponse:
         """Open a WebSocket, whose first message starts the call as a body would."""
         from kvd.net.http.websocket import WebSocket  # noqa: PLC0415 -- a late import
 
@@ -196,17 +196,19 @@ class Gateway:
         ):
             return _CROSS_ORIGIN
 
-        def call(socket: WebSocket, body: bytes) -> AnyResponse | Deferred[AnyResponse]:
+        def start_call(
+            socket: WebSocket, body: bytes
+        ) -> AnyResponse | Deferred[AnyResponse]:
             request.body = body
             try:
-                return self._call(method, request, socket.receive)
+                return self._dispatch_call(method, request, socket.receive)
             finally:
                 request.body = b""
 
         socket = WebSocket(
             request,
             self._port.admission,
-            call,
+            start_call,
             bytes_max=self.body_bytes_max("POST", request.path),
             is_duplex=method.client_streams,
         )
@@ -226,7 +228,7 @@ class Gateway:
         timing = RequestTiming(
             scheduler.flow, clock.seconds() - scheduler.waited_seconds
         )
-        invoke = partial(self._invoke, rpc, caller, timing)
+        invoke = partial(self._invoke_unary, rpc, caller, timing)
         try:
             checked = rpc.check_credentials(caller, len(body))
             if checked is None and scheduler.has_time(len(body)):
@@ -237,16 +239,16 @@ class Gateway:
                 )
                 result = reading.addCallback(invoke)
         except RequestRejected as error:
-            return self._reject(counts, timing, Failure(error))
+            return self._reject_call(counts, timing, Failure(error))
         request.is_open_ended = counts.is_patient
         if seconds is not None:
             result.addTimeout(seconds, clock, _on_timeout)
         written: Deferred[AnyResponse] = result.addCallback(
             self._respond, counts, timing
         )
-        return written.addErrback(partial(self._reject, counts, timing))
+        return written.addErrback(partial(self._reject_call, counts, timing))
 
-    def _invoke(
+    def _invoke_unary(
         self, rpc: Rpc, caller: Caller, timing: RequestTiming, message: Message
     ) -> Deferred[Encoded]:
         counts, scheduler = self._counts[rpc.method.path], self._port.scheduler
@@ -263,22 +265,22 @@ class Gateway:
     def _respond(
         self, response: Encoded, counts: CallCounts, timing: RequestTiming
     ) -> AnyResponse | Deferred[AnyResponse]:
-        def count(rendered: AnyResponse) -> AnyResponse:
+        def count_success(rendered: AnyResponse) -> AnyResponse:
             counts.sent_bytes += encoded_size(response)
             counts.count_succeeded(timing, self._port.clock.seconds())
             return rendered
 
         rendered = self._render_response(counts.method, response)
         if isinstance(rendered, Deferred):
-            return rendered.addCallback(count)
-        return count(rendered)
+            return rendered.addCallback(count_success)
+        return count_success(rendered)
 
-    def _reject(
+    def _reject_call(
         self, counts: CallCounts, timing: RequestTiming, failure: Failure
     ) -> Response:
         rejection = translate_gateway_failure(failure, counts.method.path)
         counts.count_failed(rejection.status)
-        counts.time_failed(timing, self._port.clock.seconds())
+        counts.record_failure_latency(timing, self._port.clock.seconds())
         return error_response(rejection)
 
     def _render_response(

@@ -46,10 +46,10 @@ def error_response(rejection: Rejection) -> Response:
     """Build the HTTP response for a failed call. Clients use all three JSON fields."""
     text = quoted(rejection.text)
     document = f'{{"error":{text},"message":{text},"code":{rejection.status:d}}}'
-    return _response(rejection, encode(document))
+    return _build_error_response(rejection, encode(document))
 
 
-def _response(rejection: Rejection, body: bytes) -> Response:
+def _build_error_response(rejection: Rejection, body: bytes) -> Response:
     # Retrying does not help with the other causes of status 429, such as a full store.
     headers = JSON + RETRY_AFTER if rejection == SHED_ERROR else JSON
     return Response(_HTTP_STATUSES[Status(rejection.status)], headers, body)
@@ -66,7 +66,7 @@ def stream_error(rejection: Rejection) -> bytes:
 
 def stream_error_response(rejection: Rejection) -> Response:
     """Build the HTTP response for a stream that failed before it sent anything."""
-    return _response(rejection, stream_error(rejection))
+    return _build_error_response(rejection, stream_error(rejection))
 
 
 def translate_gateway_failure(failure: Failure, path: str) -> Rejection:

@@ -80,11 +80,11 @@ class GatewayStream:
         self._flow: Final = admission.scheduler.flow
         # The chunk that is being rendered.
         self._memory: Final = admission.ledger.reserve(
-            self._flow, self._shed, is_response=True
+            self._flow, self._abort_to_free_memory, is_response=True
         )
         # The requests that have not been delivered, or else the call's only request.
         self._request_memory: Final = admission.ledger.reserve(
-            self._flow, self._shed_request
+            self._flow, self._end_call_to_free_memory
         )
         self._line_bytes = 0  # the encoded size of the response in ``_line``
         self._line_held_bytes = 0
@@ -128,7 +128,7 @@ class GatewayStream:
         except Exception:  # noqa: BLE001 -- any error fails the call
             self._on_failure(Failure())
         else:
-            self._receive(first, body)
+            self._deliver_requests(first, body)
 
     def expire(self) -> None:
         """End the call because the client's deadline has passed."""
@@ -138,7 +138,7 @@ class GatewayStream:
 
     # -- requests ----------------------------------------------------------------------
 
-    def _receive(self, message: Message | None, body: JsonBody) -> None:
+    def _deliver_requests(self, message: Message | None, body: JsonBody) -> None:
         """
         Deliver a request and the following ones, as fast as the service accepts them.
         """
@@ -150,7 +150,9 @@ class GatewayStream:
                 self._request_memory.release()
             if message is None and self.more is not None:
                 received = (
-                    self.more().addCallback(JsonBody).addCallback(self._receive_next)
+                    self.more()
+                    .addCallback(JsonBody)
+                    .addCallback(self._deliver_next_request)
                 )
                 received.addErrback(self._on_failure)
                 return
@@ -165,17 +167,17 @@ class GatewayStream:
                 self._on_failure(Failure())
                 return
             if waiting is not None:
-                waiting.addCallback(lambda _: self._receive_next(body))
+                waiting.addCallback(lambda _: self._deliver_next_request(body))
                 waiting.addErrback(self._on_failure)
                 return
-            message = self._parse_next(body)
-        self._scheduler.later(lambda: self._receive(message, body), self._flow)
+            message = self._parse_next_request(body)
+        self._scheduler.later(lambda: self._deliver_requests(message, body), self._flow)
 
-    def _receive_next(self, body: JsonBody) -> None:
+    def _deliver_next_request(self, body: JsonBody) -> None:
         if self._requests is not None:
-            self._receive(self._parse_next(body), body)
+            self._deliver_requests(self._parse_next_request(body), body)
 
-    def _parse_next(self, body: JsonBody) -> Message | None:
+    def _parse_next_request(self, body: JsonBody) -> Message | None:
         """Return the next request. As in etcd, an unparsable request ends the input."""
         try:
             return body.next(self._method.request)
@@ -186,7 +188,7 @@ class GatewayStream:
                 self._on_failure(Failure())
             return None
 
-    def _shed_request(self, _is_shed: bool) -> None:
+    def _end_call_to_free_memory(self, _is_shed: bool) -> None:
         self._stop_service()
         self.end(SHED_ERROR)
 
@@ -210,7 +212,7 @@ class GatewayStream:
         self._counts.sent += 1
         self._counts.sent_bytes += encoded_size(response)
         self._waiting.append(response)
-        self._write()
+        self._write_responses()
         self._was_blocked |= self.blocked
 
     def end(self, rejection: Rejection | None = None) -> None:
@@ -224,7 +226,7 @@ class GatewayStream:
         self._requests = None
         self._last = b"" if rejection is None else stream_error(rejection)
         if self.http_response.called:
-            self._write()
+            self._write_responses()
             return
         self._release()
         self.http_response.callback(
@@ -243,13 +245,13 @@ class GatewayStream:
     def begin(self, outlet: BodySink) -> GatewayStream:
         """Start sending the body, after the response headers have been sent."""
         self._outlet = outlet
-        self._write()
+        self._write_responses()
         return self
 
     def resume(self) -> None:
         """Continue to write responses, now that the client is reading again."""
         self._was_blocked = True
-        self._write()
+        self._write_responses()
 
     def stop(self) -> None:
         """Stop the service and free the queue, because the client has disconnected."""
@@ -263,7 +265,7 @@ class GatewayStream:
 
     # -- writing -----------------------------------------------------------------------
 
-    def _write(self) -> None:
+    def _write_responses(self) -> None:
         """
         Write queued responses until the client stops reading or the time slice ends.
         """
@@ -297,11 +299,11 @@ class GatewayStream:
                     line = response_json(self._method.response, response)
                     outlet.send(b'{"result":%b}\n' % line)
                     continue
-                self._line, self._line_bytes = self._line_parts(response), size
+                self._line, self._line_bytes = self._json_line_parts(response), size
                 self._line_held_bytes = _held_bytes(response)
-            self._render_later(self._line)
+            self._schedule_chunk_render(self._line)
 
-    def _render_later(self, line: Iterator[bytes]) -> None:
+    def _schedule_chunk_render(self, line: Iterator[bytes]) -> None:
         """Render and send the next chunk of a JSON response once memory is granted."""
         # JSON takes about twice as many bytes as protobuf.
         granted = self._memory.acquire(min(2 * self._line_bytes, HTTP_CHUNK_BYTES))
@@ -312,13 +314,13 @@ class GatewayStream:
             self._on_render_failed
         )
 
-    def _shed(self, _is_shed: bool) -> None:
+    def _abort_to_free_memory(self, _is_shed: bool) -> None:
         outlet = self._outlet
         self.stop()
         if outlet is not None:
             outlet.abort()
 
-    def _line_parts(self, response: Encoded) -> Iterator[bytes]:
+    def _json_line_parts(self, response: Encoded) -> Iterator[bytes]:
         """Yield the JSON line of a large response."""
         yield b'{"result":'
         yield from response_json_chunks(self._method.response, response)
@@ -342,7 +344,7 @@ class GatewayStream:
         self._memory.release()
         if self._outlet is not None:
             self._outlet.send(chunk)
-        self._write()
+        self._write_responses()
 
     def _on_render_failed(self, failure: Failure) -> None:
         """

@@ -97,7 +97,7 @@ class JsonBody:
 
         :raises BadBodyError: the JSON is not a valid message.
         """
-        message, extracted = self._next(kind)
+        message, extracted = self._parse_next_message(kind)
         for owner, name, data in extracted:
             setattr(owner, name, _from_base64(data))
         return message
@@ -106,7 +106,7 @@ class JsonBody:
         self, kind: type[Message]
     ) -> Generator[None, None, Message | None]:
         """Like :meth:`next`, but yield between short steps."""
-        message, extracted = self._next(kind)
+        message, extracted = self._parse_next_message(kind)
         left = STEP_BYTES
         for owner, name, data in extracted:
             if len(data) > STEP_BYTES:
@@ -119,7 +119,9 @@ class JsonBody:
                 yield
         return message
 
-    def _next(self, kind: type[Message]) -> tuple[Message | None, _ExtractedFields]:
+    def _parse_next_message(
+        self, kind: type[Message]
+    ) -> tuple[Message | None, _ExtractedFields]:
         """
         Parse a message, and list the fields whose extracted strings remain to be
         decoded.
@@ -156,7 +158,7 @@ def extract_long_strings(data: bytes) -> Generator[None, None, JsonBody]:
     at = kept = left = rest = 0
     for _ in range(_STRINGS_MAX):
         start = data.find(b'"', at)
-        end = -1 if start < 0 else _string_end(data, start)
+        end = -1 if start < 0 else _find_closing_quote(data, start)
         if end < 0:
             break
         at = end + 1
@@ -182,7 +184,7 @@ def extract_long_strings(data: bytes) -> Generator[None, None, JsonBody]:
     return JsonBody(text, long_texts)
 
 
-def _string_end(data: bytes, start: int) -> int:
+def _find_closing_quote(data: bytes, start: int) -> int:
     """Return the position of a string's closing quote, or -1 if there is none."""
     end = start
     for _ in range(1000):
@@ -257,7 +259,7 @@ def _unescape(chunk: bytes) -> bytes:
     return str(text).encode("utf-8", "replace")
 
 
-class _Field(NamedTuple):
+class _FieldSpec(NamedTuple):
     """
     Describes how to parse one field of a protobuf message from JSON.
 
@@ -300,7 +302,7 @@ class _MessageBuilder:
             if field.is_repeated:
                 if not isinstance(value, list):
                     raise _type_error("a list")
-                self._extend(getattr(message, name), field, value, depth)
+                self._fill_repeated_field(getattr(message, name), field, value, depth)
             elif field.read is None:
                 inner = getattr(message, name)
                 inner.SetInParent()
@@ -311,10 +313,10 @@ class _MessageBuilder:
             else:
                 setattr(message, name, field.read(value))
 
-    def _extend(
+    def _fill_repeated_field(
         self,
         values: Any,  # noqa: ANN401 -- protobuf has no type for it
-        field: _Field,
+        field: _FieldSpec,
         given: list[object],
         depth: int,
     ) -> None:
@@ -392,12 +394,12 @@ _READERS: Final[dict[int, Callable[[object], object] | None]] = {
 
 # Protobuf does not provide a type for this argument.
 @cache
-def _field_table(descriptor: Any) -> dict[str, _Field]:  # noqa: ANN401
+def _field_table(descriptor: Any) -> dict[str, _FieldSpec]:  # noqa: ANN401
     """Return a message's fields, keyed by both their protobuf and JSON names."""
     fields = {}
     for field in descriptor.fields:
         is_enum = field.type == FieldDescriptor.TYPE_ENUM
         read = _enum_reader(field.enum_type) if is_enum else _READERS[field.type]
-        entry = _Field(field.name, field.json_name, field.default_value == [], read)
+        entry = _FieldSpec(field.name, field.json_name, field.default_value == [], read)
         fields[field.name] = fields[field.json_name] = entry
     return fields

@@ -43,7 +43,7 @@ def field(tag: bytes, content: bytes) -> bytes:
     return tag + varint(len(content)) + content
 
 
-def is_short(records: list[bytes], bytes_max: int = SHORT_BYTES) -> bool:
+def is_small_response(records: list[bytes], bytes_max: int = SHORT_BYTES) -> bool:
     """
     Return whether a response with these records is small enough to encode at once.
     """
@@ -205,10 +205,10 @@ def concatenate_fields(fields: list[Encoded], copied_max: int = SHORT_BYTES) -> 
         return b"".join(map(join_chunks, fields))
     return ChunkedMessage(
         size,
-        coalesce_chunks(chain.from_iterable(map(_chunks_of, fields))),
+        coalesce_chunks(chain.from_iterable(map(_iter_chunks, fields))),
         is_nested=True,
     )
 
 
-def _chunks_of(field: Encoded) -> Iterable[bytes]:
+def _iter_chunks(field: Encoded) -> Iterable[bytes]:
     return (field,) if isinstance(field, bytes) else field.chunks

@@ -217,7 +217,7 @@ def _collect_changed_keys(operations: Iterable[pb.RequestOp]) -> _ChangedKeys:
             deleted.delete(*interval(deletion.key, deletion.range_end))
         elif kind == "request_txn":
             txn = operation.request_txn
-            changed, others = _larger_first(
+            changed, others = _order_by_size_desc(
                 _collect_changed_keys(txn.success), _collect_changed_keys(txn.failure)
             )
             changed.add(others)  # only one branch runs, so they cannot conflict
@@ -229,14 +229,14 @@ def _collect_changed_keys(operations: Iterable[pb.RequestOp]) -> _ChangedKeys:
     if deleted.boundaries:
         inner.append(deleted)
     for nested_changes in inner:
-        changed, others = _larger_first(changed, nested_changes)
+        changed, others = _order_by_size_desc(changed, nested_changes)
         if changed.conflicts_with(others):
             raise RequestRejected(rpc_errors.DUPLICATE_KEY)
         changed.add(others)
     return changed
 
 
-def _larger_first(
+def _order_by_size_desc(
     one: _ChangedKeys, other: _ChangedKeys
 ) -> tuple[_ChangedKeys, _ChangedKeys]:
     """Return both sets of changed keys, the larger one first."""

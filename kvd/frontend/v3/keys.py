@@ -30,7 +30,7 @@ from kvd.frontend.v3.key_responses import (
     concatenate_fields,
     delete_response,
     field,
-    is_short,
+    is_small_response,
     list_response,
     nested_field,
     plain_puts_response,
@@ -151,7 +151,7 @@ class Keys:
     def _put(self, caller: Caller, request: pb.PutRequest) -> UnaryResult:
         audit_record = caller.audit_record
         if request.ignore_value:
-            return self._propose_expensive(
+            return self._propose_slow_request(
                 LOG_SECONDS,
                 partial(put_cost, request, self._store),
                 partial(
@@ -165,7 +165,7 @@ class Keys:
             )
         cost = put_cost(request, self._store)
         proposal = _Proposal(self._quota, cost, self._put_response, None, audit_record)
-        self._submit(proposal, _PUT, caller, _encode_known_fields(request))
+        self._submit_proposal(proposal, _PUT, caller, _encode_known_fields(request))
         # Let the proposal report failures to the audit log only after it was submitted,
         # because an error raised above never reaches the proposal.
         if audit_record is not None:
@@ -202,7 +202,7 @@ class Keys:
         self, encoded: bytes, cost: int, caller: Caller, _request: pb.TxnRequest
     ) -> UnaryResult:
         proposal = _Proposal(self._quota, cost, self._txn_response, None, None)
-        self._submit(proposal, _TXN, caller, encoded)
+        self._submit_proposal(proposal, _TXN, caller, encoded)
         return proposal
 
     def _txn(
@@ -239,21 +239,21 @@ class Keys:
         self, caller: Caller, request: pb.RangeRequest
     ) -> Deferred[tuple[_RangeWithHeader, RetainedMemory]]:
         if request.serializable:
-            return self._evaluate_retained(caller, request)
+            return self._evaluate_with_memory(caller, request)
         return self._read_linearizably(
-            partial(self._evaluate_retained, caller, request)
+            partial(self._evaluate_with_memory, caller, request)
         )
 
-    def _evaluate_retained(
+    def _evaluate_with_memory(
         self, caller: Caller, request: pb.RangeRequest
     ) -> Deferred[tuple[_RangeWithHeader, RetainedMemory]]:
-        size = self._list_bytes([request])
+        size = self._estimate_result_bytes([request])
         begin = partial(self._evaluate_range, caller, request)
         return self._responses.evaluate(
-            size, begin, partial(self._track_pin, [request])
+            size, begin, partial(self._track_pinned_read, [request])
         )
 
-    def _track_pin(
+    def _track_pinned_read(
         self, ranges: list[pb.RangeRequest], result: Deferred[T]
     ) -> Deferred[T]:
         """Register range reads, so that they are aborted if they delay a compaction."""
@@ -287,10 +287,10 @@ class Keys:
     ) -> Deferred[Encoded]:
         """Propose a request, and return a Deferred that fires with ``done(result)``."""
         proposal = _Proposal(self._quota, cost, done, ticket, audit_record)
-        self._submit(proposal, tag, caller, _encode_known_fields(request))
+        self._submit_proposal(proposal, tag, caller, _encode_known_fields(request))
         return proposal.deferred()
 
-    def _submit(
+    def _submit_proposal(
         self, proposal: _Proposal, tag: bytes, caller: Caller, request: bytes
     ) -> None:
         """
@@ -329,12 +329,12 @@ class Keys:
         propose = partial(self._propose, _TXN, caller, request, self._txn_response)
         keys = self._store.txn_cost(request)
         if any(put.ignore_value for put in puts_in(request)):
-            return self._propose_expensive(LOG_SECONDS, cost, propose, size)
-        if keys > _CHEAP_TXN_KEYS_MAX or _compares_ranges(request):
-            return self._propose_expensive(keys * _KEY_SECONDS, cost, propose, size)
+            return self._propose_slow_request(LOG_SECONDS, cost, propose, size)
+        if keys > _CHEAP_TXN_KEYS_MAX or _has_range_comparison(request):
+            return self._propose_slow_request(keys * _KEY_SECONDS, cost, propose, size)
         return propose(cost())
 
-    def _propose_expensive(
+    def _propose_slow_request(
         self,
         least_seconds: float,
         cost: Callable[[], int],
@@ -376,8 +376,8 @@ class Keys:
             header = self._headers.field(result.revision)
             return plain_puts_response(header, result.revision, len(txn.results))
         selected = _range_results(txn)
-        steps = self._encode_txn(result, self._evaluate_all(selected))
-        size = self._list_bytes([item.request for item in selected])
+        steps = self._encode_txn(result, self._start_range_reads(selected))
+        size = self._estimate_result_bytes([item.request for item in selected])
         size += _OPERATION_BYTES * max(len(txn.results), len(selected))
         written = result.revision if txn.has_changes else 0
         response = self._responses.build(size, lambda: steps, written=written)
@@ -389,11 +389,11 @@ class Keys:
         )
         return self._pinned.track(response, oldest, error)
 
-    def _evaluate_all(self, selected: list[PendingRange]) -> Iterator[_RangeSteps]:
+    def _start_range_reads(self, selected: list[PendingRange]) -> Iterator[_RangeSteps]:
         """Pin the revisions of all ranges now, however long the first range takes."""
         return iter([self._store.find(item.request, item.view) for item in selected])
 
-    def _list_bytes(self, ranges: list[pb.RangeRequest]) -> int:
+    def _estimate_result_bytes(self, ranges: list[pb.RangeRequest]) -> int:
         """Estimate the memory needed for the result lists of these range requests."""
         estimate = self._store.estimate_range_size
         return ITEM_BYTES * sum([estimate(request) for request in ranges])
@@ -411,30 +411,36 @@ class Keys:
         self, caller: Caller, request: pb.RangeRequest
     ) -> _ResponseResult:
         if request.serializable:
-            return self._range(caller, request)
-        return self._read_linearizably(partial(self._range, caller, request))
+            return self._serve_range(caller, request)
+        return self._read_linearizably(partial(self._serve_range, caller, request))
 
-    def _range(self, caller: Caller, request: pb.RangeRequest) -> _ResponseResult:
+    def _serve_range(self, caller: Caller, request: pb.RangeRequest) -> _ResponseResult:
         self._authorization.check(caller, request)
         store = self._store
         found = store.evaluate_short_range(request)
         if found is not None and (
-            is_short(found.records, SCARCE_SHORT_BYTES)
-            or is_short(found.records, self._copied_max())
+            is_small_response(found.records, SCARCE_SHORT_BYTES)
+            or is_small_response(found.records, self._unchunked_bytes_max())
         ):
             header = self._headers.field(store.revision)
             return short_range_response(header, request, found)
         begin = partial(self._range_steps, caller, request)
-        track = partial(self._track_pin, [request])
-        return self._responses.build(self._list_bytes([request]), begin, track)
+        track = partial(self._track_pinned_read, [request])
+        return self._responses.build(
+            self._estimate_result_bytes([request]), begin, track
+        )
 
     def _range_steps(
         self, caller: Caller, request: pb.RangeRequest
     ) -> Generator[None, None, Encoded]:
         header, found = yield from self._evaluate_range(caller, request)
-        return (yield from range_response(header, request, found, self._copied_max()))
+        return (
+            yield from range_response(
+                header, request, found, self._unchunked_bytes_max()
+            )
+        )
 
-    def _copied_max(self) -> int:
+    def _unchunked_bytes_max(self) -> int:
         """Return the size above which a response is encoded in chunks, not at once."""
         return SCARCE_SHORT_BYTES if self._ledger.is_scarce else SHORT_BYTES
 
@@ -447,8 +453,10 @@ class Keys:
     ) -> _ResponseResult:
         """Execute a read-only transaction locally, without the Raft log."""
         begin = partial(self._read_txn_steps, caller, request)
-        track = partial(self._track_pin, ranges)
-        return self._responses.build(size + self._list_bytes(ranges), begin, track)
+        track = partial(self._track_pinned_read, ranges)
+        return self._responses.build(
+            size + self._estimate_result_bytes(ranges), begin, track
+        )
 
     def _read_txn_steps(
         self, caller: Caller, request: pb.TxnRequest
@@ -456,7 +464,7 @@ class Keys:
         self._authorization.check(caller, request)
         result = yield from self._store.read_txn(request)
         selected = _range_results(cast(TxnResult, result.value))
-        return (yield from self._encode_txn(result, self._evaluate_all(selected)))
+        return (yield from self._encode_txn(result, self._start_range_reads(selected)))
 
     def _encode_txn(
         self, result: ApplyResult, range_steps: Iterator[_RangeSteps]
@@ -501,7 +509,7 @@ class Keys:
         fields: list[Encoded] = [prefix]
         size = len(prefix)
         is_simple = len(result.results) <= 2 and header != _EMPTY_HEADER
-        copied_max = self._copied_max() if is_simple else _OPERATION_BYTES
+        copied_max = self._unchunked_bytes_max() if is_simple else _OPERATION_BYTES
         for position, operation in enumerate(result.results):
             changed = position >= result.unchanged
             response: Encoded
@@ -528,7 +536,7 @@ class Keys:
                 or encoded_size(fields[-1]) > CHUNK_BYTES
             ):
                 yield
-        return concatenate_fields(fields, self._copied_max())
+        return concatenate_fields(fields, self._unchunked_bytes_max())
 
     def _encode_operation(
         self,
@@ -560,17 +568,21 @@ class Keys:
         Compact history before a revision. With ``physical``, respond once it is freed.
         """
         done = (
-            self._respond_when_freed if request.physical else self._compaction_response
+            self._respond_after_cleanup
+            if request.physical
+            else self._compaction_response
         )
         return self._propose(_COMPACTION, caller, request, done)
 
     def _compaction_response(self, result: ApplyResult) -> Encoded:
         return self._headers.field(result.revision)
 
-    def _respond_when_freed(self, result: ApplyResult) -> _ResponseResult:
-        return self._scheduler.run_later(self._free_compacted(result))
+    def _respond_after_cleanup(self, result: ApplyResult) -> _ResponseResult:
+        return self._scheduler.run_later(self._free_compacted_history(result))
 
-    def _free_compacted(self, result: ApplyResult) -> Generator[None, None, Encoded]:
+    def _free_compacted_history(
+        self, result: ApplyResult
+    ) -> Generator[None, None, Encoded]:
         while self._store.has_garbage:
             self._store.collect_garbage(GC_STEP_CHANGES)
             yield
@@ -606,7 +618,7 @@ class _Proposal(PendingResponse):
 
     def applied(self, applied: AppliedResult) -> None:
         """Build the response from the result of the applied proposal."""
-        listener = self._release()
+        listener = self._release_reservations()
         if listener is None:
             return
         result = applied.value
@@ -628,11 +640,11 @@ class _Proposal(PendingResponse):
 
     def failed(self, error: KvdError) -> None:
         """Report the proposal's failure to the client as a v3 error."""
-        listener = self._release()
+        listener = self._release_reservations()
         if listener is not None:
             self._fail(listener, _as_rpc_error(error))
 
-    def _release(self) -> ResponseCallbacks | None:
+    def _release_reservations(self) -> ResponseCallbacks | None:
         """
         Release the quota and the ``LogTicket``. Return the response callbacks, if any.
         """
@@ -711,8 +723,8 @@ def _nested_txns(txn: pb.TxnRequest) -> list[pb.TxnRequest]:
     return [item.request_txn for item in operations if item.HasField("request_txn")]
 
 
-def _compares_ranges(txn: pb.TxnRequest) -> bool:
+def _has_range_comparison(txn: pb.TxnRequest) -> bool:
     """Return whether a transaction, or one inside it, compares a range of keys."""
     if any(compare.range_end for compare in txn.compare[:]):
         return True
-    return any(map(_compares_ranges, _nested_txns(txn)))
+    return any(map(_has_range_comparison, _nested_txns(txn)))

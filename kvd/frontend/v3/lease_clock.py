@@ -21,7 +21,7 @@ from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.lease_deadlines import DeadlineSpreader, LeaseDeadlines
 from kvd.frontend.v3.lease_transfer import (
     TRANSFER_KIND,
-    FinalDeadlines,
+    FormerLeaderDeadlines,
     fetch_seconds_left,
 )
 from kvd.frontend.v3.unapplied_leases import UnappliedLeases
@@ -116,7 +116,7 @@ class LeaseClock:
         self._is_checking = False
         self._freed: list[LeaseDeadlines] = []
         # The lease deadlines at the end of the term, kept for the next leader.
-        self._final: FinalDeadlines | None = None
+        self._final: FormerLeaderDeadlines | None = None
         # The previous leader's ID, or 0 if no lease deadlines can be fetched from it.
         self._former_leader = 0
         # Leases whose deadlines are being fetched, and that we have not renewed since.
@@ -140,7 +140,7 @@ class LeaseClock:
         """Start the timer that tracks leases whenever this member is the leader."""
         self._ticked_at = self._clock.seconds()
         self._member.on_leader_changed(self._on_leader_changed)
-        self._member.register_peer_rpc(TRANSFER_KIND, self._serve_final_deadlines)
+        self._member.register_peer_rpc(TRANSFER_KIND, self._serve_deadline_transfer)
         self._on_leader_changed(self._member.leader_id)
         self._start_ticking()
 
@@ -173,7 +173,7 @@ class LeaseClock:
         self._arrivals.append(arrived)
         try:
             index = await self._confirm_leadership()
-            applied = self._apply_changes(lease_ids, index)
+            applied = self._wait_for_lease_entries(lease_ids, index)
             if applied is not None:
                 # Wait only briefly for the entries to be applied, because this also
                 # delays the renewals of the batch's other leases.
@@ -195,7 +195,7 @@ class LeaseClock:
         Raises the same errors as :meth:`renew`.
         """
         index = await self._confirm_leadership()
-        if self._any_undecided(lease_ids, index):
+        if self._has_unapplied_change(lease_ids, index):
             await self._member.read_index()
             await self._confirm_leadership()
         now, leases = self._now(), self._machine.leases
@@ -213,18 +213,18 @@ class LeaseClock:
         There may be a million leases, so the items are not converted to IDs here. Use
         :func:`kvd.frontend.v3.lease_deadlines.lease_id_of` on each.
         """
-        if not self._is_active() or self._unscheduled is not None:
+        if not self._is_leading_term() or self._unscheduled is not None:
             return list(self._machine.leases)
         self._sync_lease_changes()
         return self._deadlines.sort_keys()
 
-    def _any_undecided(self, lease_ids: Sequence[int], index: int) -> bool:
+    def _has_unapplied_change(self, lease_ids: Sequence[int], index: int) -> bool:
         unapplied = self._unapplied
         return len(unapplied) > 0 and any(
-            unapplied.is_undecided(lease_id, index) for lease_id in lease_ids
+            unapplied.has_grant_or_revoke(lease_id, index) for lease_id in lease_ids
         )
 
-    def _apply_changes(
+    def _wait_for_lease_entries(
         self, lease_ids: Sequence[int], index: int
     ) -> Deferred[AppliedResult] | Deferred[int] | None:
         """
@@ -238,7 +238,7 @@ class LeaseClock:
         cleared = {id_: 0 for id_ in lease_ids if self._unapplied.checkpoint(id_)[0]}
         if cleared:
             return self._member.propose("v3", _encode_checkpoints(cleared))
-        if self._any_undecided(lease_ids, index):
+        if self._has_unapplied_change(lease_ids, index):
             return self._member.read_index()
         return None
 
@@ -248,7 +248,7 @@ class LeaseClock:
 
         :param index: the commit index that a quorum confirmed for this renewal.
         """
-        is_undecided = self._unapplied.is_undecided(lease_id, index)
+        is_undecided = self._unapplied.has_grant_or_revoke(lease_id, index)
         lease = self._machine.leases.get(lease_id)
         if lease is None:
             return RETRY_LATER if is_undecided else NOT_FOUND
@@ -267,9 +267,9 @@ class LeaseClock:
         if lease_id in self._revoking:
             return 0.0
         deadline = self._deadlines.get(lease_id)
-        return self._first_deadline(lease_id, lease) if deadline is None else deadline
+        return self._initial_deadline(lease_id, lease) if deadline is None else deadline
 
-    def _first_deadline(self, lease_id: int, lease: Lease) -> float:
+    def _initial_deadline(self, lease_id: int, lease: Lease) -> float:
         """
         Return the deadline of a lease granted before this member became the leader.
         """
@@ -278,7 +278,7 @@ class LeaseClock:
 
     # -- leadership -----------------------------------------------------------------
 
-    def _is_active(self) -> bool:
+    def _is_leading_term(self) -> bool:
         """
         Return whether this member is the leader in the term that the deadlines belong
         to.
@@ -289,10 +289,10 @@ class LeaseClock:
     def _on_leader_changed(self, leader: int) -> None:
         if leader and leader != self._member.member_id:
             self._former_leader = leader
-        self._follow_leadership()
+        self._sync_with_leadership()
 
-    def _follow_leadership(self) -> None:
-        if self._is_active():
+    def _sync_with_leadership(self) -> None:
+        if self._is_leading_term():
             return
         self._end_term()
         if self._member.is_leader:
@@ -311,10 +311,10 @@ class LeaseClock:
     def _end_term(self) -> None:
         if not self._term:
             return
-        self._discard_final()
+        self._discard_old_deadlines()
         if self._member.is_transferring_leadership:
             self._sync_lease_changes()
-            self._final = FinalDeadlines(
+            self._final = FormerLeaderDeadlines(
                 self._term, self._deadlines, self._unapplied, self._now
             )
         else:
@@ -329,12 +329,12 @@ class LeaseClock:
         self._unapplied = UnappliedLeases(self._member, self._machine)
         self._cursor = 0
 
-    def _discard_final(self) -> None:
+    def _discard_old_deadlines(self) -> None:
         if self._final is not None:
             self._freed.append(self._final.deadlines)
             self._final = None
 
-    def _serve_final_deadlines(self, body: bytes) -> Deferred[bytes]:
+    def _serve_deadline_transfer(self, body: bytes) -> Deferred[bytes]:
         if self._final is None:
             raise PeerError("this member has no lease deadlines to hand over")
         return self._final.respond(body)
@@ -377,10 +377,10 @@ class LeaseClock:
             before the call.
         """
         term = self._term
-        if not self._is_active():
+        if not self._is_leading_term():
             raise PeerError("this member is not the leader")
         index = await self._member.confirm_leadership()
-        if self._term != term or not self._is_active():
+        if self._term != term or not self._is_leading_term():
             raise PeerError("this member is no longer the leader")
         self._sync_lease_changes()
         return index
@@ -405,14 +405,14 @@ class LeaseClock:
         self._now()  # called for its side effect of detecting a process pause
         self._ticked_at = self._clock.seconds()
         if self._final is not None and self._now() > self._final.retain_until:
-            self._discard_final()
+            self._discard_old_deadlines()
         if self._freed and not self._freed[-1].free(DEADLINE_BATCH_MAX):
             self._freed.pop()
-        if not self._is_active():
-            self._follow_leadership()
+        if not self._is_leading_term():
+            self._sync_with_leadership()
             return
         self._sync_lease_changes()
-        self._schedule_batch()
+        self._compute_deadline_batch()
         self._ticks += 1
         self._revoked.append(0)
         if not self._is_checking and (
@@ -443,7 +443,7 @@ class LeaseClock:
             else:
                 self._deadlines.set(lease_id, now + lease.ttl)
 
-    def _schedule_batch(self) -> None:
+    def _compute_deadline_batch(self) -> None:
         """
         Compute one batch of deadlines for leases granted before this member was
         elected.
@@ -456,7 +456,7 @@ class LeaseClock:
         for lease_id in batch:
             lease = self._machine.leases.get(lease_id)
             if lease is not None and lease_id not in deadlines:
-                deadline = self._first_deadline(lease_id, lease)
+                deadline = self._initial_deadline(lease_id, lease)
                 if spread is not None:
                     deadline = spread.schedule(deadline)
                 deadlines.set(lease_id, deadline)
@@ -483,7 +483,7 @@ class LeaseClock:
     async def _expire_and_checkpoint(self) -> None:
         try:
             await self._confirm_leadership()
-            self._revoke_due()
+            self._revoke_expired()
             self._checkpoint_batch()
         except (PeerError, Unavailable):
             # Leadership was lost or is in doubt. If this member is still the leader,
@@ -492,7 +492,7 @@ class LeaseClock:
         finally:
             self._is_checking = False
 
-    def _revoke_due(self) -> None:
+    def _revoke_expired(self) -> None:
         now, due = self._now(), self._expired_leases(REVOKES_MAX)
         # A second revocation could hit a new lease that is granted with the same ID.
         expired = [id_ for id_ in due if not self._unapplied.is_being_revoked(id_)]
@@ -533,7 +533,7 @@ class LeaseClock:
         left = {
             lease_id: min(ceil(end - now), leases[lease_id].ttl)
             for lease_id, end in page
-            if not self._unapplied.is_undecided(lease_id, last_index)
+            if not self._unapplied.has_grant_or_revoke(lease_id, last_index)
         }
         if not left or self._member.submit_as_leader("v3", [_encode_checkpoints(left)]):
             self._cursor = cursor

@@ -30,7 +30,7 @@ _TERM_BYTES: Final = 8
 _UNKNOWN: Final = -1
 
 
-class FinalDeadlines:
+class FormerLeaderDeadlines:
     """
     A former leader's lease deadlines, kept after it has transferred leadership.
 

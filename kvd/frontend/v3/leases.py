@@ -156,16 +156,18 @@ class Leases:
         prefix = header + response.SerializeToString()
         if not request.keys:
             return prefix
-        begin = partial(_keys_response, prefix, lease.keys)
+        begin = partial(_ttl_response_with_keys, prefix, lease.keys)
         result = self._responses.build(ITEM_BYTES * len(lease.keys), begin)
         return await result if isinstance(result, Deferred) else result
 
     async def lease_leases(self, caller: Caller, _: pb.LeaseLeasesRequest) -> Encoded:
-        begin = partial(self._list, caller.principal)
+        begin = partial(self._list_leases, caller.principal)
         result = self._responses.build(ITEM_BYTES * len(self.machine.leases), begin)
         return await result if isinstance(result, Deferred) else result
 
-    def _list(self, principal: Principal | None) -> Generator[None, None, Encoded]:
+    def _list_leases(
+        self, principal: Principal | None
+    ) -> Generator[None, None, Encoded]:
         """List all leases, after checking that the user may read their keys."""
         if principal is not None:
             yield from self.machine.check_leases(principal)
@@ -327,7 +329,7 @@ class KeepAliveStream:
             ready.callback(None)
 
 
-def _keys_response(
+def _ttl_response_with_keys(
     prefix: bytes, keys: SortedMap[bytes, None]
 ) -> Generator[None, None, Encoded]:
     """Add the keys of a lease to the other fields of a LeaseTimeToLiveResponse."""

@@ -78,8 +78,10 @@ class LongResponses:
             Deferred.
         """
         if size <= SMALL_BYTES:
-            return self._run(begin, track)
-        return self.evaluate(size, begin, track, written).addCallback(_attach)
+            return self._run_steps(begin, track)
+        return self.evaluate(size, begin, track, written).addCallback(
+            _attach_memory_to_response
+        )
 
     def evaluate(
         self,
@@ -103,10 +105,14 @@ class LongResponses:
         else:
             memory.resize(size)
             granted = succeed(None)
-        result: Deferred[T] = granted.addCallback(lambda _: self._run(begin, track))
-        _shed_with(memory, result, error_after_write(written or 0, SHED_ERROR))
+        result: Deferred[T] = granted.addCallback(
+            lambda _: self._run_steps(begin, track)
+        )
+        _abort_when_memory_is_shed(
+            memory, result, error_after_write(written or 0, SHED_ERROR)
+        )
         return result.addCallbacks(
-            partial(self._retain, memory), partial(_release, memory)
+            partial(self._retain_memory, memory), partial(_release_memory, memory)
         )
 
     def charge(self, size: int, result: Deferred[T]) -> Deferred[T]:
@@ -120,16 +126,18 @@ class LongResponses:
             return result
         memory = self._ledger.reserve(self._scheduler.flow, None)
         memory.resize(size)
-        _shed_with(memory, result, SHED_ERROR)
-        return result.addBoth(partial(_release, memory))
+        _abort_when_memory_is_shed(memory, result, SHED_ERROR)
+        return result.addBoth(partial(_release_memory, memory))
 
-    def _retain(self, memory: Reservation, result: T) -> tuple[T, RetainedMemory]:
+    def _retain_memory(
+        self, memory: Reservation, result: T
+    ) -> tuple[T, RetainedMemory]:
         # The response is built, so there is no work left to cancel. Its memory is now
         # freed by canceling the stream that sends it.
         memory.cancel = None
         return result, RetainedMemory(memory, self._clock)
 
-    def _run(
+    def _run_steps(
         self, begin: Callable[[], Steps[T]], track: Tracker[T] | None
     ) -> T | Deferred[T]:
         result = self._scheduler.run(begin())
@@ -140,7 +148,7 @@ def make_abortable(result: Deferred[Any], error: Rejection) -> Callable[[], None
     """Return a function that cancels ``result`` and makes it fail with ``error``."""
     is_aborted = False
 
-    def translate(failure: Failure) -> Failure:
+    def translate_cancellation(failure: Failure) -> Failure:
         if is_aborted and isinstance(failure.value, CancelledError):
             raise RequestRejected(error)
         return failure
@@ -150,27 +158,31 @@ def make_abortable(result: Deferred[Any], error: Rejection) -> Callable[[], None
         is_aborted = True
         result.cancel()
 
-    result.addErrback(translate)
+    result.addErrback(translate_cancellation)
     return abort
 
 
-def _shed_with(memory: Reservation, result: Deferred[Any], error: Rejection) -> None:
+def _abort_when_memory_is_shed(
+    memory: Reservation, result: Deferred[Any], error: Rejection
+) -> None:
     abort = make_abortable(result, error)
     memory.cancel = lambda _is_shed: abort()
 
 
-def _release(memory: Reservation, outcome: T) -> T:
+def _release_memory(memory: Reservation, outcome: T) -> T:
     memory.close()
     return outcome
 
 
-def _attach(result: tuple[Encoded, RetainedMemory]) -> Encoded:
+def _attach_memory_to_response(result: tuple[Encoded, RetainedMemory]) -> Encoded:
     response, memory = result
     if isinstance(response, bytes):
         return response
-    return response._replace(chunks=_chunks_with(response.chunks, memory))
+    return response._replace(chunks=_chunks_retaining_memory(response.chunks, memory))
 
 
-def _chunks_with(chunks: Iterator[bytes], _memory: RetainedMemory) -> Iterator[bytes]:
+def _chunks_retaining_memory(
+    chunks: Iterator[bytes], _memory: RetainedMemory
+) -> Iterator[bytes]:
     """Yield a response's chunks, and retain its memory until they are dropped."""
     yield from chunks

@@ -96,26 +96,26 @@ def _value_parts(write: _Write, value: object) -> Iterator[str]:
         yield '"'
         yield from escape_in_chunks(value)
         yield '"'
-    elif write is message_json and _may_be_long(value):
+    elif write is message_json and _may_be_large_message(value):
         yield from _json_parts((value,))  # type: ignore[arg-type]  # value is a message
     else:
         yield write(value)
 
 
 # Protobuf does not provide a type for this argument.
-def _may_be_long(message: Any) -> bool:  # noqa: ANN401
+def _may_be_large_message(message: Any) -> bool:  # noqa: ANN401
     """
     Return whether a message should be rendered incrementally.
 
     A message with submessages always is, because measuring it costs as much as parsing
     it.
     """
-    return _has_messages(message.DESCRIPTOR) or message.ByteSize() > STEP_BYTES
+    return _has_submessages(message.DESCRIPTOR) or message.ByteSize() > STEP_BYTES
 
 
 # Protobuf does not provide a type for this argument.
 @cache
-def _has_messages(descriptor: Any) -> bool:  # noqa: ANN401
+def _has_submessages(descriptor: Any) -> bool:  # noqa: ANN401
     return any(field.message_type for field in descriptor.fields)
 
 

@@ -26,7 +26,7 @@ _ABORTS_MAX: Final = 200  # maximum number of reads aborted per check
 
 
 @attrs.define
-class _Read:
+class _PinnedRead:
     """
     A client read in flight, which keeps its revision from being freed.
 
@@ -56,7 +56,7 @@ class PinnedReads:
         self._quota_bytes = context.config.quota_backend_bytes or DEFAULT_BYTES
         # The reads in flight. Their results are typed as Any because they are not used
         # here.
-        self._reads: dict[Deferred[Any], _Read] = {}
+        self._reads: dict[Deferred[Any], _PinnedRead] = {}
         self._timer: IDelayedCall | None = None
 
     def track(
@@ -73,7 +73,7 @@ class PinnedReads:
         :param revision: the oldest revision that the read needs.
         :param error: what the result fails with if the read is aborted.
         """
-        self._reads[result] = _Read(
+        self._reads[result] = _PinnedRead(
             revision, grace_seconds, make_abortable(result, error)
         )
 
@@ -85,14 +85,16 @@ class PinnedReads:
             return outcome
 
         result.addBoth(finished)
-        self._schedule()
+        self._schedule_check()
         return result
 
-    def _schedule(self) -> None:
+    def _schedule_check(self) -> None:
         if self._reads and self._timer is None:
-            self._timer = self._clock.callLater(CHECK_SECONDS, self._check)
+            self._timer = self._clock.callLater(
+                CHECK_SECONDS, self._abort_overdue_reads
+            )
 
-    def _check(self) -> None:
+    def _abort_overdue_reads(self) -> None:
         self._timer = None
         store, now = self._store, self._clock.seconds()
         history_bytes = store.size - store.live_size
@@ -107,4 +109,4 @@ class PinnedReads:
                     overdue.append(read)
         for read in overdue[:_ABORTS_MAX]:
             read.abort()
-        self._schedule()
+        self._schedule_check()

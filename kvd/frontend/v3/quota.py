@@ -23,7 +23,7 @@ _PUT_BYTES: Final = 256
 _LEASES_SHARE: Final = 4  # leases may use at most a quarter of the quota
 
 
-def undelivered_bytes_max(quota_bytes: int) -> int:
+def watcher_history_bytes_max(quota_bytes: int) -> int:
     """
     Return how much compacted history may be retained for slow watchers, in bytes.
 

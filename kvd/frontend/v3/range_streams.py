@@ -25,7 +25,7 @@ the target size.
 """
 
 
-def check_stream(request: RangeRequest) -> None:
+def validate_stream_request(request: RangeRequest) -> None:
     """
     Validate a streaming range request.
 
@@ -56,7 +56,7 @@ class RangeStream(StepStream):
 
     def prepare(self, request: RangeRequest) -> Deferred[Iterator[None]]:
         """Validate the range request, and return the steps that stream its result."""
-        check_stream(request)
+        validate_stream_request(request)
         return self._find(request).addCallback(partial(self._send_chunks, request))
 
     def _send_chunks(

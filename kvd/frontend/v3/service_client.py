@@ -133,22 +133,22 @@ class WatchEvents:
             self._events.append(None)
         elif message.canceled:
             self._rejection = Rejection(Status.UNKNOWN, message.cancel_reason)
-        self._wake()
+        self._wake_consumer()
 
     def end(self, rejection: Rejection | None = None) -> None:
         """Record why the watch ended, and wake the consumer."""
         self._requests = None
         self._rejection = rejection or STOPPED
-        self._wake()
+        self._wake_consumer()
 
-    def _wake(self) -> None:
+    def _wake_consumer(self) -> None:
         if self._events or self._rejection is not None:
             waiting, self._waiting = self._waiting, None
             if waiting is not None:
-                self._clock.callLater(0, _fire, waiting)
+                self._clock.callLater(0, _fire_unless_canceled, waiting)
 
 
-def _fire(waiting: Deferred[None]) -> None:
+def _fire_unless_canceled(waiting: Deferred[None]) -> None:
     if not waiting.called:  # a canceled Deferred has already been called
         waiting.callback(None)
 

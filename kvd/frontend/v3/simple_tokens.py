@@ -54,7 +54,7 @@ class SimpleTokens:
         # Times of the last request for a read index, and of the last one that
         # succeeded: all that was committed before ``_current_at`` has been applied.
         self._requested_at = self._current_at = -inf
-        self._context.store.token_issued = self._add
+        self._context.store.token_issued = self._store_token
 
     async def issue(self, principal: Principal) -> str:
         """Create a random token for a user, and replicate it through the Raft log."""
@@ -70,7 +70,7 @@ class SimpleTokens:
         """Return the user of a token, or None if it is unknown or has expired."""
         now = self._context.clock.seconds()
         if now - self._requested_at > self._ttl_seconds / _FRESHNESS_CHECKS_PER_TTL:
-            self._check_freshness(now)
+            self._request_read_index(now)
         known = self._tokens.pop(token, None)
         if known is None:
             return None
@@ -83,15 +83,15 @@ class SimpleTokens:
         self._tokens[token] = principal, now
         return principal
 
-    def _check_freshness(self, now: float) -> None:
+    def _request_read_index(self, now: float) -> None:
         self._requested_at = now
 
-        def confirm(_: int) -> None:
+        def on_read_index(_: int) -> None:
             self._current_at = now
 
-        self._context.member.read_index().addCallbacks(confirm, lambda _: None)
+        self._context.member.read_index().addCallbacks(on_read_index, lambda _: None)
 
-    def _add(self, token: str, principal: Principal, time_ns: int) -> None:
+    def _store_token(self, token: str, principal: Principal, time_ns: int) -> None:
         """Store a new token, and evict up to two expired or excess ones."""
         now = self._context.clock.seconds()
         age = (self._context.wall_time_ns() - time_ns) / 1e9

@@ -13,7 +13,7 @@ from kvd.store.mvcc.machine import V3
 _LEASE_REQUEST_TAGS: Final = b"\x2a\x32\x3a"
 
 
-class _Change:
+class _LeaseChange:
     """
     The part of one log entry that concerns one lease.
 
@@ -43,7 +43,7 @@ class UnappliedLeases:
         self._machine = machine
         self._scanned_index = 0
         # The unapplied changes of each lease ID, in log order.
-        self._changes: dict[int, deque[_Change]] = {}
+        self._changes: dict[int, deque[_LeaseChange]] = {}
         self._order: deque[tuple[int, int]] = deque()  # (index, lease ID), in log order
 
     def __len__(self) -> int:
@@ -65,26 +65,32 @@ class UnappliedLeases:
         for index, body in member.unapplied_requests(
             "v3", _LEASE_REQUEST_TAGS, after=self._scanned_index
         ):
-            self._scan(index, body)
+            self._scan_log(index, body)
         self._scanned_index = member.last_index
 
-    def _scan(self, index: int, body: bytes) -> None:
+    def _scan_log(self, index: int, body: bytes) -> None:
         try:
             request = pb.Request.FromString(body)
         except pb.DecodeError:
             return  # Ignore a malformed entry, which the state machine rejects too.
         if request.HasField("lease_grant"):
-            self._add(request.lease_grant.ID, _Change(index, request, None))
+            self._add_lease_change(
+                request.lease_grant.ID, _LeaseChange(index, request, None)
+            )
         elif request.HasField("lease_revoke"):
-            self._add(request.lease_revoke.ID, _Change(index, request, None))
+            self._add_lease_change(
+                request.lease_revoke.ID, _LeaseChange(index, request, None)
+            )
         for checkpoint in request.lease_checkpoint.checkpoints[:]:
-            self._add(checkpoint.ID, _Change(index, request, checkpoint.remaining_TTL))
+            self._add_lease_change(
+                checkpoint.ID, _LeaseChange(index, request, checkpoint.remaining_TTL)
+            )
 
-    def _add(self, lease_id: int, change: _Change) -> None:
+    def _add_lease_change(self, lease_id: int, change: _LeaseChange) -> None:
         self._changes.setdefault(lease_id, deque()).append(change)
         self._order.append((change.index, lease_id))
 
-    def is_undecided(self, lease_id: int, index: int) -> bool:
+    def has_grant_or_revoke(self, lease_id: int, index: int) -> bool:
         """
         True if an entry up to ``index`` grants or revokes the lease.
 

@@ -24,9 +24,9 @@ from kvd.frontend.v3.calls import (
     Rpcs,
     UnaryHandler,
     UnaryResult,
-    chainable,
+    as_callback_result,
     intercept,
-    lists_alarms,
+    is_alarm_list_request,
 )
 from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.failures import raise_as_rpc_error
@@ -78,7 +78,7 @@ class V2AuthGuard:
         if (
             self._users.enabled
             and ("members" in method.traits or not self._context.store.accounts.enabled)
-            and not lists_alarms(request)
+            and not is_alarm_list_request(request)
         ):
             signs_in = "signs-in" in method.traits
             check = self._authenticate if signs_in else self._call_as_root
@@ -101,9 +101,11 @@ class V2AuthGuard:
                 raise RequestRejected(V2_ROOT_REQUIRED)
             if caller.audit_record is not None:
                 caller.audit_record.user = root.user
-            return chainable(handler(caller, request))
+            return as_callback_result(handler(caller, request))
 
-        return self._find_root(credentials, caller).addCallback(on_authenticated)
+        return self._authenticate_v2_root(credentials, caller).addCallback(
+            on_authenticated
+        )
 
     def _authenticate(
         self, caller: Caller, request: AuthenticateRequest, handler: UnaryHandler
@@ -118,13 +120,15 @@ class V2AuthGuard:
         def on_authenticated(root: Principal | None) -> Encoded | Deferred[Encoded]:
             if root is None:
                 # The handler rejects this call, because v3 authentication is disabled.
-                return chainable(handler(caller, request))
+                return as_callback_result(handler(caller, request))
             response = AuthenticateResponse(token=credentials.decode("ascii"))
             return self._context.respond(response)
 
-        return self._find_root(credentials, caller).addCallback(on_authenticated)
+        return self._authenticate_v2_root(credentials, caller).addCallback(
+            on_authenticated
+        )
 
-    def _find_root(
+    def _authenticate_v2_root(
         self, credentials: bytes, caller: Caller
     ) -> Deferred[Principal | None]:
         found = self._authenticate_root(credentials, caller.client)

@@ -83,13 +83,13 @@ class WaitQueue:
         if entry.is_first:
             return entry.header
         try:
-            return await self._wait(entry)
+            return await self._wait_until_first(entry)
         except Exception:
             leaving = self.leave(key=entry.key, revision=entry.revision)
             Deferred.fromCoroutine(leaving).addErrback(_on_leave_failed)
             raise
 
-    async def _wait(self, entry: QueueEntry) -> pb.ResponseHeader:
+    async def _wait_until_first(self, entry: QueueEntry) -> pb.ResponseHeader:
         while (before := await self._predecessor_watch(entry)) is not None:
             with closing(self._client.watch(self._caller, before)) as events:
                 await events.next()

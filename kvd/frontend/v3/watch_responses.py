@@ -68,24 +68,24 @@ class _ResponseSplitter:
             self._revision = revision
             self._before, self._size_before = self._count, self._size
         if self._size + size > RESPONSE_BYTES and self._before > self._first:
-            self._end(self._before, self._size_before, is_fragment=False)
+            self._end_response(self._before, self._size_before, is_fragment=False)
         if self._size and self._size + size > self._fragment_bytes_max:
-            self._end(self._count, self._size, is_fragment=True)
+            self._end_response(self._count, self._size, is_fragment=True)
         self._count += 1
         self._size += size
 
     def finish(self) -> list[tuple[int, int, int, bool]]:
         """Complete the last response, and return all responses."""
-        self._end(self._count, self._size, is_fragment=False)
+        self._end_response(self._count, self._size, is_fragment=False)
         return self.parts
 
-    def _end(self, end: int, size: int, *, is_fragment: bool) -> None:
+    def _end_response(self, end: int, size: int, *, is_fragment: bool) -> None:
         self.parts.append((self._first, end, size, is_fragment))
         self._first = end
         self._size -= size
 
 
-def change_responses(
+def split_into_responses(
     encode_prefix: Callable[[int], bytes],
     revision: int,
     changes: list[bytes],

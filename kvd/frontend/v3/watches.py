@@ -30,7 +30,7 @@ from kvd.frontend.v3.calls import (
 )
 from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.long_responses import SHED_ERROR
-from kvd.frontend.v3.watch_responses import change_responses, encode_event
+from kvd.frontend.v3.watch_responses import encode_event, split_into_responses
 from kvd.net.admission.shared_limit import SharedLimit
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.intervals import FROM_KEY, Interval, interval
@@ -258,7 +258,7 @@ class WatchCall:
     def __attrs_post_init__(self) -> None:
         self._address = self.caller.client.address
         self.flow = self.service.scheduler.flow
-        self._memory = self.service.ledger.reserve(self.flow, self._shed)
+        self._memory = self.service.ledger.reserve(self.flow, self._end_to_free_memory)
         self._watchers: dict[int, _OpenWatcher] = {}
         self._next_id = 0
         self._cancelled_at = float("-inf")
@@ -304,7 +304,7 @@ class WatchCall:
     def resume(self) -> None:
         """Resume the paused watchers, now that the client is reading again."""
         waiting, self.waiting = list(self.waiting), {}
-        self._resume(waiting)
+        self._resume_watcher_batch(waiting)
         if self._owes_progress:
             self._owes_progress = False
             self.service.queue_progress_request(self)
@@ -312,14 +312,16 @@ class WatchCall:
         if next_request is not None:
             next_request.callback(None)
 
-    def _resume(self, waiting: list[_OpenWatcher]) -> None:
+    def _resume_watcher_batch(self, waiting: list[_OpenWatcher]) -> None:
         """Resume one batch of watchers, and schedule the rest for later."""
         batch = waiting[-WATCHER_BATCH_MAX:]
         del waiting[-WATCHER_BATCH_MAX:]
         for watcher in batch:
             watcher.resume()
         if waiting:
-            self.service.scheduler.later(partial(self._resume, waiting), self.flow)
+            self.service.scheduler.later(
+                partial(self._resume_watcher_batch, waiting), self.flow
+            )
 
     def stop(self) -> None:
         """Cancel all of the call's watchers, in batches."""
@@ -396,7 +398,7 @@ class WatchCall:
             max(self._memory.size - _watcher_bytes(watcher.key_range), 0)
         )
 
-    def _shed(self, _is_shed: bool) -> None:
+    def _end_to_free_memory(self, _is_shed: bool) -> None:
         self.stop()
         self.outlet.end(SHED_ERROR)
 
@@ -435,7 +437,7 @@ class WatchCall:
             self.send(WatchResponse(watch_id=NO_WATCHER))
         return checks
 
-    def fell_behind(self) -> None:
+    def on_watcher_fell_behind(self) -> None:
         """
         Restart progress confirmation, because a synced watcher may have fallen behind.
         """
@@ -550,7 +552,7 @@ class _OpenWatcher:
         # key range, since only that is charged to the client.
         key, end = self.key_range
         request = WatchCreateRequest(key=key, range_end=end or FROM_KEY)
-        rejection = service.authorization.recheck_denial(call.caller, request)
+        rejection = service.authorization.recheck_permission(call.caller, request)
         if rejection is None:
             return False
         self.end()
@@ -609,7 +611,7 @@ class _OpenWatcher:
                 return True
             if outlet.blocked or self._encoding is not None:
                 self._call.waiting[self] = None
-                self._call.fell_behind()
+                self._call.on_watcher_fell_behind()
                 return False
             self._send(changes, revision)
         except Exception:  # noqa: BLE001 -- a bug must not stop the member
@@ -634,16 +636,18 @@ class _OpenWatcher:
             service.events_sent += len(changes)
             self._call.outlet.send(self._response_prefix(revision) + events)
             return
-        self._call.fell_behind()
-        encoding = self._encode(changes, revision)
+        self._call.on_watcher_fell_behind()
+        encoding = self._encode_large_changes(changes, revision)
         # Protect the previous values (prev_kv) from compaction now, because a
         # compaction may run before the first encoding step.
         if self._previous:
-            encoding = _with_pin(service.store.pin_before(changes[0]), encoding)
+            encoding = _run_with_pinned_history(
+                service.store.pin_before(changes[0]), encoding
+            )
         self._encoding = service.scheduler.run_later(encoding, self._call.flow)
         self._encoding.addCallbacks(self._on_encoded, self._on_encode_failed)
 
-    def _encode(
+    def _encode_large_changes(
         self, changes: list[bytes], revision: int
     ) -> Generator[None, None, list[Encoded]]:
         """Encode changes that are too large for one reactor iteration, in steps."""
@@ -653,7 +657,7 @@ class _OpenWatcher:
                 return []
         self._service.events_sent += len(changes)
         return (
-            yield from change_responses(
+            yield from split_into_responses(
                 self._response_prefix,
                 revision,
                 changes,
@@ -680,7 +684,7 @@ class _OpenWatcher:
             self._call.fail()
 
 
-def _with_pin(
+def _run_with_pinned_history(
     _hold: RevisionPin, steps: Generator[None, None, list[Encoded]]
 ) -> Generator[None, None, list[Encoded]]:
     """Run a generator, protecting the history that it reads from compaction."""

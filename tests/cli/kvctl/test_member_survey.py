@@ -37,7 +37,7 @@ def observe(responses, *given):
 
 def test_each_member_is_queried_at_its_own_client_url():
     seen = observe(member_responses(M1, "a1") | member_responses(M2, "a2"), M1)
-    assert [(item.member.shown, item.endpoint) for item in seen] == [
+    assert [(item.member.display_name, item.endpoint) for item in seen] == [
         ("m1", M1),
         ("m2", M2),
         ("a3", ""),

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvd.frontend.checks.findings import Level
-from kvd.frontend.checks.host_names import advertised_hosts, check_names, host_of
+from kvd.frontend.checks.host_names import advertised_hosts, check_host_names, host_of
 from tests.cli.kvctl.observations import make_member
 
 DNS = {
@@ -26,7 +26,7 @@ def resolve(host):
 
 def findings(*hosts):
     members = [make_member(f"m{n}", host=host) for n, host in enumerate(hosts, start=1)]
-    return list(check_names(members, resolve))
+    return list(check_host_names(members, resolve))
 
 
 def bad(*hosts):

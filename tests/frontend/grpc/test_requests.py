@@ -9,8 +9,8 @@ from hypothesis import strategies as st
 from kvd.frontend.grpc.requests import (
     FIELDS_MAX,
     RequestParser,
+    build_message_shape,
     exceeds_field_limit,
-    shape_of,
 )
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.rpc_errors import TOO_MANY_OPS, RequestRejected
@@ -84,7 +84,7 @@ def count(message) -> int:
 @settings(max_examples=100, deadline=None)
 @given(TREES)
 def test_fields_are_counted_at_all_depths(txn):
-    shape = shape_of(pb.TxnRequest.DESCRIPTOR)
+    shape = build_message_shape(pb.TxnRequest.DESCRIPTOR)
     body, fields = txn.SerializeToString(), count(txn)
     assert not exceeds_field_limit(shape, body, fields)
     assert not fields or exceeds_field_limit(shape, body, fields - 1)
@@ -93,4 +93,4 @@ def test_fields_are_counted_at_all_depths(txn):
 @settings(max_examples=100, deadline=None)
 @given(st.binary(max_size=50))
 def test_field_counter_tolerates_malformed_input(body):
-    exceeds_field_limit(shape_of(pb.TxnRequest.DESCRIPTOR), body, 20)
+    exceeds_field_limit(build_message_shape(pb.TxnRequest.DESCRIPTOR), body, 20)

@@ -120,7 +120,9 @@ def test_ttl_refresh_is_not_recorded_as_a_change(stores):
 def test_changes_are_counted_per_directory_up_to_two_levels_deep(stores):
     for path in ("/queue/1", "/a/b/c/d", "/a/b/e", "/a/x", "/top", f"/{'x' * 5000}/a"):
         stores.set(path)
-    counted = stores.memory.store_history("v2").rates.busiest(NOW_MS // 1000)
+    counted = stores.memory.store_history("v2").rates.busiest_directories(
+        NOW_MS // 1000
+    )
     assert dict(counted) == {"/queue": 1, "/a/b": 2, "/a": 1, "/": 2}
 
 
@@ -128,7 +130,7 @@ def test_number_of_counted_directories_is_limited(stores):
     for number in range(DIRECTORIES_MAX + 10):
         stores.set(f"/{number}/a")
     rates = stores.memory.store_history("v2").rates
-    assert len(rates.busiest(NOW_MS // 1000)) == DIRECTORIES_MAX
+    assert len(rates.busiest_directories(NOW_MS // 1000)) == DIRECTORIES_MAX
 
 
 def test_changes_below_a_path_are_listed_newest_first(stores):

@@ -40,4 +40,9 @@ def test_busiest_directories_cover_only_the_last_minute():
     add(rates, NOW, "/old")
     add(rates, NOW + 50, "/queue", "/a/b", "/a/b", "/a", "/")
     add(rates, NOW + 70, *["/queue"] * 64)
-    assert rates.busiest(NOW + 70) == [("/queue", 65), ("/a/b", 2), ("/a", 1), ("/", 1)]
+    assert rates.busiest_directories(NOW + 70) == [
+        ("/queue", 65),
+        ("/a/b", 2),
+        ("/a", 1),
+        ("/", 1),
+    ]

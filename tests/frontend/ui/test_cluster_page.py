@@ -8,7 +8,11 @@ from twisted.internet.defer import Deferred
 
 from kvd.frontend.ui.cluster_survey import SurveyResponse
 from kvd.frontend.ui.health_summary import summarize_health
-from kvd.frontend.ui.overview import ClusterOverview, address_of, name_of
+from kvd.frontend.ui.overview import (
+    ClusterOverview,
+    member_address,
+    member_display_name,
+)
 from kvd.raft.messages import ChangeKind, ConfigChange
 from kvd.store.membership.codec import encode_record
 from kvd.store.membership.members import MemberRecord
@@ -296,6 +300,9 @@ def test_failed_check_degrades_an_otherwise_healthy_summary():
 
 def test_unstarted_member_is_named_by_its_peer_address_or_id():
     new = MemberRecord(0x1F, "", ("http://10.0.0.3:2380",), ())
-    assert (name_of(new), address_of(new)) == ("10.0.0.3:2380", "10.0.0.3")
+    assert (member_display_name(new), member_address(new)) == (
+        "10.0.0.3:2380",
+        "10.0.0.3",
+    )
     bare = MemberRecord(0x1F, "", (), ())
-    assert (name_of(bare), address_of(bare)) == ("1f", "")
+    assert (member_display_name(bare), member_address(bare)) == ("1f", "")

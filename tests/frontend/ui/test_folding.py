@@ -8,7 +8,7 @@ import pytest
 
 from kvd.frontend.ui.folding import (
     FoldedChanges,
-    count_of,
+    change_count_of,
     fold_changes,
     line_json,
     parent_directory,
@@ -34,7 +34,9 @@ def changes(*paths):
 
 def seen(lines):
     return [
-        (line.path, count_of(line)) if isinstance(line, FoldedChanges) else line[3]
+        (line.path, change_count_of(line))
+        if isinstance(line, FoldedChanges)
+        else line[3]
         for line in lines
     ]
 
@@ -71,7 +73,7 @@ def test_line_limit_holds_for_deeply_nested_paths(root):
     many = changes(*[f"/{n}/{'a/' * n}b" for n in range(99)])
     lines = fold_changes(root, many, lines_max=2)
     assert len(lines) <= 2
-    assert sum(map(count_of, lines)) == 99
+    assert sum(map(change_count_of, lines)) == 99
 
 
 def test_v3_parent_directory_keeps_its_trailing_slash():
@@ -91,9 +93,9 @@ def test_no_change_is_lost_in_folding(seed):
     lines_max = random.randint(1, 20)
     lines = fold_changes(root, changes(*paths), lines_max=lines_max)
     assert len(lines) <= lines_max
-    assert sum(map(count_of, lines)) == len(paths)
+    assert sum(map(change_count_of, lines)) == len(paths)
     for line in lines:
         if isinstance(line, FoldedChanges):
             below = [path for path in paths if path.startswith(line.path)]
-            assert count_of(line) <= len(below)
-            assert count_of(line) <= line.last + 1 - line.first
+            assert change_count_of(line) <= len(below)
+            assert change_count_of(line) <= line.last + 1 - line.first

@@ -7,7 +7,7 @@ from twisted.internet.task import Clock
 
 from kvd.frontend.ui.endpoints import ListingQuery
 from kvd.frontend.ui.events import LineCollector
-from kvd.frontend.ui.folding import count_of
+from kvd.frontend.ui.folding import change_count_of
 from kvd.frontend.ui.search import encode_search_events, search_v2, search_v3
 from kvd.frontend.ui.v2_tree import V2Tree
 from kvd.frontend.ui.v3_tree import V3Tree
@@ -105,6 +105,6 @@ def test_folding_a_burst_of_changes_does_not_block_the_reactor():
             lines.add(changes)
             yield
         assert not lines.complete()
-        assert sum(map(count_of, lines.found)) == 20_000
+        assert sum(map(change_count_of, lines.found)) == 20_000
 
     assert longest(folded) < 3 * TURN_MAX_MS

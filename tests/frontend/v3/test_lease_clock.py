@@ -598,10 +598,10 @@ def test_negative_lease_ids_are_renewed_and_expired():
 def test_lease_timer_logs_an_internal_error_and_continues(logged_failures):
     member = start_member()
     member.grant(7, 2)
-    sort_key = member.times._schedule_batch
-    member.times._schedule_batch = lambda: 1 / 0
+    sort_key = member.times._compute_deadline_batch
+    member.times._compute_deadline_batch = lambda: 1 / 0
     member.run(0.2)
-    member.times._schedule_batch = sort_key
+    member.times._compute_deadline_batch = sort_key
     assert {failure.type for failure in logged_failures} == {ZeroDivisionError}
     logged_failures.clear()
     member.run(3)

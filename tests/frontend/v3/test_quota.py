@@ -6,7 +6,7 @@ from twisted.internet.defer import CancelledError
 from kvd.errors import Unavailable, UnavailableReason
 from kvd.frontend.v3.calls import Caller, service_rpcs
 from kvd.frontend.v3.keys import Keys
-from kvd.frontend.v3.quota import Quota, put_cost, txn_cost, undelivered_bytes_max
+from kvd.frontend.v3.quota import Quota, put_cost, txn_cost, watcher_history_bytes_max
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.leases import LEASE_BYTES
@@ -181,4 +181,4 @@ def test_quota_exceeded_only_by_in_flight_puts_raises_no_alarm():
     ("quota", "most"), [(0, 128 << 20), (-1, 128 << 20), (80_000, 10_000)]
 )
 def test_slow_watchers_do_not_fill_a_small_quota(quota, most):
-    assert undelivered_bytes_max(quota) == most
+    assert watcher_history_bytes_max(quota) == most

@@ -83,7 +83,7 @@ def _check_cluster(context: Context, jobs: JobPool) -> Iterator[Finding]:
     yield from clocks.check_clocks(_sample_member_clocks(found, cluster, jobs))
     hosts = host_names.advertised_hosts(found.members)
     resolved = {host: jobs.submit(_resolve_host, host) for host in hosts}
-    yield from host_names.check_names(found.members, lambda host: resolved[host]())
+    yield from host_names.check_host_names(found.members, lambda host: resolved[host]())
     advertised = [url for member in found.members for url in member.client_urls]
     yield from _check_server_certificates(
         [*cluster.endpoints, *advertised], files, jobs
@@ -168,7 +168,7 @@ def _sample_member_clocks(
                     taken.append(clocks.DateSample(sent_at, time.time(), date))
         return taken
 
-    host_names = {member.member_id: member.shown for member in found.members}
+    host_names = {member.member_id: member.display_name for member in found.members}
     seen = jobs.map(sample_clock, found.endpoints.values())
     members = (host_names.get(member_id, member_id) for member_id in found.endpoints)
     return dict(zip(members, seen, strict=True))

@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING, Final
 
 from kvd.errors import ConfigError
 from kvd.frontend.checks.findings import Finding, findings_about
-from kvd.frontend.checks.host_names import check_addresses, host_of, is_address
+from kvd.frontend.checks.host_names import check_addresses, host_of, is_address_of_kind
 from kvd.frontend.checks.member import Member
-from kvd.frontend.checks.quorum import check_size
+from kvd.frontend.checks.quorum import check_voter_count
 
 if TYPE_CHECKING:
     from kvd.config import Config
@@ -78,7 +78,7 @@ def _check_option_combinations(config: Config) -> Iterator[Finding]:
     ]
     yield from check_addresses(members, {})
     if len(members) > 1:
-        yield from check_size(len(members))
+        yield from check_voter_count(len(members))
     yield from _check_exposed_listeners(config)
 
 
@@ -104,4 +104,4 @@ def _check_exposed_listeners(config: Config) -> Iterator[Finding]:
 
 
 def _is_loopback(url: str) -> bool:
-    return is_address(host_of(url), "is_loopback")
+    return is_address_of_kind(host_of(url), "is_loopback")
