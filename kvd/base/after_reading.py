@@ -45,13 +45,13 @@ class AfterReading:
         """Call ``read``, and then the functions that it queued with :meth:`call`."""
         self.read_count += 1
         self._waiting.appendleft(read)
-        self._call_all()
+        self._run_queued_callbacks()
 
     def _on_next_iteration(self) -> None:
         self._is_scheduled = False
-        self._call_all()
+        self._run_queued_callbacks()
 
-    def _call_all(self) -> None:
+    def _run_queued_callbacks(self) -> None:
         # Callbacks queued by other callbacks run in this loop too, without waiting for
         # another reactor iteration.
         self._is_reading = True

@@ -45,7 +45,7 @@ def renamed_in_module(module_name: str, **new_names: str) -> None:
 
     namespace["__getattr__"] = module_getattr
     namespace["__all__"] = [*namespace["__all__"], *new_names]
-    _register(module_name, new_names)
+    _register_old_names(module_name, new_names)
 
 
 def renamed(**new_names: str) -> Callable[[T], T]:
@@ -60,7 +60,7 @@ def renamed(**new_names: str) -> Callable[[T], T]:
 
     def decorate(target: T) -> T:
         owner = cast("type", target).__qualname__
-        _register(owner, new_names)
+        _register_old_names(owner, new_names)
         if not isinstance(target, type):
             function = cast("Callable[..., object]", target)
             return cast("T", _forward_keywords(owner, function, new_names))
@@ -99,7 +99,7 @@ def _forward_attribute(owner: str, old: str, new: str) -> property:
     return property(get, doc=f"Deprecated alias of ``{new}``.\n\n:meta private:")
 
 
-def _register(owner: str, new_names: dict[str, str]) -> None:
+def _register_old_names(owner: str, new_names: dict[str, str]) -> None:
     RENAMED.update({f"{owner}.{old}": new for old, new in new_names.items()})
 
 

@@ -28,14 +28,14 @@ import twisted
 from kvd.errors import ConfigError
 
 
-def _lookup(owner: object, *names: str) -> tuple[Any, ...] | None:
+def _lookup_attributes(owner: object, *names: str) -> tuple[Any, ...] | None:
     """Return the named attributes, or None if any is missing."""
     if all(hasattr(owner, name) for name in names):
         return tuple(getattr(owner, name) for name in names)
     return None
 
 
-def _require(owner: type | None, purpose: str, *names: str) -> None:
+def _require_twisted_internals(owner: type | None, purpose: str, *names: str) -> None:
     """
     Check that the methods of a Twisted class still use the given names.
 
@@ -69,7 +69,7 @@ def epoll_internals(reactor: object) -> tuple[Any, ...] | None:
 
     :return: None if a name is missing. Twisted then dispatches the events.
     """
-    return _lookup(
+    return _lookup_attributes(
         reactor, "_poller", "_selectables", "_doReadOrWrite", "_disconnectSelectable"
     )
 
@@ -100,7 +100,7 @@ def openssl_bindings(module: object) -> tuple[Any, ...] | None:
 
     :return: None if a name is missing. pyOpenSSL's methods are then used.
     """
-    return _lookup(module, "_lib", "_ffi")
+    return _lookup_attributes(module, "_lib", "_ffi")
 
 
 def openssl_handles(connection: object) -> tuple[Any, ...] | None:
@@ -109,7 +109,9 @@ def openssl_handles(connection: object) -> tuple[Any, ...] | None:
 
     :return: None if a name is missing, as for :func:`openssl_bindings`.
     """
-    return _lookup(connection, "_ssl", "_into_ssl", "_from_ssl", "_raise_ssl_error")
+    return _lookup_attributes(
+        connection, "_ssl", "_into_ssl", "_from_ssl", "_raise_ssl_error"
+    )
 
 
 def awaiting_coroutines(deferred: Deferred[object]) -> Iterator[object]:
@@ -137,7 +139,7 @@ def log_observers(publisher: LogPublisher) -> list[ILogObserver]:
 
     :raises ConfigError: this release of Twisted is not supported.
     """
-    _require(type(publisher), "logging", "_observers")
+    _require_twisted_internals(type(publisher), "logging", "_observers")
     return list(publisher._observers)
 
 
@@ -197,10 +199,10 @@ def check_tls_transport() -> None:
 
     :raises ConfigError: :class:`TLSTransport` cannot work with this Twisted.
     """
-    _require(BufferingTLSTransport, "TLS", *_TLS_NAMES)
+    _require_twisted_internals(BufferingTLSTransport, "TLS", *_TLS_NAMES)
 
 
-def guard_responses(pool: Any, header_bytes_max: int) -> None:
+def guard_http_responses(pool: Any, header_bytes_max: int) -> None:
     """
     Protect the connections of an ``HTTPConnectionPool`` from a misbehaving server.
 
@@ -209,20 +211,20 @@ def guard_responses(pool: Any, header_bytes_max: int) -> None:
 
     :raises ConfigError: this release of Twisted is not supported.
     """
-    _require(type(pool), "the HTTP client", "_factory")
-    pool._factory = _guarded_factory(header_bytes_max)
+    _require_twisted_internals(type(pool), "the HTTP client", "_factory")
+    pool._factory = _guarded_http_client_factory(header_bytes_max)
 
 
 @cache
-def _guarded_factory(header_bytes_max: int) -> Callable[..., object]:
+def _guarded_http_client_factory(header_bytes_max: int) -> Callable[..., object]:
     from twisted.web import client  # noqa: PLC0415 -- slow, and rarely needed
 
     http: Any = client
     base: Any = getattr(http, "HTTP11ClientProtocol", None)
     factory: Any = getattr(http, "_HTTP11ClientFactory", None)
     names = ("_currentRequest", "_finishResponse", "_giveUp", "_parser")
-    _require(base, "the HTTP client", *names)
-    _require(factory, "the HTTP client", "_quiescentCallback")
+    _require_twisted_internals(base, "the HTTP client", *names)
+    _require_twisted_internals(factory, "the HTTP client", "_quiescentCallback")
 
     class Connection(base):  # type: ignore[misc]  # private
         header_bytes = 0

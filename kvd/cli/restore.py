@@ -21,7 +21,7 @@ from kvd.cli.kvctl.streams import Streams
 from kvd.errors import StorageError, UpgradeRequired
 from kvd.raft.messages import Configuration, SnapshotMeta
 from kvd.replica.apply.applier import Applier
-from kvd.replica.archive.replay import LATEST, State, Target
+from kvd.replica.archive.replay import LATEST, RecoveryTarget, ReplayedState
 from kvd.replica.archive.stores import ArchiveError
 from kvd.replica.storage.backup import create_data_dir_from_snapshot
 from kvd.replica.storage.data_dir import Identity, StorageSettings
@@ -133,7 +133,7 @@ def run(context: Context) -> None:
     )
 
 
-def _recovery_target(context: Context) -> Target:
+def _recovery_target(context: Context) -> RecoveryTarget:
     """
     Return the point in the backup's history to which the flags ask to restore.
 
@@ -150,7 +150,7 @@ def _recovery_target(context: Context) -> Target:
     if revision:
         if not (revision.isascii() and revision.isdigit() and len(revision) <= 19):
             raise CommandError("kvd: to-revision: expected a positive number")
-        return Target("revision", int(revision))
+        return RecoveryTarget("revision", int(revision))
     if not text:
         return LATEST
     try:
@@ -162,7 +162,7 @@ def _recovery_target(context: Context) -> Target:
             "kvd: to-time: expected a time with its zone, such as 2026-12-26T14:02:59Z "
             "or 2026-12-26T15:02:59+01:00"
         ) from None
-    return Target("time_ns", elapsed // timedelta(microseconds=1) * 1000)
+    return RecoveryTarget("time_ns", elapsed // timedelta(microseconds=1) * 1000)
 
 
 def _check_single_member(initial_cluster: str) -> None:
@@ -182,19 +182,19 @@ def _check_single_member(initial_cluster: str) -> None:
         )
 
 
-def _state_from_v3_store(v3: V3) -> State:
+def _state_from_v3_store(v3: V3) -> ReplayedState:
     """Return a member's replicated state that contains only the given v3 store."""
     auth = Auth()
     applier = Applier([auth, V2(auth=auth), v3], _cluster_without_members())
     applier.applied_index = 1
     # Copy the state through a snapshot, which also proves that a member will be able to
     # read the data.
-    state = State()
+    state = ReplayedState()
     state.load(applier.snapshot())
     return state
 
 
-def _create_data_dir(settings: StorageSettings, state: State) -> None:
+def _create_data_dir(settings: StorageSettings, state: ReplayedState) -> None:
     """
     Write a new data directory that contains a restored state.
 

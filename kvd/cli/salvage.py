@@ -11,7 +11,7 @@ from kvd.cli import backup
 from kvd.cli.kvctl.command import Context, parse_commands
 from kvd.cli.kvctl.program import run_standalone
 from kvd.cli.kvctl.streams import Streams
-from kvd.replica.storage.salvage import read_intact
+from kvd.replica.storage.salvage import read_intact_data
 
 _COMMAND: Final = """
 salvage                       build a backup from a corrupt data directory
@@ -43,7 +43,7 @@ def run(context: Context) -> None:
     :raises Failed: with a line for each problem.
     """
     directories = backup.checked_directories(context)
-    read = partial(read_intact, skip_lost=context.is_set("skip-lost-entries"))
+    read = partial(read_intact_data, skip_lost=context.is_set("skip-lost-entries"))
     done = backup.write_backup(context, directories, read=read)
     for note in done.notes:
         context.print_lines(note)

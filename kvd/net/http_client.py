@@ -43,7 +43,7 @@ from twisted.web.iweb import IBodyProducer, IResponse
 from zope.interface import implementer
 
 from kvd.base.reactor import Reactor
-from kvd.base.twisted_compat import guard_responses
+from kvd.base.twisted_compat import guard_http_responses
 from kvd.errors import KvdError
 from kvd.net.certificate_names import display_name, is_valid_for_host
 
@@ -108,7 +108,7 @@ def connection_pool(reactor: Reactor, *, persistent: bool = True) -> HTTPConnect
     :param persistent: whether to reuse connections.
     """
     pool = HTTPConnectionPool(reactor, persistent=persistent)
-    guard_responses(pool, HEADER_BYTES_MAX)
+    guard_http_responses(pool, HEADER_BYTES_MAX)
     return pool
 
 

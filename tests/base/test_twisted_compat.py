@@ -181,7 +181,7 @@ def test_tls_is_rejected_at_startup_if_twisted_lacks_a_required_private_name(
 
 @pytest.mark.parametrize("name", ["HTTP11ClientProtocol", "_HTTP11ClientFactory"])
 def test_http_client_is_rejected_if_twisted_lacks_a_private_name(monkeypatch, name):
-    compat._guarded_factory.cache_clear()
+    compat._guarded_http_client_factory.cache_clear()
     monkeypatch.setattr(client, name, None)
     with pytest.raises(ConfigError, match="not supported: the HTTP client needs"):
         connection_pool(Clock())

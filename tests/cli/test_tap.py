@@ -17,7 +17,7 @@ from twisted.scripts import twistd
 
 from kvd.base.gocompat.flags import FlagError
 from kvd.base.gocompat.urls import normalize_ip
-from kvd.base.process.logs import standard_error, version_string
+from kvd.base.process.logs import stderr_log_observer, version_string
 from kvd.cli import command, tap
 from kvd.cli.tap import Options, check_data_dir_owner, makeService, split_flags
 from kvd.errors import ConfigError
@@ -370,7 +370,7 @@ def test_kvd_command_runs_twistd_in_the_foreground_without_a_pid_file(monkeypatc
     command.main()
     (options,) = seen
     assert (options["nodaemon"], options["pidfile"]) == (True, "")
-    assert options["logger"] is standard_error
+    assert options["logger"] is stderr_log_observer
     assert options.subCommand == "kvd"
     assert options.subOptions.loaded.config.name == "a"
 

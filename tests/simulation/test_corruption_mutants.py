@@ -22,7 +22,7 @@ def first_problem():
 
 def test_simulator_finds_corrupt_last_record_truncated_as_torn(monkeypatch):
     """F2: kvd 1.0 had no tail seal, and treated any invalid last record as torn."""
-    monkeypatch.setattr(recovery, "sealed_position", lambda names: START)
+    monkeypatch.setattr(recovery, "last_synced_position", lambda names: START)
     monkeypatch.setattr(segments, "_is_torn_body", lambda *_: True)
     monkeypatch.setattr(segments, "_is_torn_header", lambda *_, **__: True)
     assert "restart forgot" in first_problem()
@@ -35,6 +35,6 @@ def test_simulator_finds_recovery_that_skips_corrupt_records(monkeypatch):
         found = saves(self, last=last)
         return (item for item in found if not isinstance(item[1], Exception))
 
-    monkeypatch.setattr(recovery, "sealed_position", lambda names: START)
+    monkeypatch.setattr(recovery, "last_synced_position", lambda names: START)
     monkeypatch.setattr(segments.SegmentReader, "saves", without_errors)
     assert "restart forgot" in first_problem()

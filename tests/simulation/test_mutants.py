@@ -645,7 +645,9 @@ def test_simulator_finds_bootstrap_that_treats_unresponsive_peers_as_consenting(
     monkeypatch.setattr(BootstrapAgreement, "_query_all_peers", deaf)
     monkeypatch.setattr(DirectoryIds, "may_bootstrap", may_begin)
     monkeypatch.setattr(DirectoryIds, "id_of", lambda self, member_id: UNKNOWN)
-    monkeypatch.setattr(PeerListener, "_is_recognized", lambda self, hello: True)
+    monkeypatch.setattr(
+        PeerListener, "_is_directory_id_known", lambda self, hello: True
+    )
     expect(
         "leader completeness|others committed|have been lost|liveness",
         faults=("lost_disk", "kill"),
@@ -729,9 +731,9 @@ def inject_unconfirmed_exit(monkeypatch):
     """Inject a bug: a removed member exits without confirming with its peers."""
 
     def hasty(self):
-        self._leave("its own log says so")
+        self._leave_cluster("its own log says so")
 
-    monkeypatch.setattr(MembershipTracker, "_start_leaving", hasty)
+    monkeypatch.setattr(MembershipTracker, "_start_leaving_cluster", hasty)
 
 
 def test_simulator_finds_removed_member_that_exits_without_confirmation(monkeypatch):

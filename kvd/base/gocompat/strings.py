@@ -41,7 +41,7 @@ class _Escapes(NamedTuple):
     low_digits: bytes
 
     @classmethod
-    def except_for(cls, as_is: bytes) -> _Escapes:
+    def escaping_all_but(cls, as_is: bytes) -> _Escapes:
         escapes = [
             b"\0\0%c" % byte if byte in as_is else b"%%%02X" % byte
             for byte in range(256)
@@ -60,10 +60,10 @@ class _Escapes(NamedTuple):
         return escaped.translate(None, b"\0").decode("ascii")
 
 
-_IN_PATH: Final = _Escapes.except_for(
+_IN_PATH: Final = _Escapes.escaping_all_but(
     b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_.~$&+,/:;=@"
 )
-_IN_QUERY: Final = _Escapes.except_for(bytes(set(range(0x21, 0x7F)) - set(b"#")))
+_IN_QUERY: Final = _Escapes.escaping_all_but(bytes(set(range(0x21, 0x7F)) - set(b"#")))
 _UNCLEAN = (b"//", b"/./", b"/../")
 # Maps each character that has a short backslash escape to its escape letter.
 _LETTERS: Final = dict(zip('\a\b\f\n\r\t\v\\"', 'abfnrtv\\"', strict=True))
@@ -139,7 +139,7 @@ def quote(data: bytes) -> str:
     return f'"{"".join(out)}"'
 
 
-def is_clean(path: bytes) -> bool:
+def is_clean_path(path: bytes) -> bool:
     """Return whether :func:`clean_path` would leave a path unchanged."""
     return (
         path.startswith(b"/")
@@ -186,7 +186,7 @@ def _format_decimal(number: int, size: int) -> str:
     return f"{whole}.{digits}" if digits else str(whole)
 
 
-def is_token(data: bytes) -> bool:
+def is_http_token(data: bytes) -> bool:
     """Return whether the bytes are an HTTP token, as methods and header names are."""
     return _TOKEN.fullmatch(data) is not None
 

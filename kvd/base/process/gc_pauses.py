@@ -53,7 +53,7 @@ class GcPauses:
 
     def begin(self) -> None:
         """Register the garbage collector callback, for the life of the process."""
-        gc.callbacks.append(self._observe)
+        gc.callbacks.append(self._on_gc_phase)
 
     def collect_if_overdue(self) -> None:
         """
@@ -74,7 +74,7 @@ class GcPauses:
             self._collected_at = now
 
     # Any is required by the signature of gc's callbacks.
-    def _observe(self, phase: str, info: Mapping[str, Any]) -> None:
+    def _on_gc_phase(self, phase: str, info: Mapping[str, Any]) -> None:
         if phase == "start":
             self._started_at = self._clock()
         else:

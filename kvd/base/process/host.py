@@ -249,7 +249,7 @@ class Standalone:
             partial(self._log.failure, "internal error during garbage collection"),
         )
         timers.every(_GC_CHECK_SECONDS, self._pauses.collect_if_overdue)
-        main_loop.dispatch_directly(self._reactor)
+        main_loop.use_fast_event_dispatch(self._reactor)
         self.iteration_times = main_loop.measure_iterations(self._reactor)
         if problems:
             raise ConfigError(problems)
@@ -396,13 +396,13 @@ class StallWatchdog:
     def start(self) -> None:
         """Start the periodic stall check."""
         self._last = self._clock.seconds()
-        self._timers.every(self._interval_seconds, self._measure)
+        self._timers.every(self._interval_seconds, self._measure_reactor_lag)
 
     def stop(self) -> None:
         """Stop the periodic stall check."""
         self._timers.stop()
 
-    def _measure(self) -> None:
+    def _measure_reactor_lag(self) -> None:
         now = self._clock.seconds()
         late = now - self._last - self._interval_seconds
         self._last = now

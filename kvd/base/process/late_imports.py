@@ -28,7 +28,7 @@ RELEASED_MAX: Final = 32
 """Maximum number of waiting requests to resume per reactor iteration."""
 
 
-def _in_thread(function: Callable[[], None]) -> None:
+def _run_in_thread(function: Callable[[], None]) -> None:
     Thread(target=function, name="kvd-imports").start()
 
 
@@ -48,7 +48,7 @@ class LateImports:
     _call_from_thread: Callable[[Callable[[], None]], object]
     _modules: Sequence[str] = LATE_MODULES
     _load: Callable[[str], object] = import_module
-    _run: Callable[[Callable[[], None]], None] = _in_thread
+    _run: Callable[[Callable[[], None]], None] = _run_in_thread
     _is_started: bool = attrs.field(default=False, init=False)
     _is_stopped: bool = attrs.field(default=False, init=False)
     # Used as an ordered set. A client that disconnects cancels its Deferred.
@@ -64,7 +64,7 @@ class LateImports:
         if not (self._is_started or self.is_done):
             self._is_started = True
             try:
-                self._run(self._load_all)
+                self._run(self._import_all_modules)
             except RuntimeError:
                 # The thread could not be started, so each request imports what it
                 # needs.
@@ -87,7 +87,7 @@ class LateImports:
         """
         self._is_stopped = True
 
-    def _load_all(self) -> None:
+    def _import_all_modules(self) -> None:
         try:
             for module in self._modules:
                 if self._waiting or not self._is_stopped:

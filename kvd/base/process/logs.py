@@ -155,7 +155,7 @@ class Outputs:
     open_again: Callable[[str, IO[str]], None] = _reopen_file
 
 
-def standard_error() -> ILogObserver:
+def stderr_log_observer() -> ILogObserver:
     """
     Return the log observer of the ``kvd`` command, which writes to standard error.
 

@@ -20,7 +20,7 @@ _READABLE: Final = 1  # EPOLLIN with no other flags, the most common event
 ITERATION_SECONDS: Final = exponential_bounds(0.0015625, 10)
 
 
-def dispatch_directly(reactor: Reactor) -> None:
+def use_fast_event_dispatch(reactor: Reactor) -> None:
     """
     Dispatch read events without creating a logging context for each.
 

@@ -23,7 +23,13 @@ from kvd.cli.kvctl.progress import progress_bar
 from kvd.cli.kvctl.transport import Request
 from kvd.errors import StorageError, UpgradeRequired
 from kvd.replica.apply.sections import SectionReader
-from kvd.replica.archive.replay import LATEST, State, Target, choose_timeline, replay
+from kvd.replica.archive.replay import (
+    LATEST,
+    RecoveryTarget,
+    ReplayedState,
+    choose_timeline,
+    replay,
+)
 from kvd.replica.archive.stores import (
     ArchiveError,
     ObjectStore,
@@ -32,8 +38,8 @@ from kvd.replica.archive.stores import (
 )
 from kvd.replica.archive.timelines import (
     OBJECT_BYTES,
-    BaseWriter,
-    Point,
+    BaseSnapshotWriter,
+    RestorePoint,
     Timeline,
     read_timelines,
 )
@@ -45,7 +51,7 @@ CATCH_UP_SECONDS: Final = 15
 
 class _Download(NamedTuple):
     cluster_id: int
-    point: Point
+    point: RestorePoint
     chunks: Iterator[bytes]
 
 
@@ -66,7 +72,7 @@ def _download(context: Context, what: str) -> _Download:
     lines = takewhile(b"end\n".__ne__, response.lines)
     header = json.loads(next(lines))
     return _Download(
-        header["cluster_id"], Point(**header["point"]), map(b64decode, lines)
+        header["cluster_id"], RestorePoint(**header["point"]), map(b64decode, lines)
     )
 
 
@@ -103,7 +109,7 @@ def save(context: Context) -> None:
                 raise CommandError(f"Error: {where}: {error.strerror}") from None
         else:
             nonce = secrets.randbits(32)
-            base = BaseWriter(store, point, cluster_id=cluster_id, nonce=nonce)
+            base = BaseSnapshotWriter(store, point, cluster_id=cluster_id, nonce=nonce)
             for part in upload_parts():
                 base.write([part])
             base.finish()
@@ -210,7 +216,7 @@ def _compare_with_cluster(context: Context, store: ObjectStore) -> None:
         )
     timeline = max(covering, key=lambda it: it.end.time_ns)
     state = _replay_timeline(
-        context, store, timeline, Target("log_index", point.log_index)
+        context, store, timeline, RecoveryTarget("log_index", point.log_index)
     )
     if run_to_completion(state.applier.checksum()) != expected:
         raise ArchiveError(f"{timeline.name} differs from the cluster at {point}")
@@ -218,13 +224,15 @@ def _compare_with_cluster(context: Context, store: ObjectStore) -> None:
 
 
 def _replay_timeline(
-    context: Context, store: ObjectStore, timeline: Timeline, target: Target
-) -> State:
+    context: Context, store: ObjectStore, timeline: Timeline, target: RecoveryTarget
+) -> ReplayedState:
     with progress_bar(context, timeline.name, len(timeline.chain)) as progress:
         return replay(store, timeline, target, progress)
 
 
-def recover(context: Context, source: str, target: Target, timeline: str) -> State:
+def recover(
+    context: Context, source: str, target: RecoveryTarget, timeline: str
+) -> ReplayedState:
     """
     Load the state that ``kvd restore --from`` asks for.
 
@@ -242,7 +250,7 @@ def recover(context: Context, source: str, target: Target, timeline: str) -> Sta
         return state
     if target != LATEST or timeline or Path(source).is_dir():
         raise ArchiveError("from: expected s3://BUCKET/PREFIX or file:///ABSOLUTE/PATH")
-    state = State()
+    state = ReplayedState()
     with open(source, "rb") as file:
         state.load(iter(lambda: file.read(OBJECT_BYTES), b""))
     return state

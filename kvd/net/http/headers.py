@@ -254,7 +254,7 @@ def _parse_fields(fields: list[tuple[bytes, bytes]], *, is_http10: bool) -> Head
     if hosts and not HOST.fullmatch(hosts[0]):
         raise BadRequestError(f"{BAD_REQUEST}: malformed Host header")
     for name, value in fields:
-        if name and not strings.is_token(name):
+        if name and not strings.is_http_token(name):
             raise BadRequestError(f"{BAD_REQUEST}: invalid header name")
         if len(value.translate(None, _NOT_IN_VALUE)) < len(value):
             raise BadRequestError(f"{BAD_REQUEST}: invalid header value")

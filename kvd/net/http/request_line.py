@@ -129,7 +129,7 @@ def parse_request_line(line: bytes, *, first: bool) -> RequestLine:
     if first and not is_http(line):
         raise NotHttpError
     words = line.split(b" ", 2)
-    if len(words) != 3 or not strings.is_token(words[0]):
+    if len(words) != 3 or not strings.is_http_token(words[0]):
         raise BadRequestError(BAD_REQUEST)
     version = _VERSION.fullmatch(words[2])
     if version is None:
@@ -209,7 +209,7 @@ def redirect(path: bytes, query: str, prefix: bytes = b"") -> Redirect | None:
     :param prefix: see :class:`RequestLine`.
     :raises RequestRejected: a redirect is needed, but the path and query exceed 64 KiB.
     """
-    if strings.is_clean(path):
+    if strings.is_clean_path(path):
         return None
     if len(path) + len(query) > _REDIRECTED_BYTES_MAX:
         raise BadRequestError(HEADERS_TOO_LARGE)

@@ -46,24 +46,26 @@ def encode_sections(
     """Encode snapshot sections lazily, yielding one frame at a time."""
     crc = 0
 
-    def frame(kind: int, payload: bytes) -> bytes:
+    def encode_frame(kind: int, payload: bytes) -> bytes:
         nonlocal crc
         header = _FRAME.pack(kind, len(payload))
         crc = crc32(payload, crc32(header, crc))
         return b"".join((header, payload, _CRC.pack(crc)))
 
-    yield frame(_HEAD_KIND, _HEAD.pack(_MAGIC, _FORMAT, applied_index))
+    yield encode_frame(_HEAD_KIND, _HEAD.pack(_MAGIC, _FORMAT, applied_index))
     count = 0
     for section in sections:
-        yield frame(_BEGIN_KIND, _BEGIN.pack(section.version) + section.name.encode())
+        yield encode_frame(
+            _BEGIN_KIND, _BEGIN.pack(section.version) + section.name.encode()
+        )
         size = 0
         for chunk in section.chunks:
             size += len(chunk)
             for at in range(0, len(chunk), DATA_MAX):
-                yield frame(_DATA_KIND, chunk[at : at + DATA_MAX])
-        yield frame(_END_KIND, _END.pack(size))
+                yield encode_frame(_DATA_KIND, chunk[at : at + DATA_MAX])
+        yield encode_frame(_END_KIND, _END.pack(size))
         count += 1
-    yield frame(_FINISH_KIND, _FINISH.pack(count))
+    yield encode_frame(_FINISH_KIND, _FINISH.pack(count))
 
 
 class StoredSection(NamedTuple):

@@ -21,11 +21,11 @@ from kvd.replica.apply.applier import Applier
 from kvd.replica.apply.request import decode_request, untag_change
 from kvd.replica.archive.stores import ArchiveError, ObjectStore
 from kvd.replica.archive.timelines import (
-    Point,
+    RestorePoint,
     Timeline,
     format_time,
     prefetch,
-    read_base,
+    read_base_snapshot,
     read_segment,
 )
 from kvd.store.membership.machine import ClusterMachine
@@ -38,7 +38,7 @@ _CLOCK_SKEW_NS: Final = 2 * 10**9
 _GARBAGE_STEP: Final = 10_000
 
 
-class State:
+class ReplayedState:
     """A standalone set of state machines, into which a backup is replayed offline."""
 
     def __init__(self) -> None:
@@ -73,18 +73,18 @@ class State:
 
 
 @attrs.frozen
-class Target:
+class RecoveryTarget:
     """
     The point to restore to: the latest state, or a given time, revision or Raft index.
 
-    :ivar field: the ``Point`` field that must reach ``value``: ``time_ns``,
+    :ivar field: the ``RestorePoint`` field that must reach ``value``: ``time_ns``,
         ``revision`` or ``log_index``. It is empty for the latest state.
     """
 
     field: str = ""
     value: int = 0
 
-    def of(self, point: Point) -> int:
+    def of(self, point: RestorePoint) -> int:
         """Return the time, revision or index of ``point``, as this target requires."""
         return int(getattr(point, self.field))
 
@@ -94,10 +94,10 @@ class Target:
         return f"{self.field.replace('_', ' ')} {self.value}"
 
 
-LATEST: Final = Target()
+LATEST: Final = RecoveryTarget()
 
 
-def choose_timeline(timelines: Sequence[Timeline], target: Target) -> Timeline:
+def choose_timeline(timelines: Sequence[Timeline], target: RecoveryTarget) -> Timeline:
     """
     Return the backup timeline (base snapshot and later entries) that has the target.
 
@@ -116,7 +116,7 @@ def choose_timeline(timelines: Sequence[Timeline], target: Target) -> Timeline:
         # reach a higher revision than the lost one, and must not be chosen silently.
         own = [it for it in timelines if it.cluster_id == best.cluster_id]
         for one, other in product(timelines, own):
-            if _is_behind(other.start, one.end):
+            if _has_older_state(other.start, one.end):
                 rivals += one, other
     else:
         rivals = [
@@ -151,12 +151,12 @@ def _are_different_histories(one: Timeline, other: Timeline) -> bool:
     again from the same configuration has the same ID.
     """
     return one.cluster_id != other.cluster_id or any(
-        _is_behind(later, earlier)
+        _has_older_state(later, earlier)
         for earlier, later in product((one.start, one.end), (other.start, other.end))
     )
 
 
-def _is_behind(later: Point, earlier: Point) -> bool:
+def _has_older_state(later: RestorePoint, earlier: RestorePoint) -> bool:
     """Return whether ``later`` has an older state than ``earlier`` despite its time."""
     return later.time_ns > earlier.time_ns + _CLOCK_SKEW_NS and later < earlier
 
@@ -164,9 +164,9 @@ def _is_behind(later: Point, earlier: Point) -> bool:
 def replay(
     store: ObjectStore,
     timeline: Timeline,
-    target: Target,
+    target: RecoveryTarget,
     progress: Callable[[int], object] = lambda _: None,
-) -> State:
+) -> ReplayedState:
     """
     Rebuild the target state from the timeline that :func:`choose_timeline` chose.
 
@@ -175,15 +175,15 @@ def replay(
     :raises ArchiveError: the target cannot be reached. The message names the last point
         that can.
     """
-    state, reached = State(), None
+    state, reached = ReplayedState(), None
     try:
-        state.load(read_base(store, timeline))
+        state.load(read_base_snapshot(store, timeline))
         segments = prefetch(
             partial(read_segment, store, timeline.name), timeline.chain[1:]
         )
         for done, (point, _, _) in enumerate(timeline.chain):
             for entry in next(segments) if done else ():
-                if _stops_before(entry, state, point, target):
+                if _must_stop_before_entry(entry, state, point, target):
                     return state
                 state.apply(entry)
             state.free_memory()
@@ -193,7 +193,7 @@ def replay(
             if (state.v3.revision, state.applier.applied_index) != point[:2]:
                 raise ArchiveError(f"replaying it does not lead to {point}")
             reached = point
-            if target != LATEST and _is_at(point, target):
+            if target != LATEST and _has_reached_target(point, target):
                 return state
         if not timeline.is_intact:
             raise ArchiveError(
@@ -207,7 +207,7 @@ def replay(
     return state
 
 
-def _is_at(point: Point, target: Target) -> bool:
+def _has_reached_target(point: RestorePoint, target: RecoveryTarget) -> bool:
     """
     Return whether the state at ``point`` has reached the recovery target.
 
@@ -218,7 +218,9 @@ def _is_at(point: Point, target: Target) -> bool:
     return target.of(point) >= target.value
 
 
-def _stops_before(entry: Entry, state: State, end: Point, target: Target) -> bool:
+def _must_stop_before_entry(
+    entry: Entry, state: ReplayedState, end: RestorePoint, target: RecoveryTarget
+) -> bool:
     """
     Return whether replay must stop before ``entry``, which lies past the target.
 

@@ -72,7 +72,7 @@ def open_store(url: str, environ: Mapping[str, str] = os.environ) -> ObjectStore
 
 
 @contextmanager
-def _file_errors() -> Iterator[None]:
+def _convert_file_errors() -> Iterator[None]:
     try:
         yield
     except OSError as error:
@@ -108,22 +108,22 @@ class DirectoryStore:
         return self.names("")
 
     def names(self, directory: str) -> list[str]:
-        with _file_errors(), suppress(FileNotFoundError):
+        with _convert_file_errors(), suppress(FileNotFoundError):
             return os.listdir(self._root / directory)
         return []
 
     def get(self, directory: str, name: str) -> bytes:
-        with _file_errors():
+        with _convert_file_errors():
             return (self._root / directory / name).read_bytes()
 
     def put(self, directory: str, name: str, data: bytes) -> None:
-        with _file_errors():
+        with _convert_file_errors():
             if not (self._root / directory).exists():
                 RealDisk().make_directory(str(self._root / directory))
             write_atomically(self._root / directory / name, iter([data]))
 
     def delete(self, directory: str, names: Sequence[str]) -> None:
-        with _file_errors():
+        with _convert_file_errors():
             for name in names:
                 (self._root / directory / name).unlink(missing_ok=True)
         # Removing the directory fails harmlessly while it still has other objects.
@@ -171,7 +171,7 @@ class BucketStore:
         }
 
     @contextmanager
-    def _connected(self) -> Iterator[S3Store]:
+    def _use_s3_client(self) -> Iterator[S3Store]:
         try:
             yield self._client
         except (KeyboardInterrupt, SystemExit):
@@ -195,22 +195,22 @@ class BucketStore:
             raise ArchiveError(": ".join([summary, *codes[:1]])) from None
 
     def directories(self) -> list[str]:
-        with self._connected() as client:
+        with self._use_s3_client() as client:
             return list(client.list_with_delimiter()["common_prefixes"])
 
     def names(self, directory: str) -> list[str]:
-        with self._connected() as client:
+        with self._use_s3_client() as client:
             found = client.list(directory).collect()
         return [item["path"].removeprefix(f"{directory}/") for item in found]
 
     def get(self, directory: str, name: str) -> bytes:
-        with self._connected() as client:
+        with self._use_s3_client() as client:
             return bytes(client.get(f"{directory}/{name}").bytes())
 
     def put(self, directory: str, name: str, data: bytes) -> None:
-        with self._connected() as client:
+        with self._use_s3_client() as client:
             client.put(f"{directory}/{name}", data, use_multipart=False)
 
     def delete(self, directory: str, names: Sequence[str]) -> None:
-        with self._connected() as client:
+        with self._use_s3_client() as client:
             client.delete([f"{directory}/{name}" for name in names])

@@ -41,7 +41,7 @@ _LINK: Final = re.compile(r"(\d+)-(\d+)-(\d+)-(\w+)-(\w{32})\.(?:base|log)")
 _MANIFEST: Final = re.compile(rb"kvd-base 1 (\d+) (\w+)\n")
 
 
-class Point(NamedTuple):
+class RestorePoint(NamedTuple):
     """
     A restore point: the cluster's revision and Raft index at a moment in time.
 
@@ -66,7 +66,7 @@ def format_time(time_ns: int) -> str:
     return time.strftime(f"%Y-%m-%dT%H:%M:%S.{milliseconds:03}Z", time.gmtime(seconds))
 
 
-class Link(NamedTuple):
+class ChainLink(NamedTuple):
     """
     One link of a timeline's hash chain: the parsed name of a base snapshot or segment.
 
@@ -75,12 +75,14 @@ class Link(NamedTuple):
     :ivar parent: the digest of the preceding link.
     """
 
-    point: Point
+    point: RestorePoint
     parent: str
     digest: str
 
     @classmethod
-    def make(cls, timeline: str, point: Point, parent: str, data: bytes) -> Link:
+    def make(
+        cls, timeline: str, point: RestorePoint, parent: str, data: bytes
+    ) -> ChainLink:
         """
         Create the link for an object, hashing its timeline, point, parent and content.
         """
@@ -106,15 +108,15 @@ class Timeline:
     """
 
     name: str
-    chain: tuple[Link, ...]
-    end: Point
+    chain: tuple[ChainLink, ...]
+    end: RestorePoint
 
     @property
     def cluster_id(self) -> int:
         return int(self.name.split("-")[1], 16)
 
     @property
-    def start(self) -> Point:
+    def start(self) -> RestorePoint:
         return self.chain[0].point if self.chain else self.end
 
     @property
@@ -133,11 +135,15 @@ def read_timeline(store: ObjectStore, name: str) -> Timeline:
     List a timeline's objects, and find the gapless chain that reaches the newest state.
     """
     links = [
-        Link(Point(int(match[3]), int(match[1]), int(match[2])), match[4], match[5])
+        ChainLink(
+            RestorePoint(int(match[3]), int(match[1]), int(match[2])),
+            match[4],
+            match[5],
+        )
         for match in map(_LINK.fullmatch, store.names(name))
         if match
     ]
-    children: dict[str, list[Link]] = {}
+    children: dict[str, list[ChainLink]] = {}
     for link in links:
         children.setdefault(link.parent, []).append(link)
     reachable = children.pop(_NO_PARENT, [])
@@ -149,7 +155,7 @@ def read_timeline(store: ObjectStore, name: str) -> Timeline:
     while digest in by_digest:
         chain.append(by_digest.pop(digest))
         digest = chain[-1].parent
-    end = max((link.point for link in links), default=Point(0, 0, 0))
+    end = max((link.point for link in links), default=RestorePoint(0, 0, 0))
     return Timeline(name, tuple(reversed(chain)), end)
 
 
@@ -173,7 +179,7 @@ def prefetch(fetch: Callable[[T], U], items: Iterable[T]) -> Iterator[U]:
             yield pending.popleft().result()
 
 
-class BaseWriter:
+class BaseSnapshotWriter:
     """
     Starts a new backup timeline by uploading its base snapshot. The methods block.
 
@@ -183,10 +189,12 @@ class BaseWriter:
     """
 
     def __init__(
-        self, store: ObjectStore, point: Point, *, cluster_id: int, nonce: int
+        self, store: ObjectStore, point: RestorePoint, *, cluster_id: int, nonce: int
     ) -> None:
-        self.timeline = f"{_name_prefix(point.time_ns)}-{cluster_id:x}-{nonce:08x}"
-        self.link = Link.make(self.timeline, point, _NO_PARENT, b"")
+        self.timeline = (
+            f"{_timeline_name_prefix(point.time_ns)}-{cluster_id:x}-{nonce:08x}"
+        )
+        self.link = ChainLink.make(self.timeline, point, _NO_PARENT, b"")
         self.size = 0
         self._store = store
         self._parts = 0
@@ -218,11 +226,11 @@ class BaseWriter:
             self._store.delete(self.timeline, parts)
 
 
-def _name_prefix(time_ns: int) -> str:
+def _timeline_name_prefix(time_ns: int) -> str:
     return time.strftime("%Y%m%dT%H%M%SZ", time.gmtime(time_ns // 10**9))
 
 
-def read_base(
+def read_base_snapshot(
     store: ObjectStore,
     timeline: Timeline,
     map_parts: Callable[[Callable[[int], bytes], range], Iterator[bytes]] = prefetch,
@@ -250,7 +258,7 @@ def read_base(
         raise ArchiveError("its base snapshot does not match its checksum")
 
 
-def has_all_parts(store: ObjectStore, timeline: Timeline) -> bool:
+def has_all_snapshot_parts(store: ObjectStore, timeline: Timeline) -> bool:
     """Return whether a timeline has a base snapshot with all of its parts present."""
     if not timeline.chain:
         return False
@@ -259,10 +267,10 @@ def has_all_parts(store: ObjectStore, timeline: Timeline) -> bool:
     return manifest is not None and parts >= int(manifest[1])
 
 
-def _has_valid_base(store: ObjectStore, timeline: Timeline) -> bool:
+def _has_valid_base_snapshot(store: ObjectStore, timeline: Timeline) -> bool:
     """Download a base snapshot one part at a time; return whether it is intact."""
     try:
-        deque(read_base(store, timeline, map), maxlen=0)
+        deque(read_base_snapshot(store, timeline, map), maxlen=0)
     except ArchiveError:
         return False
     return True
@@ -271,10 +279,10 @@ def _has_valid_base(store: ObjectStore, timeline: Timeline) -> bool:
 def append_entries(
     store: ObjectStore,
     timeline: str,
-    parent: Link,
+    parent: ChainLink,
     entries: Sequence[Entry],
-    point: Point,
-) -> Link:
+    point: RestorePoint,
+) -> ChainLink:
     """
     Upload Raft entries as the segments after ``parent``; return the last one's link.
 
@@ -287,7 +295,7 @@ def append_entries(
     for end, entry in enumerate(entries, 1):
         size += len(entry.data)
         if (size >= OBJECT_BYTES or end - start == ENTRIES_MAX) and end < len(entries):
-            partial = Point(0, entry.index, 0)
+            partial = RestorePoint(0, entry.index, 0)
             parent = _put_segment(store, timeline, parent, entries[start:end], partial)
             start, size = end, 0
     return _put_segment(store, timeline, parent, entries[start:], point)
@@ -296,25 +304,27 @@ def append_entries(
 def _put_segment(
     store: ObjectStore,
     timeline: str,
-    parent: Link,
+    parent: ChainLink,
     entries: Sequence[Entry],
-    point: Point,
-) -> Link:
+    point: RestorePoint,
+) -> ChainLink:
     term, after = entries[-1].term if entries else 0, parent.point.log_index
     data = encode_message(AppendEntries(0, 0, term, after, 0, tuple(entries), 0))
-    link = Link.make(timeline, point, parent.digest, data)
+    link = ChainLink.make(timeline, point, parent.digest, data)
     store.put(timeline, link.name, data)
     return link
 
 
-def read_segment(store: ObjectStore, timeline: str, link: Link) -> tuple[Entry, ...]:
+def read_segment(
+    store: ObjectStore, timeline: str, link: ChainLink
+) -> tuple[Entry, ...]:
     """
     Download and verify the entries of a segment.
 
     :raises ArchiveError: the segment is missing, truncated or corrupt.
     """
     data = store.get(timeline, link.name)
-    if Link.make(timeline, link.point, link.parent, data) != link:
+    if ChainLink.make(timeline, link.point, link.parent, data) != link:
         raise ArchiveError(f"{link.name} is truncated or corrupt")
     return cast(AppendEntries, decode_message(data)).entries
 
@@ -330,14 +340,14 @@ def delete_expired(store: ObjectStore, cluster_id: int, cutoff_ns: int) -> None:
     has_successor = False
     unverified: list[Timeline] = []
     for name in reversed(timeline_names(store)):
-        if name >= _name_prefix(cutoff_ns) or f"-{cluster_id:x}-" not in name:
+        if name >= _timeline_name_prefix(cutoff_ns) or f"-{cluster_id:x}-" not in name:
             continue
         timeline = read_timeline(store, name)
         is_expired = timeline.end.time_ns < cutoff_ns
         # Verifying a base snapshot means downloading it, so do that only when it would
         # allow an older timeline to be deleted.
         while is_expired and unverified and not has_successor:
-            has_successor = _has_valid_base(store, unverified.pop())
+            has_successor = _has_valid_base_snapshot(store, unverified.pop())
         if is_expired and has_successor:
             # Delete the base snapshot's checksum object first, so that an interrupted
             # deletion leaves no timeline that looks restorable.

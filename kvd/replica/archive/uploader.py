@@ -22,7 +22,12 @@ from kvd.raft.messages import Entry, EntryKind
 from kvd.replica.apply.applier import Applier
 from kvd.replica.archive import timelines
 from kvd.replica.archive.stores import ArchiveError, ObjectStore
-from kvd.replica.archive.timelines import OBJECT_BYTES, BaseWriter, Link, Point
+from kvd.replica.archive.timelines import (
+    OBJECT_BYTES,
+    BaseSnapshotWriter,
+    ChainLink,
+    RestorePoint,
+)
 from kvd.replica.node.node import Node
 from kvd.replica.storage.worker import Worker
 from kvd.store.mvcc.machine import V3
@@ -64,7 +69,7 @@ class BackupSource:
     clock: IReactorTime
     wall_time_ns: Callable[[], int]
 
-    async def current_point(self) -> Point:
+    async def current_point(self) -> RestorePoint:
         """
         Wait until the state is safe to back up; return its revision, index and time.
 
@@ -79,11 +84,11 @@ class BackupSource:
         # Round down to milliseconds, the precision of printed times, so that an
         # operator can pass a printed time as the restore target.
         time_ns = self.wall_time_ns() // 10**6 * 10**6
-        return Point(self.v3.revision, self.node.applied_index, time_ns)
+        return RestorePoint(self.v3.revision, self.node.applied_index, time_ns)
 
 
 @attrs.define(eq=False)
-class _Cursor:
+class _UploadCursor:
     """
     This member's upload position in a backup timeline (a snapshot and later entries).
 
@@ -92,8 +97,8 @@ class _Cursor:
     """
 
     timeline: str
-    start: Point
-    tip: Link
+    start: RestorePoint
+    tip: ChainLink
     links: int = 1
     bytes_left: int = TIMELINE_LOG_BYTES_MAX
     has_base: bool = False
@@ -129,10 +134,10 @@ class Uploader:
         self._timers = Timers(self._clock, partial(_log.failure, "backup has stopped"))
         self._uploading = DeferredLock()
         # The backup timelines that receive entries, oldest first.
-        self._cursors: list[_Cursor] = []
+        self._cursors: list[_UploadCursor] = []
         self._term = 0  # The Raft term while this member is the leader, otherwise 0.
         self._may_resume = False
-        self._abandoned: BaseWriter | None = None
+        self._abandoned: BaseSnapshotWriter | None = None
         self._synced_at = self._upload_at = self._manage_at = self._maintain_at = 0.0
         self._is_failing = False
         self.failures = self.last_success_ns = 0
@@ -142,15 +147,17 @@ class Uploader:
         Start the timers that upload entries and manage the archive's base snapshots.
         """
         self._node.on_leader_changed(lambda _: self._check_leadership())
-        self._timers.every(UPLOAD_SECONDS, self._flush)
-        self._timers.every(UPLOAD_SECONDS / 4, partial(self._attempt, self._manage))
+        self._timers.every(UPLOAD_SECONDS, self._flush_entries)
+        self._timers.every(
+            UPLOAD_SECONDS / 4, partial(self._run_backup_task, self._manage_timelines)
+        )
 
     async def stop(self) -> None:
         """Upload the last entries, waiting at most ``STOP_SECONDS``, and stop."""
         self._timers.stop()
         if self._term and not self._is_failing:
             flushed: Deferred[None] = Deferred()
-            self._flush().chainDeferred(flushed)
+            self._flush_entries().chainDeferred(flushed)
             await flushed.addTimeout(STOP_SECONDS, self._clock, lambda *_: None)
         self._term, self._cursors = 0, []
         self._log_worker.stop()
@@ -168,15 +175,15 @@ class Uploader:
             self._synced_at = self._clock.seconds()
             self._set_cursors([])
 
-    def _set_cursors(self, cursors: list[_Cursor]) -> None:
+    def _set_cursors(self, cursors: list[_UploadCursor]) -> None:
         self._cursors = cursors
         indexes = [cursor.tip.point.log_index for cursor in cursors]
         self._node.driver.archived_index = min(indexes, default=None)
 
-    def _flush(self) -> Deferred[None]:
-        return self._uploading.run(self._attempt, self._upload_entries)
+    def _flush_entries(self) -> Deferred[None]:
+        return self._uploading.run(self._run_backup_task, self._upload_entries)
 
-    def _attempt(self, task: Callable[[], Awaitable[None]]) -> Deferred[None]:
+    def _run_backup_task(self, task: Callable[[], Awaitable[None]]) -> Deferred[None]:
         async def run() -> None:
             try:
                 if self._term:
@@ -194,7 +201,7 @@ class Uploader:
         return Deferred.fromCoroutine(run())
 
     async def _upload_entries(self) -> None:
-        if self._is_idle():
+        if self._is_archive_current():
             self._synced_at = self._clock.seconds()
             return
         if not self._cursors or self._clock.seconds() < self._upload_at:
@@ -224,9 +231,9 @@ class Uploader:
             cursor.links += 1
             cursor.bytes_left -= size
             if cursor.has_base:
-                self._succeeded(point, now)
+                self._record_upload_success(point, now)
 
-    def _is_idle(self) -> bool:
+    def _is_archive_current(self) -> bool:
         """
         Return whether the archive has every applied entry and was written to recently.
         """
@@ -235,46 +242,46 @@ class Uploader:
         tip = self._cursors[0].tip.point
         return (
             tip.log_index == self._node.applied_index
-            and self._age_seconds(tip) < HEARTBEAT_SECONDS
+            and self._point_age_seconds(tip) < HEARTBEAT_SECONDS
             and not self._is_failing
         )
 
-    def _age_seconds(self, point: Point) -> float:
+    def _point_age_seconds(self, point: RestorePoint) -> float:
         # Use the absolute value, so that a timestamp in the future counts as old. That
         # happens when a clock has been set back.
         return abs(self._source.wall_time_ns() - point.time_ns) / 1e9
 
-    def _succeeded(self, point: Point, at_seconds: float) -> None:
+    def _record_upload_success(self, point: RestorePoint, at_seconds: float) -> None:
         self._synced_at, self.last_success_ns = at_seconds, point.time_ns
         if self._is_failing:
             self._is_failing, self._upload_at = False, 0.0
             _log.info("continuous backup has recovered")
 
-    async def _manage(self) -> None:
+    async def _manage_timelines(self) -> None:
         if self._clock.seconds() < self._manage_at:
             return
         try:
             if self._may_resume:
-                await self._resume()
+                await self._resume_timeline()
             elif self._abandoned is not None:
-                await self._clean_up(self._abandoned)
-            elif not self._cursors or self._is_full(self._cursors[0]):
+                await self._delete_abandoned_snapshot(self._abandoned)
+            elif not self._cursors or self._is_timeline_full(self._cursors[0]):
                 await self._start_timeline()
             elif self._clock.seconds() >= self._maintain_at:
-                await self._maintain(self._cursors[0])
+                await self._verify_and_prune_archive(self._cursors[0])
         except ArchiveError:
             self._manage_at = self._clock.seconds() + RETRY_SECONDS
             raise
 
-    def _is_full(self, cursor: _Cursor) -> bool:
+    def _is_timeline_full(self, cursor: _UploadCursor) -> bool:
         seconds_max = min(TIMELINE_SECONDS_MAX, self._retention_seconds / 2)
         return (
             cursor.links >= TIMELINE_LINKS_MAX
             or cursor.bytes_left < 0
-            or self._age_seconds(cursor.start) >= seconds_max
+            or self._point_age_seconds(cursor.start) >= seconds_max
         )
 
-    async def _resume(self) -> None:
+    async def _resume_timeline(self) -> None:
         """
         As a new leader, append to a recent backup timeline if it matches the Raft log.
         """
@@ -284,13 +291,15 @@ class Uploader:
         own = [name for name in names if f"-{self._node.cluster_id:x}-" in name]
         for name in reversed(own[-_RESUME_TIMELINES_MAX:]):
             timeline = await call(partial(timelines.read_timeline, store, name))
-            is_own = timeline.is_intact and await self._is_own_history(timeline)
+            is_own = timeline.is_intact and await self._timeline_matches_raft_log(
+                timeline
+            )
             if term != self._term:
                 return
             if is_own:
                 _log.info("continuing backup timeline {name}", name=name)
                 tip, links = timeline.chain[-1], len(timeline.chain)
-                cursor = _Cursor(name, timeline.start, tip, links, has_base=True)
+                cursor = _UploadCursor(name, timeline.start, tip, links, has_base=True)
                 self._set_cursors([cursor])
                 # Check right away that the resumed timeline's base snapshot is
                 # complete.
@@ -302,7 +311,7 @@ class Uploader:
                 break
         self._may_resume = term != self._term
 
-    async def _is_own_history(self, timeline: timelines.Timeline) -> bool:
+    async def _timeline_matches_raft_log(self, timeline: timelines.Timeline) -> bool:
         """
         Return whether a backup timeline's last entries are in this member's Raft log.
 
@@ -320,13 +329,13 @@ class Uploader:
             except KvdError:
                 return False
             for entry in reversed(entries):
-                if not self._has_applied(entry):
+                if not self._has_applied_entry(entry):
                     return False
                 if entry.kind is EntryKind.NORMAL:
                     return True
         return False
 
-    def _has_applied(self, entry: Entry) -> bool:
+    def _has_applied_entry(self, entry: Entry) -> bool:
         log, index = self._source.log, entry.index
         is_in_log = log.offset < index <= self._node.applied_index
         return is_in_log and log.slice(index, index) == (entry,)
@@ -336,26 +345,28 @@ class Uploader:
         if term != self._term:
             return
         now, nonce = self._clock.seconds(), self._randbelow(1 << 32)
-        base = BaseWriter(
+        base = BaseSnapshotWriter(
             self._store, point, cluster_id=self._node.cluster_id, nonce=nonce
         )
-        cursor = _Cursor(base.timeline, point, base.link)
+        cursor = _UploadCursor(base.timeline, point, base.link)
         self._set_cursors([*self._cursors, cursor])
         try:
-            await self._upload_base(base, cursor)
+            await self._upload_base_snapshot(base, cursor)
         finally:
             self._abandoned = None if cursor.has_base else base
             # Upload the latest entries to the old timeline before dropping it, so that
             # there is no period that neither timeline can restore.
             if cursor.has_base and len(self._cursors) > 1:
-                await self._flush()
+                await self._flush_entries()
             self._set_cursors([it for it in self._cursors if it.has_base][-1:])
         if cursor.has_base:
             self._is_forced = False
             _log.info("started backup timeline {name}", name=base.timeline)
-            self._succeeded(cursor.tip.point, max(now, self._synced_at))
+            self._record_upload_success(cursor.tip.point, max(now, self._synced_at))
 
-    async def _upload_base(self, base: BaseWriter, cursor: _Cursor) -> None:
+    async def _upload_base_snapshot(
+        self, base: BaseSnapshotWriter, cursor: _UploadCursor
+    ) -> None:
         """
         Encode and upload a base snapshot, one chunk per reactor iteration.
 
@@ -387,7 +398,7 @@ class Uploader:
         except defer.TimeoutError:
             raise ArchiveError("uploading a base snapshot timed out") from None
 
-    async def _clean_up(self, base: BaseWriter) -> None:
+    async def _delete_abandoned_snapshot(self, base: BaseSnapshotWriter) -> None:
         """
         Delete the parts of an abandoned base snapshot, in case the archive is full.
 
@@ -401,14 +412,16 @@ class Uploader:
                 self._maintain_at = self._clock.seconds() + MAINTENANCE_SECONDS
                 await self._delete_expired()
 
-    async def _maintain(self, cursor: _Cursor) -> None:
+    async def _verify_and_prune_archive(self, cursor: _UploadCursor) -> None:
         """
         Check that the current backup timeline is intact, and delete expired timelines.
         """
         self._maintain_at = self._clock.seconds() + MAINTENANCE_SECONDS
         store, tip, call = self._store, cursor.tip, self._base_worker.call
         timeline = await call(partial(timelines.read_timeline, store, cursor.timeline))
-        has_base = await call(partial(timelines.has_all_parts, store, timeline))
+        has_base = await call(
+            partial(timelines.has_all_snapshot_parts, store, timeline)
+        )
         if cursor not in self._cursors:
             return
         if not has_base or tip not in timeline.chain:

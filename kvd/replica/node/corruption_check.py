@@ -111,9 +111,9 @@ class CorruptionCheck:
         self._logged, self._finished = set(), False
         checking, checksums.checking = checksums.checking, None
         if checking is not None:
-            self._schedule_step(checking)
+            self._schedule_checksum_step(checking)
 
-    def _schedule_step(self, checking: ChecksumSteps) -> None:
+    def _schedule_checksum_step(self, checking: ChecksumSteps) -> None:
         step = partial(self._compute_checksum_step, checking)
         self._step_call = self._clock.callLater(STEP_PAUSE_SECONDS, step)
 
@@ -129,7 +129,7 @@ class CorruptionCheck:
         except Exception:  # noqa: BLE001 -- the state is unusable
             self._on_failure(Failure())  # type: ignore[no-untyped-call]  # untyped in Twisted
         else:
-            self._schedule_step(checking)
+            self._schedule_checksum_step(checking)
 
     # -- Comparing the checksums -------------------------------------------------------
 
@@ -141,7 +141,7 @@ class CorruptionCheck:
             if member_id != self._raft.member_id:
                 self.differing[member_id] = checksum != self._own_checksum
         if self._majority:
-            self._log_differing()
+            self._log_differing_members()
             return
         voters = self._raft.status().configuration.voters
         votes = Counter(reports[voter] for voter in voters if voter in reports)
@@ -156,7 +156,7 @@ class CorruptionCheck:
     def _verify_own_checksum(self, why: str) -> None:
         if self._own_checksum == self._majority:
             self._checksums.mismatch_seen = False
-            self._log_differing()
+            self._log_differing_members()
             return
         why = f"this member's data at Raft index {self.index} is corrupt: {why}"
         if self._checksums.mismatch_seen:
@@ -167,7 +167,7 @@ class CorruptionCheck:
         self._requested_at = self._clock.seconds()
         self._submit(NAME, CHECK_REQUEST)
 
-    def _log_differing(self) -> None:
+    def _log_differing_members(self) -> None:
         if self._own_checksum != self._majority:
             return
         reports, own = self._checksums.by_member, self._own_checksum

@@ -283,12 +283,12 @@ class Driver:
         if self.raft.applied_index == self.raft.commit:
             self._applied_all_at = now
         if not self.stopped:
-            if self._reads.has_confirmed:
+            if self._reads.has_confirmed_reads:
                 self._reads.release(self.raft.applied_index)
             if self._unestablished:
                 self.acknowledge_removals(self.raft.established)
             if self._compact_to:
-                self._compact_batch()
+                self._compact_log_batch()
             self._maybe_snapshot()
 
     def _run_ready_loop(self, may_propose: bool) -> None:
@@ -298,7 +298,7 @@ class Driver:
                 batch = self._proposals.peek_batch()
                 if raft.propose(batch):
                     self._proposals.drop_batch(len(batch))
-            if self._reads.has_queued:
+            if self._reads.has_queued_reads:
                 self._reads.start_round(now=self._clock.seconds())
             if not raft.has_ready():
                 break
@@ -321,38 +321,41 @@ class Driver:
             if notice.kind != "leader_changed":
                 self._log_notice(notice)
         if ready.messages:
-            self._send(ready.messages)
+            self._send_messages(ready.messages)
         if ready.persist is not None:
             if ready.messages:
                 # Send before starting the local WAL write, because the followers'
                 # writes take longer to complete. Each socket write also releases the
                 # GIL, which the disk thread would take if it were woken first.
                 self._transport.flush()
-            self._save(ready.persist)
+            self._start_wal_write(ready.persist)
         if ready.restore is not None:
             self._start_restore(ready.restore)
         if ready.committed:
-            self._apply(ready.committed)
+            self._apply_committed(ready.committed)
         for context in ready.dropped_reads:
             self._reads.drop(context)
         for read in ready.reads:
             self._reads.confirm(read.context, read.index)
 
-    def _send(self, messages: Sequence[Message]) -> None:
+    def _send_messages(self, messages: Sequence[Message]) -> None:
         self._traffic.sent(messages, now=self._clock.seconds())
         self._transport.send(messages)
 
-    def _save(self, persist: Persist) -> None:
+    def _start_wal_write(self, persist: Persist) -> None:
         invariant(
             self._saving is None, "started a WAL write while another was in progress"
         )
         self._saving = persist
         self._saving_since = self._clock.seconds()
         self._persistence.save_with_callback(
-            self._on_saved, persist.hard_state, persist.entries, persist.snapshot
+            self._on_wal_write_done,
+            persist.hard_state,
+            persist.entries,
+            persist.snapshot,
         )
 
-    def _on_saved(self, failure: Failure | None) -> None:
+    def _on_wal_write_done(self, failure: Failure | None) -> None:
         self.saves += 1
         self.last_save_seconds = self.saving_seconds
         persist, self._saving = self._saving, None
@@ -360,13 +363,13 @@ class Driver:
         if failure is not None:
             self.on_failure(failure)
         elif persist is not None:
-            self.run_guarded(partial(self._after_save, persist))
+            self.run_guarded(partial(self._continue_after_wal_write, persist))
         if finished is not None:
             finished.callback(None)
 
-    def _after_save(self, persist: Persist) -> None:
+    def _continue_after_wal_write(self, persist: Persist) -> None:
         if persist.after_sync:
-            self._send(persist.after_sync)
+            self._send_messages(persist.after_sync)
         self.raft.persisted(persist)
         self._run_iteration()
 
@@ -376,7 +379,7 @@ class Driver:
 
     # -- Applying entries --------------------------------------------------------------
 
-    def _apply(self, committed: tuple[Entry, ...]) -> None:
+    def _apply_committed(self, committed: tuple[Entry, ...]) -> None:
         invariant(
             self._restoring is None,
             "cannot apply entries while a snapshot is being restored",
@@ -544,12 +547,12 @@ class Driver:
         ):
             first = min(first, archived)
         self._compact_to = first
-        self._compact_batch()
+        self._compact_log_batch()
         # Keep the WAL back to the previous snapshot, in case the newest one is corrupt.
         if before is not None:
             self._persistence.compact(before.index).addErrback(self.on_failure)
 
-    def _compact_batch(self) -> None:
+    def _compact_log_batch(self) -> None:
         """Free one batch of in-memory log entries. Later iterations free the rest."""
         log, last = self.raft.log, self._compact_to
         before = log.offset
@@ -569,10 +572,10 @@ class Driver:
         )
         self._snapshots.installed(meta)
         self._unfinished = None  # The snapshot supersedes a partly applied entry.
-        self._restoring = Deferred.fromCoroutine(self._restore(meta))
+        self._restoring = Deferred.fromCoroutine(self._restore_snapshot(meta))
         self._restoring.addErrback(self.on_failure)
 
-    async def _restore(self, meta: SnapshotMeta) -> None:
+    async def _restore_snapshot(self, meta: SnapshotMeta) -> None:
         _log.info("restoring state from the snapshot at index {i}", i=meta.index)
         await self.load(meta)
         self._restoring = None

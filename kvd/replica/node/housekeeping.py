@@ -89,7 +89,9 @@ class Housekeeping:
         self._timers.every(
             self._settings.disk_check_seconds, self._check_disk, now=True
         )
-        self._timers.every(self._settings.election_seconds, self._check_leadership)
+        self._timers.every(
+            self._settings.election_seconds, self._step_down_if_disk_unhealthy
+        )
         self._timers.every(SEAL_SECONDS, self._context.persistence.seal_tail)
         self._publish_member_record()
 
@@ -118,10 +120,11 @@ class Housekeeping:
         if cluster.feature_level < level <= cluster.feature_level_max:
             self._raising = True
             self._propose("cluster", encode_feature_level(level)).addCallbacks(
-                partial(self._on_level_raised, level), self._on_raise_failed
+                partial(self._on_feature_level_raised, level),
+                self._on_level_proposal_failed,
             )
 
-    def _on_level_raised(self, level: int, _: AppliedResult) -> None:
+    def _on_feature_level_raised(self, level: int, _: AppliedResult) -> None:
         self._raising = False
         if self._cluster.feature_level >= level:
             _log.info(
@@ -131,7 +134,7 @@ class Housekeeping:
                 reached=level,
             )
 
-    def _on_raise_failed(self, failure: Failure) -> None:
+    def _on_level_proposal_failed(self, failure: Failure) -> None:
         failure.trap(Unavailable)  # type: ignore[no-untyped-call]  # untyped in Twisted
         self._raising = False
 
@@ -152,10 +155,10 @@ class Housekeeping:
                 cluster_size=self._settings.cluster_size,
             )
             self._propose("cluster", body).addCallbacks(
-                lambda _: self._published(), self._publish_failed
+                lambda _: self._published(), self._on_record_publish_failed
             )
 
-    def _publish_failed(self, failure: Failure) -> None:
+    def _on_record_publish_failed(self, failure: Failure) -> None:
         failure.trap(Unavailable)  # type: ignore[no-untyped-call]  # untyped in Twisted
         if self._running:
             self._clock.callLater(PUBLISH_RETRY_SECONDS, self._publish_member_record)
@@ -179,7 +182,7 @@ class Housekeeping:
             and self._saving_seconds() <= self._settings.election_seconds
         )
 
-    def _check_leadership(self) -> None:
+    def _step_down_if_disk_unhealthy(self) -> None:
         """
         Transfer leadership if the local disk is full or stuck and a peer's is not.
 
@@ -188,7 +191,7 @@ class Housekeeping:
         spaced out in case the successor cannot lead for another reason, and this member
         is re-elected.
         """
-        self._detect_stuck_save()
+        self._detect_stuck_wal_write()
         if not self._is_leader() or not (self._disk_space.is_low or self._is_stuck):
             self._logged_no_successor = False
             return
@@ -205,7 +208,7 @@ class Housekeeping:
                 "a working disk with free space; this member remains the leader"
             )
 
-    def _detect_stuck_save(self) -> None:
+    def _detect_stuck_wal_write(self) -> None:
         """
         Log an error when a WAL write has taken longer than the request timeout.
 

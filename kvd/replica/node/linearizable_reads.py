@@ -68,11 +68,11 @@ class LinearizableReads:
         return self._count
 
     @property
-    def has_queued(self) -> bool:
+    def has_queued_reads(self) -> bool:
         return bool(self._queued)
 
     @property
-    def has_confirmed(self) -> bool:
+    def has_confirmed_reads(self) -> bool:
         return bool(self._confirmed or self._releasable)
 
     def wait(self, *, now: float, needs_apply: bool = True) -> Deferred[int]:
@@ -137,7 +137,7 @@ class LinearizableReads:
         while self._releasable:
             index, waiter = self._releasable.popleft()
             self._count -= 1
-            _fire(waiter.result, index)
+            _complete_read(waiter.result, index)
         scheduler = self._scheduler
         previous = scheduler.current
         while self._confirmed and self._confirmed[0][0] <= applied_index:
@@ -150,7 +150,9 @@ class LinearizableReads:
             if flow.is_full or not scheduler.may_run():
                 # Admission control postpones this read. It may then see a newer state,
                 # which is still linearizable.
-                scheduler.start_later(flow, partial(_fire, result, applied_index))
+                scheduler.start_later(
+                    flow, partial(_complete_read, result, applied_index)
+                )
             elif not result.called:
                 result.callback(applied_index)
         scheduler.switch(previous)
@@ -198,7 +200,7 @@ class LinearizableReads:
         self.expire(before=float("inf"), reason=lambda _: UnavailableReason.STOPPED)
 
 
-def _fire(result: Deferred[int], index: int) -> None:
+def _complete_read(result: Deferred[int], index: int) -> None:
     # The Deferred has already fired if the caller canceled the read.
     if not result.called:
         result.callback(index)

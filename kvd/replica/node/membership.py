@@ -91,7 +91,7 @@ class MembershipTracker:
         self._transport.set_peers(self._removed_peers | self._peers)
         self._traffic.retain_members(ids)
         if me not in ids and (self._was_member or me in removed):
-            self._start_leaving()
+            self._start_leaving_cluster()
 
     def tick(self) -> None:
         """
@@ -107,7 +107,7 @@ class MembershipTracker:
             and self._raft.is_established
             and self._raft.role is not Role.LEADER
         ):
-            self._leave("the change that removes this member was applied")
+            self._leave_cluster("the change that removes this member was applied")
         self._leaderless_ticks = 0 if self._raft.leader else self._leaderless_ticks + 1
         if self._leaderless_ticks % REPEAT_TICKS == LEADERLESS_TICKS:
             self._log_missing_majority()
@@ -134,7 +134,7 @@ class MembershipTracker:
             ),
         )
 
-    def _start_leaving(self) -> None:
+    def _start_leaving_cluster(self) -> None:
         if not self.is_leaving:
             self.is_leaving = True
             _log.warn(
@@ -161,7 +161,7 @@ class MembershipTracker:
         voters = self._newest_voters()
         others = voters.difference(reporters)
         if self.is_leaving or not voters or len(others) < majority(len(voters)):
-            self._leave(reason)
+            self._leave_cluster(reason)
         elif reporters[member_id] == REPORTS_BEFORE_LOG:
             self._log_unconfirmed_removal(member_id, len(others), len(voters))
 
@@ -203,7 +203,7 @@ class MembershipTracker:
                 voters=voters,
             )
 
-    def _leave(self, reason: str) -> None:
+    def _leave_cluster(self, reason: str) -> None:
         if not self._left:
             self._left = True
             _log.critical("removed from the cluster: {reason}", reason=reason)

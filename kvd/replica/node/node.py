@@ -241,14 +241,14 @@ class Node:
         removed.
         """
         finish = not self._stopping
-        self._halt()
+        self._stop_components()
         return gatherResults([self.driver.stop(), self.snapshots.stop(finish=finish)])
 
     def when_ready(self) -> Deferred[None]:
         """Return a Deferred that fires when the member is ready to serve clients."""
         return self._readiness.wait()
 
-    def _halt(self) -> None:
+    def _stop_components(self) -> None:
         if not self._stopping:
             self._stopping = True
             self._housekeeping.stop()
@@ -278,7 +278,7 @@ class Node:
             # the data directory; the write is queued before the storage closes.
             reason = f"{error} (docs/recovery.rst, Lost log entries)"
             self._persistence.quarantine(reason).addErrback(lambda _: None)
-        self._halt()
+        self._stop_components()
         self._on_fatal(error)
 
     # -- Client requests ---------------------------------------------------------------

@@ -28,7 +28,7 @@ Beyond it, the oldest is dropped, since its proposal was probably lost.
 """
 
 
-class Waiter(ValueClass):
+class ProposalWaiter(ValueClass):
     """
     A caller that is waiting for a proposal's result.
 
@@ -99,7 +99,7 @@ class ProposalTracker:
         self._member_id = member_id
         self._sequence = sequence_start
         self._pending_max = pending_max
-        self._waiters: dict[int, Waiter] = {}
+        self._waiters: dict[int, ProposalWaiter] = {}
         self._observers: dict[int, ApplyObserver] = {}
         self._bytes_max = bytes_max
         # The outbox of requests that Raft has not accepted yet. Maps each sequence
@@ -194,7 +194,7 @@ class ProposalTracker:
         timing = self._scheduler.timing
         if timing is not None:
             timing.submitted_at = now
-        self._waiters[request_id.sequence] = Waiter(
+        self._waiters[request_id.sequence] = ProposalWaiter(
             listener, now, self._scheduler.current, timing
         )
 
@@ -290,7 +290,7 @@ class ProposalTracker:
             late.append(sequence)
         for sequence in late:
             found = self._waiters.pop(sequence, None)
-            kept = self._withdraw(sequence)
+            kept = self._withdraw_queued_request(sequence)
             if found is not None:
                 self.expired += 1
                 found.listener.failed(
@@ -300,9 +300,9 @@ class ProposalTracker:
             sequence, (arrived_at, _) = next(iter(self._outbox.items()))
             if arrived_at > before:
                 break
-            self._withdraw(sequence)
+            self._withdraw_queued_request(sequence)
 
-    def _withdraw(self, sequence: int) -> bool:
+    def _withdraw_queued_request(self, sequence: int) -> bool:
         """
         Drop a request that is still queued; return False if Raft already accepted it.
         """

@@ -109,14 +109,14 @@ class RaftTraffic:
             ):
                 del self._measured[message.sender]
                 if not message.rejected:
-                    self._latency(message.sender).record_success(
+                    self._follower_latency(message.sender).record_success(
                         (now - measured[1]) * 1000
                     )
 
     def failed(self, member_id: int) -> None:
         """Record that messages to a follower were lost."""
         self._measured.pop(member_id, None)
-        self._latency(member_id).fail += 1
+        self._follower_latency(member_id).fail += 1
 
     def retain_members(self, member_ids: frozenset[int]) -> None:
         """Discard the statistics of members that have left the cluster."""
@@ -124,7 +124,7 @@ class RaftTraffic:
             del self.followers[gone]
             self._measured.pop(gone, None)
 
-    def _latency(self, member_id: int) -> LatencyStats:
+    def _follower_latency(self, member_id: int) -> LatencyStats:
         return self.followers.setdefault(member_id, LatencyStats())
 
 

@@ -129,16 +129,18 @@ class Snapshotter:
             or self.newest_bytes > SMALL_SNAPSHOT_BYTES + AMPLIFICATION_MAX * size
         ):
             limit = max(self._log_bytes_max, self.newest_bytes // 2)
-            if size <= limit // 4 or (size <= limit and not self._is_idle(since, size)):
+            if size <= limit // 4 or (
+                size <= limit and not self._is_log_idle(since, size)
+            ):
                 return False
         if self._clock.seconds() < self._not_before:
             return False
         if self._has_space(self.newest_bytes):
             return True
-        self._postpone()
+        self._postpone_for_disk_space()
         return False
 
-    def _is_idle(self, since: int, size: int) -> bool:
+    def _is_log_idle(self, since: int, size: int) -> bool:
         """
         Return whether the Raft log has barely grown for ``IDLE_SECONDS``.
 
@@ -152,7 +154,7 @@ class Snapshotter:
             return False
         return now - at >= IDLE_SECONDS
 
-    def _postpone(self) -> None:
+    def _postpone_for_disk_space(self) -> None:
         if not self.is_out_of_space:
             self.is_out_of_space = True
             _log.warn(
@@ -209,7 +211,7 @@ class Snapshotter:
         )
         self._aborted = True
 
-    def _next_batch(self, chunks: Iterator[bytes], min_bytes: int) -> bytes:
+    def _encode_next_batch(self, chunks: Iterator[bytes], min_bytes: int) -> bytes:
         """
         Encode the next snapshot write, of at least ``min_bytes`` if time allows.
 
@@ -246,7 +248,9 @@ class Snapshotter:
             # enough to match the bytes applied so far. One small chunk per reactor
             # iteration would be too slow when large client writes make those iterations
             # long.
-            while batch := self._next_batch(chunks, applied_bytes(meta.index) - size):
+            while batch := self._encode_next_batch(
+                chunks, applied_bytes(meta.index) - size
+            ):
                 if self.is_stale():
                     await writer.abort()
                     return
@@ -259,7 +263,7 @@ class Snapshotter:
         except InsufficientDiskSpace:
             self.newest_bytes = max(self.newest_bytes, size)
             self._not_before = self._clock.seconds() + NO_SPACE_RETRY_SECONDS
-            self._postpone()
+            self._postpone_for_disk_space()
             return
         finally:
             self._running = None

@@ -195,9 +195,9 @@ class _BackupTarget:
                 self._data.open()
                 self._remove_leftovers()
                 yield
-                self._publish()
+                self._rename_staging_directories()
             except BaseException:
-                self._discard()
+                self._delete_failed_backup()
                 raise
         except OSError as error:
             raise storage_error_from(error, self._directories[-1]) from error
@@ -301,7 +301,7 @@ class _BackupTarget:
             )
         return self._checksum
 
-    def _publish(self) -> None:
+    def _rename_staging_directories(self) -> None:
         """Durably rename the staging directories to their final names."""
         done = []
         try:
@@ -315,7 +315,7 @@ class _BackupTarget:
             raise
         self._data.release()
 
-    def _discard(self) -> None:
+    def _delete_failed_backup(self) -> None:
         """Delete the files of a failed backup, ignoring I/O errors."""
         data = self._data
         # Delete files only if this backup holds the lock. Otherwise they may belong to

@@ -14,7 +14,7 @@ from kvd.raft.messages import Entry
 from kvd.replica.storage.data_dir import DataDir, Identity, StorageSettings
 from kvd.replica.storage.disk import Disk
 from kvd.replica.storage.live_view import LiveView
-from kvd.replica.storage.recovery import NO_SNAPSHOT, reconcile
+from kvd.replica.storage.recovery import NO_SNAPSHOT, reconcile_snapshot_with_wal
 from kvd.replica.storage.replay import WalReplay
 from kvd.replica.storage.segments import list_segments
 from kvd.replica.storage.snapshots import (
@@ -23,7 +23,7 @@ from kvd.replica.storage.snapshots import (
     check_snapshot_file,
     read_snapshot_chunk,
 )
-from kvd.replica.storage.tail import sealed_position
+from kvd.replica.storage.tail import last_synced_position
 
 ATTEMPTS_MAX: Final = 100
 PAUSE_SECONDS: Final = 0.1
@@ -126,7 +126,7 @@ def read_contents(
     while True:
         attempts += 1
         try:
-            return (yield from _read_once(disk, settings))
+            return (yield from _try_read_contents(disk, settings))
         except StorageError as error:
             if str(error) == before or attempts == ATTEMPTS_MAX:
                 raise
@@ -134,7 +134,7 @@ def read_contents(
         pause(PAUSE_SECONDS)
 
 
-def _read_once(
+def _try_read_contents(
     disk: Disk, settings: StorageSettings
 ) -> Generator[str, None, DataDirContents]:
     data = DataDir(disk, settings)
@@ -168,13 +168,13 @@ def _assemble_contents(
         identity,
         segments,
         snapshot_index=newest.meta.index,
-        tail_seal=sealed_position(view.log),
+        tail_seal=last_synced_position(view.log),
         writable=None,
     )
     yield from replay.run()
     if replay.next_segment_path and not view.has_next_segment(replay.next_segment_path):
         raise StorageError("this WAL segment is missing", path=replay.next_segment_path)
-    reconcile(newest, replay, data.snap_dir, notes)
+    reconcile_snapshot_with_wal(newest, replay, data.snap_dir, notes)
     return DataDirContents(
         identity=identity,
         backup_of=data.backup_of,

@@ -197,7 +197,7 @@ class _RealFile:
     def allocate(self, size: int) -> bool:
         with self._add_path_to_errors:
             status = os.fstat(self._descriptor)
-            allocate = _choose_allocator(self._sysfs_dir, status.st_dev)
+            allocate = _choose_preallocator(self._sysfs_dir, status.st_dev)
             if allocate is None:
                 return False
             end = status.st_size
@@ -268,10 +268,10 @@ class RealDisk:
         self._sysfs_dir = sysfs_dir
 
     def create(self, path: str) -> AppendFile:
-        return self._append_file(path, os.O_CREAT | os.O_EXCL)
+        return self._open_for_appending(path, os.O_CREAT | os.O_EXCL)
 
     def append_to(self, path: str) -> AppendFile:
-        return self._append_file(path, 0)
+        return self._open_for_appending(path, 0)
 
     def size(self, path: str) -> int:
         return os.stat(path).st_size
@@ -368,7 +368,7 @@ class RealDisk:
         found = os.statvfs(directory)
         return found.f_bavail * found.f_frsize
 
-    def _append_file(self, path: str, flags: int) -> AppendFile:
+    def _open_for_appending(self, path: str, flags: int) -> AppendFile:
         flags |= os.O_WRONLY | os.O_CLOEXEC
         descriptor = os.open(path, flags, 0o600)
         os.lseek(descriptor, 0, os.SEEK_END)
@@ -386,7 +386,7 @@ def _open_descriptor(path: str, flags: int) -> Iterator[int]:
         os.close(descriptor)
 
 
-def _choose_allocator(
+def _choose_preallocator(
     sysfs_dir: str, device: int
 ) -> Callable[[int, int, int], None] | None:
     """

@@ -36,12 +36,12 @@ class LiveView:
             meanwhile.
         """
         data = self._data
-        self.snapshots = durable_snapshot_names(self._list(data.snap_dir))
+        self.snapshots = durable_snapshot_names(self._list_directory(data.snap_dir))
         index = 0
         for name in self.snapshots[:1]:
             index = _snapshot_index(name)
             self._open_file(f"{data.snap_dir}/{name}")
-        self.log = self._list(data.wal_dir)
+        self.log = self._list_directory(data.wal_dir)
         for segment in reversed(list_segments(data.wal_dir, self.log)):
             self._open_file(segment.path)
             if segment.first_index <= index + 1:
@@ -57,7 +57,7 @@ class LiveView:
         directory, _, name = path.rpartition("/")
         if name + TEMPORARY in self.log:
             return True
-        now = self._list(directory)
+        now = self._list_directory(directory)
         return name in now or name + TEMPORARY in now
 
     def size(self, path: str) -> int:
@@ -73,7 +73,7 @@ class LiveView:
             _, (file, _) = self._open_files.popitem()
             file.close()
 
-    def _list(self, directory: str) -> list[str]:
+    def _list_directory(self, directory: str) -> list[str]:
         try:
             return self._disk.list(directory)
         except OSError as error:

@@ -36,11 +36,11 @@ class LogState:
             entry, or leaves a gap in the log.
         """
         if save.mark is not None:
-            self._advance_mark(save.mark)
+            self._apply_snapshot_mark(save.mark)
         if save.entries:
-            self._advance_entries(save)
+            self._apply_new_entries(save)
         if save.hard_state is not None:
-            self._advance_hard_state(save.hard_state)
+            self._apply_hard_state(save.hard_state)
         if not is_complete:
             return
         state = self.hard_state
@@ -58,7 +58,7 @@ class LogState:
         if index > self.hard_state.commit:
             self.hard_state = self.hard_state._replace(commit=index)
 
-    def _advance_mark(self, mark: SnapshotMark) -> None:
+    def _apply_snapshot_mark(self, mark: SnapshotMark) -> None:
         if mark.resets:
             state = self.hard_state
             invariant(
@@ -79,7 +79,7 @@ class LogState:
             )
         self.mark_index = max(self.mark_index, mark.index)
 
-    def _advance_entries(self, save: SaveRecord) -> None:
+    def _apply_new_entries(self, save: SaveRecord) -> None:
         first, last = save.entries[0], save.entries[-1]
         invariant(
             first.index <= self.last_index + 1,
@@ -97,7 +97,7 @@ class LogState:
         self.last_index = last.index
         self.last_term = last.term
 
-    def _advance_hard_state(self, new: HardState) -> None:
+    def _apply_hard_state(self, new: HardState) -> None:
         old = self.hard_state
         invariant(new.term >= old.term, "the current term decreased")
         invariant(

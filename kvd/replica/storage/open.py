@@ -56,7 +56,7 @@ def open_storage(
     data = DataDir(disk, settings)
     steps = recover(disk, data, settings, random_bytes)
 
-    def step() -> str | RecoveryResult:
+    def run_recovery_step() -> str | RecoveryResult:
         try:
             return next(steps)
         except StopIteration as end:
@@ -67,7 +67,7 @@ def open_storage(
 
     async def recover_and_open() -> OpenedStorage:
         try:
-            while isinstance(result := await worker.call(step), str):
+            while isinstance(result := await worker.call(run_recovery_step), str):
                 progress(result)
         except Exception:
             await worker.call(data.release)

@@ -100,7 +100,7 @@ class Storage:
     ) -> None:
         what = (hard_state, tuple(entries), snapshot)
         job = partial(self._run_guarded, self._save, what)
-        self._worker.call_with_callback(saved, self._track_load(job))
+        self._worker.call_with_callback(saved, self._track_worker_load(job))
 
     def seal_tail(self) -> Deferred[None]:
         wal = self._open_wal()
@@ -117,7 +117,9 @@ class Storage:
         return SnapshotFileWriter(self, meta, own=False, size=size)
 
     def discard_received_snapshot(self, meta: SnapshotMeta) -> Deferred[None]:
-        return self.run_always(partial(self._snapshots.discard_received_snapshot, meta))
+        return self.run_cleanup_job(
+            partial(self._snapshots.discard_received_snapshot, meta)
+        )
 
     def open_snapshot(self) -> Deferred[SnapshotReader]:
         return Deferred.fromCoroutine(self._open_snapshot())
@@ -189,12 +191,12 @@ class Storage:
 
     def run(self, job: Callable[..., T], *args: object) -> Deferred[T]:
         """Run a job on the disk thread. Once a job has failed, all later jobs fail."""
-        return self._call(partial(self._run_guarded, job, args))
+        return self._submit_disk_job(partial(self._run_guarded, job, args))
 
-    def _call(self, job: Callable[[], T]) -> Deferred[T]:
-        return self._worker.call(self._track_load(job))
+    def _submit_disk_job(self, job: Callable[[], T]) -> Deferred[T]:
+        return self._worker.call(self._track_worker_load(job))
 
-    def _track_load(self, job: Callable[[], T]) -> Callable[[], T]:
+    def _track_worker_load(self, job: Callable[[], T]) -> Callable[[], T]:
         """Count a job as submitted, and wrap it to record its running time."""
         self.load.submitted += 1
         return partial(self.load.run_timed, job)
@@ -242,9 +244,9 @@ class Storage:
     def unpin(self, file: SnapshotFile) -> None:
         self._snapshots.unpin(file)
 
-    def run_always(self, job: Callable[[], None]) -> Deferred[None]:
+    def run_cleanup_job(self, job: Callable[[], None]) -> Deferred[None]:
         """Run a cleanup job even after a storage failure, and ignore its I/O errors."""
-        done = self._call(job)
+        done = self._submit_disk_job(job)
         done.addErrback(_ignore_cleanup_failure)
         return done
 
@@ -337,7 +339,7 @@ class Storage:
         directories = self._data.data_dir, self._data.wal_dir
         return min([self._disk.free_bytes(directory) for directory in directories])
 
-    def _pin_newest(self) -> SnapshotFile | None:
+    def _pin_newest_snapshot(self) -> SnapshotFile | None:
         newest = self._snapshots.newest
         if newest is not None:
             self._snapshots.pin(newest)
@@ -361,7 +363,7 @@ class Storage:
         await self.purge()
 
     async def _open_snapshot(self) -> SnapshotReader:
-        file = await self.run(self._pin_newest)
+        file = await self.run(self._pin_newest_snapshot)
         if file is None:
             raise StorageError("no snapshot file was found", path=self._data.snap_dir)
         return SnapshotFileReader(self, file)
@@ -405,16 +407,16 @@ class SnapshotFileWriter:
         return Deferred.fromCoroutine(self._commit())
 
     def abort(self) -> Deferred[None]:
-        return self._storage.run_always(self._discard)
+        return self._storage.run_cleanup_job(self._discard_snapshot_file)
 
     def _write(self, chunk: bytes) -> None:
-        draft = self._open_draft()
+        draft = self._open_snapshot_draft()
         with self._discard_if_no_space(max(self._missing, len(chunk))):
             draft.append(chunk)
         self._missing -= len(chunk)
 
-    def _finish(self) -> SnapshotDraft:
-        draft = self._open_draft()
+    def _finish_snapshot_file(self) -> SnapshotDraft:
+        draft = self._open_snapshot_draft()
         with self._discard_if_no_space(0):
             draft.finish()
         return draft
@@ -430,29 +432,29 @@ class SnapshotFileWriter:
             self._storage.check_free_space(size)
             yield
         except InsufficientDiskSpace:
-            self._discard()
+            self._discard_snapshot_file()
             raise
         except OSError as error:
             if error.errno not in DISK_FULL:
                 raise
-            self._discard()
+            self._discard_snapshot_file()
             raise InsufficientDiskSpace(str(storage_error_from(error))) from error
 
     async def _commit(self) -> None:
         storage, run = self._storage, self._storage.run
-        draft = await run(self._finish)
+        draft = await run(self._finish_snapshot_file)
         await run(storage.publish, draft)
         if self._own:
             await run(storage.mark, self._meta)
         await storage.purge()
 
-    def _discard(self) -> None:
+    def _discard_snapshot_file(self) -> None:
         draft, self._draft = self._draft, None
         self._finished = True
         if draft is not None:
             draft.discard()
 
-    def _open_draft(self) -> SnapshotDraft:
+    def _open_snapshot_draft(self) -> SnapshotDraft:
         invariant(
             not self._finished,
             "cannot write to a snapshot that was already finished or aborted",

@@ -29,7 +29,7 @@ from kvd.replica.storage.snapshots import (
     SnapshotDirectory,
     SnapshotFile,
 )
-from kvd.replica.storage.tail import sealed_position
+from kvd.replica.storage.tail import last_synced_position
 from kvd.replica.storage.wal import Wal
 
 NO_SNAPSHOT = SnapshotFile(
@@ -83,7 +83,7 @@ def recover(
     identity = data.open()
     snapshots = SnapshotDirectory(disk, data.snap_dir, keep=settings.snapshots_keep)
     if identity is None:
-        _check_fresh(disk, data, snapshots)
+        _check_data_dir_is_new(disk, data, snapshots)
         return RecoveryResult(RecoveredState(None), snapshots, None)
     # Delete incomplete snapshot files from the previous run.
     remove_files(disk, data.snap_dir, (TEMPORARY, RECEIVED_SUFFIX))
@@ -107,11 +107,11 @@ def recover(
         identity,
         segments,
         snapshot_index=newest.meta.index,
-        tail_seal=sealed_position(names),
+        tail_seal=last_synced_position(names),
         writable=disk,
     )
     yield from replay.run()
-    mark = reconcile(newest, replay, data.snap_dir, notes)
+    mark = reconcile_snapshot_with_wal(newest, replay, data.snap_dir, notes)
     # Rename corrupt snapshots only now that recovery has succeeded without them. If
     # recovery fails, they keep their names, because a later attempt to read them may
     # succeed.
@@ -139,7 +139,9 @@ def recover(
     return RecoveryResult(recovered, snapshots, wal)
 
 
-def _check_fresh(disk: Disk, data: DataDir, snapshots: SnapshotDirectory) -> None:
+def _check_data_dir_is_new(
+    disk: Disk, data: DataDir, snapshots: SnapshotDirectory
+) -> None:
     """
     Clean up after an interrupted first start, which left no identity file.
 
@@ -166,7 +168,7 @@ def _check_fresh(disk: Disk, data: DataDir, snapshots: SnapshotDirectory) -> Non
             disk.sync_directory(data.wal_dir)
 
 
-def reconcile(
+def reconcile_snapshot_with_wal(
     newest: SnapshotFile, replay: WalReplay, snap_dir: str, notes: list[str]
 ) -> SnapshotMark | None:
     """

@@ -12,7 +12,7 @@ from kvd.replica.storage.disk import Disk, ReadableDisk
 from kvd.replica.storage.log_state import LogState
 from kvd.replica.storage.records import SaveRecord, SegmentHeader
 from kvd.replica.storage.segments import Segment, SegmentReader, segment_name
-from kvd.replica.storage.tail import Position
+from kvd.replica.storage.tail import WalPosition
 
 PROGRESS_BYTES = 32 << 20
 UNREADABLE: Final = -2
@@ -48,7 +48,7 @@ class WalReplay:
         segments: Sequence[Segment],
         *,
         snapshot_index: int,
-        tail_seal: Position,
+        tail_seal: WalPosition,
         writable: Disk | None,
     ) -> None:
         self._tail_seal = tail_seal
@@ -93,7 +93,7 @@ class WalReplay:
         if lost := self._lost_entries or self._lost_hard_state:
             raise lost
         end = self.segments[-1]
-        if Position(end.sequence, self.size) < self._tail_seal:
+        if WalPosition(end.sequence, self.size) < self._tail_seal:
             sequence, offset = self._tail_seal
             raise CorruptionError(
                 "the WAL is corrupt or truncated here; it was durable up to offset"
@@ -129,7 +129,7 @@ class WalReplay:
             )
             if header.first_index == self._snapshot_index + 1:
                 self.term_at_snapshot = header.last_term
-        elif not self._is_continuation(header):
+        elif not self._continues_previous_segment(header):
             raise self._lost_entries or reader.window.corruption_error(
                 "this WAL segment does not continue the previous one", 0
             )
@@ -142,7 +142,7 @@ class WalReplay:
                 segment.max_index = max(segment.max_index, self._snapshot_index)
                 continue
             try:
-                self._advance(save)
+                self._replay_record(save)
             except InvariantViolated as error:
                 raise reader.window.corruption_error(str(error), offset) from error
             self._collect_entries(save)
@@ -150,7 +150,7 @@ class WalReplay:
                 segment.max_index = max(segment.max_index, save.entries[-1].index)
             if offset >= next_progress:
                 next_progress = offset + PROGRESS_BYTES
-                yield self._progress(offset)
+                yield self._progress_message(offset)
         self._read_bytes += reader.end
         self.chain, self.salt, self.size = reader.chain, reader.salt, reader.end
         self._is_chain_known = reader.sealed
@@ -159,7 +159,7 @@ class WalReplay:
             self.torn_at = reader.end
         return reader.sealed
 
-    def _is_continuation(self, header: SegmentHeader) -> bool:
+    def _continues_previous_segment(self, header: SegmentHeader) -> bool:
         """
         Return whether a WAL segment's header continues the log replayed so far.
 
@@ -177,7 +177,7 @@ class WalReplay:
         self._lost_entries = self._lost_hard_state = None
         return True
 
-    def _advance(self, save: SaveRecord) -> None:
+    def _replay_record(self, save: SaveRecord) -> None:
         if save.hard_state is not None:
             self._lost_hard_state = None
         if self._lost_entries is not None:
@@ -215,7 +215,7 @@ class WalReplay:
             and save.entries[0].term == state.last_term
         )
 
-    def _progress(self, offset: int) -> str:
+    def _progress_message(self, offset: int) -> str:
         mebibytes = (self._read_bytes + offset) >> 20
         return f"read {mebibytes} MiB of the WAL, up to index {self.state.last_index}"
 

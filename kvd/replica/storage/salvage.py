@@ -31,12 +31,12 @@ from kvd.replica.storage.snapshots import (
     check_snapshot_file,
     durable_snapshot_names,
 )
-from kvd.replica.storage.tail import START, Position, sealed_position
+from kvd.replica.storage.tail import START, WalPosition, last_synced_position
 
 _BLOCK_BYTES: Final = 4096
 
 
-def read_intact(
+def read_intact_data(
     disk: Disk, settings: StorageSettings, *, skip_lost: bool
 ) -> Generator[str, None, DataDirContents]:
     """
@@ -72,7 +72,7 @@ def _read(
     ]
     snapshot = yield from _newest_intact_snapshot(files, paths, identity, notes)
     log = _SparseLog(snapshot.meta, notes)
-    yield from log.read(files, segments, identity, sealed_position(names))
+    yield from log.read(files, segments, identity, last_synced_position(names))
     entries = log.select(skip_lost=skip_lost)
     if snapshot is NO_SNAPSHOT and not entries:
         problem = "there is no intact snapshot, and the first log entry is lost"
@@ -106,10 +106,10 @@ class _BadBlocksAsZeros:
                 raise
         end = min(offset + size, self.size(path))
         starts = range(offset - offset % _BLOCK_BYTES, end, _BLOCK_BYTES)
-        blocks = b"".join(self._block(path, start) for start in starts)
+        blocks = b"".join(self._read_block_or_zeros(path, start) for start in starts)
         return blocks[offset - starts.start : end - starts.start]
 
-    def _block(self, path: str, start: int) -> bytes:
+    def _read_block_or_zeros(self, path: str, start: int) -> bytes:
         try:
             return self._files.read(path, start, _BLOCK_BYTES)
         except OSError as error:
@@ -180,7 +180,7 @@ class _SparseLog:
         files: ReadableDisk,
         segments: list[Segment],
         identity: Identity,
-        tail_seal: Position,
+        tail_seal: WalPosition,
     ) -> Iterator[str]:
         """
         Read the WAL segments that follow the snapshot, yielding progress messages.
@@ -194,22 +194,22 @@ class _SparseLog:
             yield f"reading {segment.path}"
             self._is_after_gap |= segment.sequence != end.sequence + 1
             self._set_last_index(segment.first_index - 1)
-            end = Position(segment.sequence, 0)
+            end = WalPosition(segment.sequence, 0)
             try:
                 reader = SegmentReader(files, segment, identity, salvage=True)
                 for _, save in reader.saves(last=segment is segments[-1]):
-                    self._add(save)
-                end = Position(segment.sequence, reader.end)
+                    self._add_wal_record(save)
+                end = WalPosition(segment.sequence, reader.end)
                 self._notes.extend(
                     f"{segment.path} at offset {offset}: corrected a flipped bit"
                     for offset in reader.repaired
                 )
             except CorruptionError as error:
-                self._add(error)
+                self._add_wal_record(error)
         if end < tail_seal:
             self._is_end_known = False
 
-    def _add(self, save: SaveRecord | CorruptionError) -> None:
+    def _add_wal_record(self, save: SaveRecord | CorruptionError) -> None:
         if isinstance(save, CorruptionError):
             self._notes.append(str(save))
             self._is_after_gap, self._is_end_known = True, False
@@ -218,13 +218,13 @@ class _SparseLog:
             self._set_last_index(min(self._commit, save.mark.index))
             self._set_last_index(save.mark.index)
         if save.entries:
-            self._append(save)
+            self._append_entries(save)
         elif save.next_index:
             self._set_last_index(save.next_index - 1)
         if save.hard_state is not None:
             self._commit = max(self._commit, save.hard_state.commit)
 
-    def _append(self, save: SaveRecord) -> None:
+    def _append_entries(self, save: SaveRecord) -> None:
         first = save.entries[0]
         self._set_last_index(first.index - 1)
         previous = self._entries.get(first.index - 1)

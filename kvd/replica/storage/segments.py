@@ -39,7 +39,7 @@ from kvd.replica.storage.records import (
 )
 from kvd.replica.storage.tail import (
     SECTOR_BYTES,
-    lost_a_sector,
+    is_torn_by_zeroed_sector,
     repair_bit,
     zeroed_sectors,
 )
@@ -169,7 +169,7 @@ class BufferedFile:
         return CorruptionError(problem, path=self.path, offset=offset)
 
 
-def is_unused(window: BufferedFile, offset: int) -> bool:
+def has_only_zeros_from(window: BufferedFile, offset: int) -> bool:
     """Return whether the file contains only zeros from ``offset`` to its end."""
     while offset < window.size:
         chunk = window.read_buffered(offset)
@@ -244,7 +244,7 @@ class SegmentReader:
             salt = find_salt(self.window.take(0, _SALT_SEARCH_BYTES)) if salvage else -1
             if salt < 0:
                 raise self.window.corruption_error(str(error), 0) from error
-            self.header, self.salt = _assumed_header(segment, identity), salt
+            self.header, self.salt = _reconstruct_header(segment, identity), salt
         header = self.header
         owner = header.cluster_id, header.member_id
         if owner != (identity.cluster_id, identity.member_id):
@@ -339,7 +339,7 @@ class SegmentReader:
     def _next_header(self, offset: int) -> RecordHeader | None:
         header_bytes = self.window.take(offset, RECORD_HEADER_BYTES)
         if self._salvage:
-            header_bytes = self._repair(header_bytes, _CRC_RESIDUE, offset)
+            header_bytes = self._repair_flipped_bit(header_bytes, _CRC_RESIDUE, offset)
         header = decode_record_header(header_bytes, self.salt)
         if header is not None and (
             header.position != offset or header.previous != self.chain
@@ -352,11 +352,11 @@ class SegmentReader:
     def _read_valid_body(self, offset: int, header: RecordHeader) -> bytes | None:
         body = self.window.take(offset + RECORD_HEADER_BYTES, header.length)
         if self._salvage:
-            body = self._repair(body, header.body_crc, offset)
+            body = self._repair_flipped_bit(body, header.body_crc, offset)
         whole = len(body) == header.length and crc32(body) == header.body_crc
         return body if whole else None
 
-    def _repair(self, data: bytes, crc: int, offset: int) -> bytes:
+    def _repair_flipped_bit(self, data: bytes, crc: int, offset: int) -> bytes:
         if crc32(data) == crc or len(data) > _REPAIR_BYTES_MAX:
             return data
         repaired = repair_bit(data, crc)
@@ -379,14 +379,14 @@ class SegmentReader:
             # Look for further data only after the record's body. The body holds client
             # data, which could look like a record header.
             end = offset + RECORD_HEADER_BYTES + header.length
-            if not is_unused(self.window, end):
+            if not has_only_zeros_from(self.window, end):
                 raise corruption_error(
                     "corrupt WAL record, followed by more data", offset
                 )
             if not _is_torn_body(self.window, offset, header):
                 raise corruption_error(_CORRUPT_TAIL, offset)
             return True
-        if is_unused(self.window, offset):
+        if has_only_zeros_from(self.window, offset):
             return False
         next_record = find_record(
             self.window, offset + 1, salt=self.salt, chain=self.chain
@@ -402,7 +402,7 @@ class SegmentReader:
         return True
 
 
-def _assumed_header(segment: Segment, identity: Identity) -> SegmentHeader:
+def _reconstruct_header(segment: Segment, identity: Identity) -> SegmentHeader:
     return SegmentHeader(
         member_id=identity.member_id,
         cluster_id=identity.cluster_id,
@@ -425,7 +425,7 @@ def _is_torn_body(window: BufferedFile, offset: int, header: RecordHeader) -> bo
     # sector did reach the disk.
     written = -start % SECTOR_BYTES
     zeroed = [part for part in zeroed_sectors(body, start) if part.start >= written]
-    return lost_a_sector(zeroed, body, header.body_crc)
+    return is_torn_by_zeroed_sector(zeroed, body, header.body_crc)
 
 
 def _is_torn_header(
@@ -433,7 +433,7 @@ def _is_torn_header(
 ) -> bool:
     """Return whether the last WAL record's invalid header is due to a torn write."""
     end = offset + RECORD_HEADER_BYTES
-    if is_unused(window, end):
+    if has_only_zeros_from(window, end):
         # Only zeros follow the header. Either the body was never written, or the record
         # was empty and truncating it loses nothing.
         return True
@@ -442,4 +442,4 @@ def _is_torn_header(
         # The header's sector never reached the disk, and shows zeros or stale data.
         return True
     zeroed = zeroed_sectors(sectors, offset)
-    return lost_a_sector(zeroed, sectors[:RECORD_HEADER_BYTES], _CRC_RESIDUE)
+    return is_torn_by_zeroed_sector(zeroed, sectors[:RECORD_HEADER_BYTES], _CRC_RESIDUE)

@@ -67,7 +67,7 @@ def set_aside(disk: Disk, settings: StorageSettings, why: str) -> str:
             )
         used = {name for path in directories for name in set_aside_copies(disk, path)}
         number = next(name for name in map(str, count(1)) if name not in used)
-        return _move(disk, settings, number, why)
+        return _move_member_data(disk, settings, number, why)
     except OSError as error:
         raise storage_error_from(error) from error
     finally:
@@ -75,7 +75,9 @@ def set_aside(disk: Disk, settings: StorageSettings, why: str) -> str:
             lock.release()
 
 
-def _move(disk: Disk, settings: StorageSettings, number: str, why: str) -> str:
+def _move_member_data(
+    disk: Disk, settings: StorageSettings, number: str, why: str
+) -> str:
     data = DataDir(disk, settings)
     # Quarantine the data before moving anything. If a crash interrupts the move, a WAL
     # that has lost its last segments could otherwise look intact.

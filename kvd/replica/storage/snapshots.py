@@ -370,7 +370,7 @@ class SnapshotDirectory:
         """
         file = draft.publish(self.directory)
         if file.own:
-            self._add(file)
+            self._add_snapshot_file(file)
         else:
             self._received[file.meta] = file
 
@@ -384,7 +384,7 @@ class SnapshotDirectory:
         path = received.path.removesuffix(RECEIVED_SUFFIX) + SNAPSHOT_SUFFIX
         self._disk.rename(received.path, path)
         self._disk.sync_directory(self.directory)
-        self._add(attrs.evolve(received, path=path))
+        self._add_snapshot_file(attrs.evolve(received, path=path))
 
     def discard_received_snapshot(self, meta: SnapshotMeta) -> None:
         """Delete a received snapshot, unless it has already been installed."""
@@ -425,7 +425,7 @@ class SnapshotDirectory:
     def unpin(self, file: SnapshotFile) -> None:
         self._pinned.remove(file.path)
 
-    def _add(self, file: SnapshotFile) -> None:
+    def _add_snapshot_file(self, file: SnapshotFile) -> None:
         self.files = [known for known in self.files if known.path != file.path]
         self.files.append(file)
         self.files.sort(key=lambda known: (known.meta.index, known.meta.term))

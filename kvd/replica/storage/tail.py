@@ -31,7 +31,7 @@ _SEAL_NAME: Final = re.compile(
 _ALL_BITS: Final = 0xFFFFFFFF
 
 
-class Position(NamedTuple):
+class WalPosition(NamedTuple):
     """
     A position in the WAL: a segment's sequence number and a byte offset within it.
     """
@@ -40,24 +40,24 @@ class Position(NamedTuple):
     offset: int
 
 
-START: Final = Position(0, 0)
+START: Final = WalPosition(0, 0)
 
 
-def seal_name(position: Position) -> str:
+def sync_marker_name(position: WalPosition) -> str:
     """
     Return the name of the empty file that marks the WAL as fsynced up to ``position``.
     """
     return f"{position.sequence:016x}-{position.offset:016x}{_SEAL_SUFFIX}"
 
 
-def sealed_position(names: Iterable[str]) -> Position:
+def last_synced_position(names: Iterable[str]) -> WalPosition:
     """
     Return how far the WAL is known to be fsynced, given its directory's file names.
 
     The result is ``START`` if there is no marker file (tail seal).
     """
     matches = filter(None, map(_SEAL_NAME.fullmatch, names))
-    positions = [Position(int(match[1], 16), int(match[2], 16)) for match in matches]
+    positions = [WalPosition(int(match[1], 16), int(match[2], 16)) for match in matches]
     return max(positions, default=START)
 
 
@@ -106,7 +106,9 @@ def repair_bit(data: bytes, expected_crc: int) -> bytes:
     return data[:index] + bytes([data[index] ^ 1 << bit]) + data[index + 1 :]
 
 
-def lost_a_sector(zeroed: list[range], data: bytes, expected_crc: int) -> bool:
+def is_torn_by_zeroed_sector(
+    zeroed: list[range], data: bytes, expected_crc: int
+) -> bool:
     """
     Return whether zeroed sectors are the likely cause of a CRC mismatch.
 

@@ -28,7 +28,7 @@ from kvd.replica.storage.records import (
 )
 from kvd.replica.storage.replay import WalReplay
 from kvd.replica.storage.segments import Segment, segment_name
-from kvd.replica.storage.tail import START, Position, seal_name
+from kvd.replica.storage.tail import START, WalPosition, sync_marker_name
 
 # Histogram buckets for the duration of a WAL fsync, the same as etcd's.
 FSYNC_SECONDS = exponential_bounds(0.001, 14)
@@ -141,7 +141,7 @@ class Wal:
         """
         True if :meth:`seal_tail` has nothing new to record. Any thread may read this.
         """
-        return self._tail_seal == Position(self._saved_sequence, self._saved_offset)
+        return self._tail_seal == WalPosition(self._saved_sequence, self._saved_offset)
 
     def seal_tail(self) -> None:
         """
@@ -153,9 +153,9 @@ class Wal:
         """
         if self.is_tail_sealed:
             return
-        position = Position(self._saved_sequence, self._saved_offset)
-        previous = f"{self._directory}/{seal_name(self._tail_seal)}"
-        path = f"{self._directory}/{seal_name(position)}"
+        position = WalPosition(self._saved_sequence, self._saved_offset)
+        previous = f"{self._directory}/{sync_marker_name(self._tail_seal)}"
+        path = f"{self._directory}/{sync_marker_name(position)}"
         try:
             if self._disk.exists(previous):
                 self._disk.rename(previous, path)
@@ -177,7 +177,7 @@ class Wal:
         seal, chain = self._encode(RecordType.SEAL, b"")
         segment, salt = self._create_segment(sequence=old.sequence + 1, previous=chain)
         file = self._open_file()
-        self._trim(file)
+        self._trim_preallocated_space(file)
         file.append(seal)
         file.sync()
         file.close()
@@ -212,7 +212,7 @@ class Wal:
         """
         self.save(EMPTY_SAVE)
         file = self._open_file()
-        self._trim(file)
+        self._trim_preallocated_space(file)
         file.close()
         self.seal_tail()
         self._disk.sync_directory(self._directory)
@@ -232,7 +232,7 @@ class Wal:
         file = self._open_file()
         try:
             if self._ahead_bytes and self._size + len(data) > self._allocated_end:
-                self._allocate(file, len(data) + self._ahead_bytes)
+                self._preallocate_space(file, len(data) + self._ahead_bytes)
             file.append(data)
             started_at = self._seconds()
             file.sync()
@@ -249,11 +249,11 @@ class Wal:
         self._chain = chain
         self._size += len(data)
 
-    def _allocate(self, file: AppendFile, size: int) -> None:
+    def _preallocate_space(self, file: AppendFile, size: int) -> None:
         end = max(self._allocated_end, self._size) + size
         self._allocated_end = end if file.allocate(size) else _UNALLOCATED
 
-    def _trim(self, file: AppendFile) -> None:
+    def _trim_preallocated_space(self, file: AppendFile) -> None:
         if self._allocated_end:
             file.trim()
             self._allocated_end = 0

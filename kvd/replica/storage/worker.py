@@ -146,12 +146,14 @@ class ThreadWorker:
             return
         if self._worker_thread is None:
             if hasattr(os, "eventfd") and IReactorFDSet.providedBy(self._reactor):
-                self._waker = _ReactorWaker(self._reactor, self._report)
+                self._waker = _ReactorWaker(self._reactor, self._on_results_ready)
             self._worker_thread = Thread(
                 target=self._run, name=self._name, daemon=self._daemon
             )
             self._worker_thread.start()
-            self._reactor.addSystemEventTrigger("after", "shutdown", self._finish)
+            self._reactor.addSystemEventTrigger(
+                "after", "shutdown", self._request_thread_exit
+            )
         self._jobs.put((job, callback))
 
     def stop(self) -> Deferred[None]:
@@ -159,10 +161,10 @@ class ThreadWorker:
         self._waiting.append(done)
         if self._worker_thread is None or self._stopped:
             self._reactor.callFromThread(self._on_thread_exit)
-        self._finish()
+        self._request_thread_exit()
         return done
 
-    def _finish(self) -> None:
+    def _request_thread_exit(self) -> None:
         if not self._stopping:
             self._stopping = True
             self._jobs.put(None)
@@ -180,10 +182,10 @@ class ThreadWorker:
             if waker is not None:
                 waker.wake()
             else:
-                self._reactor.callFromThread(self._report)
+                self._reactor.callFromThread(self._on_results_ready)
         self._reactor.callFromThread(self._on_thread_exit)
 
-    def _report(self) -> None:
+    def _on_results_ready(self) -> None:
         if self._after_reading is None:
             self._deliver_results()
         else:
@@ -201,7 +203,7 @@ class ThreadWorker:
         self._stopped = True
         if self._worker_thread is not None:
             self._worker_thread.join()
-        self._report()
+        self._on_results_ready()
         if self._waker is not None:
             self._waker.close()
             self._waker = None

@@ -87,7 +87,7 @@ class BootstrapTransport:
         )
         self.factory = self._listener.factory
 
-    def announce(self, initial_members: InitialMembers) -> None:
+    def announce_initial_members(self, initial_members: InitialMembers) -> None:
         """
         Set the initial members and their data directory IDs, as reported to peers.
         """

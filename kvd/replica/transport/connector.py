@@ -44,10 +44,10 @@ def dial(
     """
     canceled = False
 
-    def connected(protocol: IProtocol) -> Deferred[_Outcome]:
+    def on_connected(protocol: IProtocol) -> Deferred[_Outcome]:
         return outcome(cast(_Connection, protocol))
 
-    def failed(failure: Failure) -> Failure:
+    def on_connect_failed(failure: Failure) -> Failure:
         problem = failure.value
         # Twisted endpoints turn a cancellation into ConnectingCancelledError, so
         # convert it back to CancelledError.
@@ -57,7 +57,7 @@ def dial(
             return failure
         if isinstance(problem, DeferredTimeout | ConnectingCancelledError):
             return Failure(PeerError(f"no response within {seconds:g} seconds"))
-        return Failure(PeerError(_reason(failure)))
+        return Failure(PeerError(_describe_connect_failure(failure)))
 
     def cancel(_: object) -> None:
         nonlocal canceled
@@ -70,15 +70,15 @@ def dial(
         return fail(PeerError(f"{url}: {problem}"))
     factory = Factory.forProtocol(new_connection)
     factory.noisy = False
-    attempt = endpoint.connect(factory).addCallback(connected)
+    attempt = endpoint.connect(factory).addCallback(on_connected)
     attempt.addTimeout(seconds, clock)
-    attempt.addErrback(failed)
+    attempt.addErrback(on_connect_failed)
     result: Deferred[_Outcome] = Deferred(cancel)
     attempt.addBoth(result.callback)
     return result
 
 
-def _reason(failure: Failure) -> str:
+def _describe_connect_failure(failure: Failure) -> str:
     if isinstance(failure.value, ConnectError):
         return str(failure.getErrorMessage())
     return f"{type(failure.value).__name__}: {failure.getErrorMessage()}"

@@ -371,18 +371,20 @@ class InboundConnection(MessageConnection):
         # Process the chunk only after AMP holds the response Deferred. Otherwise, if
         # the chunk is rejected and the connection closed at once, the error would never
         # be sent.
-        self.after_dispatch(partial(self._snapshot().add_chunk, content, response))
+        self.after_dispatch(
+            partial(self._current_snapshot_stream().add_chunk, content, response)
+        )
         return response
 
     @SnapshotEnd.responder
     def _snapshot_ended(self, checksum: bytes) -> Deferred[AmpValues]:
         response: Deferred[AmpValues] = Deferred()
         self.after_dispatch(
-            partial(self._snapshot().finish_transfer, checksum, response)
+            partial(self._current_snapshot_stream().finish_transfer, checksum, response)
         )
         return response
 
-    def _snapshot(self) -> SnapshotStream:
+    def _current_snapshot_stream(self) -> SnapshotStream:
         if self._incoming_snapshot is None:
             raise PeerError(
                 "the peer sent snapshot data before starting a snapshot transfer"

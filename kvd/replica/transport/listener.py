@@ -202,13 +202,15 @@ class PeerListener:
                 )
             if hello.member_id not in self._peers or is_bootstrap:
                 return self._reject_as_unknown(hello)
-        if self._has_lost_its_data(hello):
+        if self._has_peer_lost_its_data(hello):
             reason = _already_bootstrapped_reason(hello.member_id)
             return HelloRejection(RejectionCode.BOOTSTRAPPED, reason)
         if is_bootstrap:
             return None
         peer = self._peers.get(hello.member_id)
-        if self._is_recognized(hello) and (peer is not None or self._is_remote(hello)):
+        if self._is_directory_id_known(hello) and (
+            peer is not None or self._may_admit_unlisted_member(hello)
+        ):
             return None
         if peer is not None:
             # This member cannot verify the peer's data directory ID yet, but the peer
@@ -223,7 +225,7 @@ class PeerListener:
             f"{self.identity.member_id:x}",
         )
 
-    def _has_lost_its_data(self, hello: HelloFields) -> bool:
+    def _has_peer_lost_its_data(self, hello: HelloFields) -> bool:
         """
         Return whether a Hello's sender has a different data directory than on record.
         """
@@ -236,7 +238,7 @@ class PeerListener:
     def _has_other_directory_id(self, member_id: int, directory_id: int) -> bool:
         return self._directory_ids.id_of(member_id) not in {UNKNOWN, directory_id}
 
-    def _is_recognized(self, hello: HelloFields) -> bool:
+    def _is_directory_id_known(self, hello: HelloFields) -> bool:
         """
         Return whether at least one side of a Hello knows the other's data directory ID.
 
@@ -251,7 +253,7 @@ class PeerListener:
             or self._directory_ids.published(ours.member_id) == UNKNOWN
         )
 
-    def _is_remote(self, hello: HelloFields) -> bool:
+    def _may_admit_unlisted_member(self, hello: HelloFields) -> bool:
         """
         Return whether to admit a sender that is not in the local member list.
 

@@ -178,7 +178,7 @@ class MessageConnection(BoxConnection):
         return result_deferred
 
     @Question.responder
-    def _respond_to_question(self, kind: bytes, body: bytes) -> Deferred[AmpValues]:
+    def _respond_to_rpc(self, kind: bytes, body: bytes) -> Deferred[AmpValues]:
         if self.purpose is not ConnectionPurpose.MESSAGES:
             raise PeerError("the peer sent an RPC on the wrong connection")
         if self._inbound_rpcs >= RPCS_IN_FLIGHT_MAX:

@@ -76,11 +76,11 @@ class SnapshotStream:
     def _open_writer(self, _: object) -> None:
         self._busy = False
         if self._finished:
-            self._release()
+            self._release_snapshot_writer()
             return
         meta = self.message.meta
         self._writer = self._persistence.receive_snapshot(meta, self.size)
-        self._advance()
+        self._write_or_commit_snapshot()
 
     def add_chunk(self, content: bytes, response: Deferred[AmpValues]) -> None:
         """Queue a snapshot chunk for writing. ``response`` fires once it is written."""
@@ -103,7 +103,7 @@ class SnapshotStream:
             # slow link, its pings are stuck behind the snapshot chunks that are still
             # in flight.
             self._connection.send_one_way(Received, size=len(content))
-        self._advance()
+        self._write_or_commit_snapshot()
 
     def finish_transfer(self, checksum: bytes, response: Deferred[AmpValues]) -> None:
         """
@@ -117,7 +117,7 @@ class SnapshotStream:
         if checksum != self._digest.digest():
             raise PeerError("checksum mismatch in the received snapshot")
         self._end_response = response
-        self._advance()
+        self._write_or_commit_snapshot()
 
     def abort(self, why: str) -> None:
         """Abort the transfer. :attr:`idle` fires once the partial file is deleted."""
@@ -133,9 +133,9 @@ class SnapshotStream:
                 why=why,
             )
             if not self._busy:
-                self._release()
+                self._release_snapshot_writer()
 
-    def _advance(self) -> None:
+    def _write_or_commit_snapshot(self) -> None:
         """Write the buffered chunks, commit the snapshot, or wait for more data."""
         self._cancel_stall_timeout()
         if self._busy or self._writer is None:
@@ -167,7 +167,7 @@ class SnapshotStream:
     ) -> None:
         self._busy = False
         if self._finished:
-            self._release()
+            self._release_snapshot_writer()
             return
         if not self._logged_start:
             self._logged_start = True
@@ -181,7 +181,7 @@ class SnapshotStream:
         for _content, response in chunks:
             self._unwritten -= 1
             response.callback({})
-        self._advance()
+        self._write_or_commit_snapshot()
 
     def _on_committed(self, _: object) -> None:
         self._busy = False
@@ -190,7 +190,7 @@ class SnapshotStream:
             # The transfer was aborted during the commit. Delete the file to free its
             # space.
             forgotten = self._persistence.discard_received_snapshot(self.message.meta)
-            forgotten.addCallback(lambda _: self._release())
+            forgotten.addCallback(lambda _: self._release_snapshot_writer())
             return
         self._finished = True
         self._log.info(
@@ -200,7 +200,7 @@ class SnapshotStream:
         )
         if self._end_response is not None:
             self._end_response.callback({})
-        self._release()
+        self._release_snapshot_writer()
         self._delivered(self.message)
 
     def _on_write_failed(self, failure: Failure, response: Deferred[AmpValues]) -> None:
@@ -218,7 +218,7 @@ class SnapshotStream:
             if not response.called:
                 response.errback(Declined(printable(why)))
             self._connection.finish("not enough disk space for the snapshot")
-            self._release()
+            self._release_snapshot_writer()
             return
         if not isinstance(failure.value, StorageError):
             self._log.failure("internal error while receiving a snapshot", failure)
@@ -229,14 +229,14 @@ class SnapshotStream:
             )
         self._finished = True
         self._connection.drop(f"cannot write the snapshot: {failure.getErrorMessage()}")
-        self._release()
+        self._release_snapshot_writer()
 
     def _cancel_stall_timeout(self) -> None:
         if self._stall_call is not None and self._stall_call.active():
             self._stall_call.cancel()
         self._stall_call = None
 
-    def _release(self) -> None:
+    def _release_snapshot_writer(self) -> None:
         if self._released:
             return
         self._released = True

@@ -82,7 +82,7 @@ class SnapshotSender:
                 self._dial_attempt = None
             self._connection = connection
             try:
-                await self._stream(reader, connection)
+                await self._stream_snapshot(reader, connection)
             finally:
                 self._connection = None
                 connection.finish("the snapshot transfer is over")
@@ -93,7 +93,7 @@ class SnapshotSender:
         if self._cancelled:
             raise PeerError("the snapshot transfer was canceled")
 
-    async def _stream(
+    async def _stream_snapshot(
         self, reader: SnapshotReader, connection: OutboundConnection
     ) -> None:
         message = self._message._replace(meta=reader.meta)

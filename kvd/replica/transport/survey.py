@@ -41,31 +41,31 @@ def send_survey(
     declines it or does not respond in time.
     """
 
-    def request(connection: _Connection) -> Deferred[bytes]:
+    def send_request(connection: _SurveyConnection) -> Deferred[bytes]:
         response = connection.callRemote(
             Survey, newest=PROTOCOL_VERSION, oldest=OLDEST_VERSION, body=body
         )
         result: Deferred[bytes] = Deferred(lambda _: connection.drop("canceled"))
 
-        def complete(outcome: bytes | Failure) -> None:
+        def finish_request(outcome: bytes | Failure) -> None:
             connection.drop("the request completed")
             if not result.called:
                 result.callback(outcome)
 
-        response.addCallback(lambda values: values["body"]).addBoth(complete)
+        response.addCallback(lambda values: values["body"]).addBoth(finish_request)
         return result
 
     return dial(
         connect,
         url,
-        new_connection=partial(_Connection, clock),
-        outcome=request,
+        new_connection=partial(_SurveyConnection, clock),
+        outcome=send_request,
         clock=clock,
         seconds=_SETTINGS.connect_seconds,
     )
 
 
-class _Connection(BoxConnection):
+class _SurveyConnection(BoxConnection):
     """A connection that carries one autopilot status request, and nothing else."""
 
     def __init__(self, clock: IReactorTime, port: SurveyPort | None = None) -> None:
@@ -105,12 +105,12 @@ class SurveyPort(Factory):
     def __init__(self, clock: IReactorTime, handler: Callable[[bytes], bytes]) -> None:
         self._clock = clock
         self.handler = handler
-        self.connections: list[_Connection] = []
+        self.connections: list[_SurveyConnection] = []
 
-    def buildProtocol(self, addr: IAddress | None) -> _Connection:  # noqa: ARG002 -- Twisted's
+    def buildProtocol(self, addr: IAddress | None) -> _SurveyConnection:  # noqa: ARG002 -- Twisted's
         if len(self.connections) >= _SETTINGS.pending_handshakes_max:
             self.connections.pop(0).drop("too many connections")
-        self.connections.append(_Connection(self._clock, self))
+        self.connections.append(_SurveyConnection(self._clock, self))
         return self.connections[-1]
 
     def close(self) -> None:

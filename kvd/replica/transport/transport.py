@@ -81,7 +81,7 @@ class AmpTransport:
         )
         self._snapshot_receiver = SnapshotReceiver(
             persistence=persistence,
-            delivered=self._deliver,
+            delivered=self._deliver_message,
             clock=clock,
             settings=self._settings,
         )
@@ -92,7 +92,7 @@ class AmpTransport:
         self._unflushed: set[SendQueue] = set()
         self._unreachable: set[int] = set()
         self._is_flush_scheduled = (
-            # Whether _flush_and_report is scheduled to run once pending socket input
+            # Whether _flush_and_report_unreachable is scheduled to run once pending socket input
             # has been read.
             False
         )
@@ -108,9 +108,9 @@ class AmpTransport:
             may_lead=may_lead,
             facts=facts,
             version=version,
-            deliver=self._deliver,
+            deliver=self._deliver_message,
             handle_rpc=self._handle_rpc,
-            bootstrapped=self._report_bootstrapped,
+            bootstrapped=self._report_already_bootstrapped,
         )
         self.factory = self._listener.factory
 
@@ -211,11 +211,11 @@ class AmpTransport:
                 clock=self._clock,
                 random=self._random,
                 settings=self._settings,
-                deliver=self._deliver,
+                deliver=self._deliver_message,
                 handle_rpc=self._handle_rpc,
                 unreachable=self._report_unreachable,
-                removed=self._report_removed,
-                bootstrapped=self._report_bootstrapped,
+                removed=self._report_member_removed,
+                bootstrapped=self._report_already_bootstrapped,
             )
             if self._running:
                 peer.start()
@@ -253,9 +253,9 @@ class AmpTransport:
     def _schedule_flush(self) -> None:
         if not self._is_flush_scheduled and (self._unflushed or self._unreachable):
             self._is_flush_scheduled = True
-            self._after_reading.call(self._flush_and_report)
+            self._after_reading.call(self._flush_and_report_unreachable)
 
-    def _flush_and_report(self) -> None:
+    def _flush_and_report_unreachable(self) -> None:
         self._is_flush_scheduled = False
         self.flush()
         if not self._unreachable:
@@ -269,15 +269,15 @@ class AmpTransport:
         self._unreachable.add(member_id)
         self._schedule_flush()
 
-    def _report_removed(self, member_id: int, reason: str) -> None:
+    def _report_member_removed(self, member_id: int, reason: str) -> None:
         if self._running and self._events is not None:
             self._events.removed(member_id, reason)
 
-    def _report_bootstrapped(self, reason: str) -> None:
+    def _report_already_bootstrapped(self, reason: str) -> None:
         if self._running and self._events is not None:
             self._events.on_already_bootstrapped(reason)
 
-    def _deliver(self, message: Message) -> None:
+    def _deliver_message(self, message: Message) -> None:
         if self._running and self._events is not None:
             self._events.received(message)
 
@@ -301,9 +301,9 @@ class AmpTransport:
         )
         # Start in a later reactor iteration, so that the result is never reported
         # inside send().
-        self._clock.callLater(0, self._run_sender, member_id, sender)
+        self._clock.callLater(0, self._run_snapshot_sender, member_id, sender)
 
-    def _run_sender(self, member_id: int, sender: SnapshotSender) -> None:
+    def _run_snapshot_sender(self, member_id: int, sender: SnapshotSender) -> None:
         """
         Send a snapshot, and report the result to Raft.
 

@@ -369,7 +369,7 @@ class Bootstrap:
 
         async def persist(bootstrap_list: InitialMembers) -> None:
             await persistence.save_initial_members(bootstrap_list)
-            port.announce(bootstrap_list)
+            port.announce_initial_members(bootstrap_list)
 
         agreement = BootstrapAgreement(
             bootstrap_list=own_list,

@@ -102,6 +102,6 @@ def _canonical_name(name: bytes) -> bytes:
 
     Return empty bytes if the name is invalid.
     """
-    if not strings.is_token(name):
+    if not strings.is_http_token(name):
         return b""
     return b"-".join(part.capitalize() for part in name.split(b"-"))

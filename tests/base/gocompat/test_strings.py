@@ -67,8 +67,8 @@ def test_clean_path_matches_posixpath_normpath(path):
     assert clean in {slow, f"{slow}/"}
     assert clean.endswith("/") == (path.endswith("/") or slow == "/")
     assert strings.clean_path(clean.encode()).decode() == clean
-    assert strings.is_clean(path.encode()) == (path == clean)
-    assert not strings.is_clean(path.lstrip("/").encode())
+    assert strings.is_clean_path(path.encode()) == (path == clean)
+    assert not strings.is_clean_path(path.lstrip("/").encode())
 
 
 @settings(max_examples=100, deadline=None)

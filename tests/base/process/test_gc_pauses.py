@@ -19,8 +19,8 @@ def test_each_collection_is_measured_by_generation():
     now = iter((1.0, 1.25, 2.0, 2.5))
     pauses = GcPauses(lambda: next(now))
     for generation in (2, 0):
-        pauses._observe("start", {"generation": generation})
-        pauses._observe("stop", {"generation": generation})
+        pauses._on_gc_phase("start", {"generation": generation})
+        pauses._on_gc_phase("stop", {"generation": generation})
     assert [second.total for second in pauses.seconds] == [0.5, 0.0, 0.25]
 
 
@@ -32,7 +32,7 @@ def test_gc_pause_measurement_registers_exactly_one_gc_callback():
         gc.collect(1)
         assert sum(pauses.seconds[1].counts) == 1
     finally:
-        gc.callbacks.remove(pauses._observe)
+        gc.callbacks.remove(pauses._on_gc_phase)
     assert gc.callbacks == before
     gc.collect(1)
     assert sum(pauses.seconds[1].counts) == 1
@@ -44,9 +44,9 @@ def test_gc_threshold_drops_after_slow_collections_and_recovers():
     young = []
     gc.set_threshold(YOUNG_MAX, 1, 7)
     for seconds in [2 * LONG_SECONDS] * 9 + [LONG_SECONDS / 2] + [0.0] * 9:
-        pauses._observe("start", {"generation": 0})
+        pauses._on_gc_phase("start", {"generation": 0})
         now[0] += seconds
-        pauses._observe("stop", {"generation": 0})
+        pauses._on_gc_phase("stop", {"generation": 0})
         assert gc.get_threshold()[1:] == (1, 7)
         young.append(gc.get_threshold()[0])
     assert young[0] == YOUNG_MAX // 2
@@ -65,8 +65,8 @@ def test_collection_is_forced_after_much_cpu_time_without_one(monkeypatch):
     def collected_after(seconds, *, by_itself=None):
         collected.clear()
         if by_itself is not None:
-            pauses._observe("start", {"generation": by_itself})
-            pauses._observe("stop", {"generation": by_itself})
+            pauses._on_gc_phase("start", {"generation": by_itself})
+            pauses._on_gc_phase("stop", {"generation": by_itself})
         worked[0] += seconds
         pauses.collect_if_overdue()
         return collected

@@ -8,7 +8,7 @@ from twisted.internet.epollreactor import EPollReactor
 from twisted.internet.error import ConnectionDone
 from twisted.internet.selectreactor import SelectReactor
 
-from kvd.base.process.main_loop import dispatch_directly, measure_iterations
+from kvd.base.process.main_loop import measure_iterations, use_fast_event_dispatch
 
 
 class Reader:
@@ -44,7 +44,7 @@ def close_reactor(reactor):
 def reactor():
     made = EPollReactor()
     made.removeReader(made.waker)
-    dispatch_directly(made)
+    use_fast_event_dispatch(made)
     assert made.doIteration != made.doPoll
     yield made
     close_reactor(made)
@@ -119,7 +119,7 @@ def test_direct_dispatch_leaves_unsupported_reactors_unchanged():
     poller = strange.__dict__.pop("_poller")
     for reactor in (other, strange):
         before = reactor.doIteration
-        dispatch_directly(reactor)
+        use_fast_event_dispatch(reactor)
         assert reactor.doIteration == before
     strange._poller = poller
     for reactor in (other, strange):

@@ -6,12 +6,12 @@ from datetime import datetime
 import pytest
 
 from kvd.client.v3 import prefix
-from kvd.replica.archive.replay import LATEST, Target, choose_timeline
+from kvd.replica.archive.replay import LATEST, RecoveryTarget, choose_timeline
 from kvd.replica.archive.stores import ArchiveError
 from kvd.replica.archive.timelines import (
-    BaseWriter,
-    Link,
-    Point,
+    BaseSnapshotWriter,
+    ChainLink,
+    RestorePoint,
     Timeline,
     append_entries,
     delete_expired,
@@ -31,7 +31,10 @@ def test_restore_stops_just_before_a_mass_delete_in_the_same_segment(start, stor
     live.run(live.v3.delete(prefix("key")))
     live.advance(1.2)
     assert len(read_timelines(store)[0].chain) == 2
-    for target in (Target("time_ns", before), Target("revision", revision)):
+    for target in (
+        RecoveryTarget("time_ns", before),
+        RecoveryTarget("revision", revision),
+    ):
         assert checksum(store.recover(target)) == expected
 
 
@@ -44,7 +47,7 @@ def test_member_with_a_fast_clock_does_not_end_a_restore_early(start, store):
     )
     live.run(live.cluster.v3_client(follower).put("from", "the future"))
     live.advance(2)
-    target, expected = Target("time_ns", live.now()), checksum(live.leader)
+    target, expected = RecoveryTarget("time_ns", live.now()), checksum(live.leader)
     live.write()
     live.advance(1.2)
     assert checksum(store.recover(target)) == expected
@@ -57,7 +60,7 @@ def test_revision_that_an_import_skipped_cannot_be_restored(start, store):
     live.advance(1.2)
     assert checksum(store.recover()) == checksum(live.leader)
     with pytest.raises(ArchiveError, match="never had revision 50"):
-        store.recover(Target("revision", 50))
+        store.recover(RecoveryTarget("revision", 50))
 
 
 DAMAGE = {
@@ -95,7 +98,7 @@ def test_corrupt_archive_object_is_reported_with_the_last_restorable_time(
             time_ns = (
                 round(datetime.fromisoformat(advice[1]).timestamp() * 1000) * 10**6
             )
-            state = store.recover(Target("time_ns", time_ns))
+            state = store.recover(RecoveryTarget("time_ns", time_ns))
             assert checksum(state) == states[segments.index(key)]
 
 
@@ -109,8 +112,10 @@ def test_replay_that_diverges_from_the_recorded_revision_fails(start, store):
 
 
 def timeline(cluster, times, revisions, *, has_base=True):
-    points = [Point(r, r, t * SECOND) for r, t in zip(revisions, times, strict=True)]
-    chain = tuple(Link(point, "", "") for point in points if has_base)
+    points = [
+        RestorePoint(r, r, t * SECOND) for r, t in zip(revisions, times, strict=True)
+    ]
+    chain = tuple(ChainLink(point, "", "") for point in points if has_base)
     return Timeline(f"{times[0]}-{cluster}-0", chain, points[-1])
 
 
@@ -122,8 +127,8 @@ RESTORED = timeline("b", (200, 300), (9000, 9050))
     ("other", "target", "is_chosen"),
     [
         (RESTORED, LATEST, True),
-        (RESTORED, Target("time_ns", 50 * SECOND), False),
-        (RESTORED, Target("revision", 20), False),
+        (RESTORED, RecoveryTarget("time_ns", 50 * SECOND), False),
+        (RESTORED, RecoveryTarget("revision", 20), False),
         (timeline("a", (90, 100), (45, 50), has_base=False), LATEST, False),
         (timeline("a", (90, 110), (45, 60), has_base=False), LATEST, True),
         (timeline("a", (90, 110), (45, 60)), LATEST, True),
@@ -140,10 +145,10 @@ def test_restore_picks_the_archived_history_that_covers_the_target_point(
     ("other", "target"),
     [
         (timeline("a", (200, 300), (1, 2)), LATEST),  # bootstrapped again
-        (timeline("a", (200, 300), (1, 80)), Target("revision", 20)),
+        (timeline("a", (200, 300), (1, 80)), RecoveryTarget("revision", 20)),
         (timeline("b", (200, 300), (1, 2)), LATEST),
         (timeline("b", (40, 60), (9000, 9001)), LATEST),  # a test restore
-        (timeline("b", (40, 60), (9000, 9001)), Target("time_ns", 50 * SECOND)),
+        (timeline("b", (40, 60), (9000, 9001)), RecoveryTarget("time_ns", 50 * SECOND)),
     ],
 )
 def test_unrelated_histories_in_one_archive_are_never_chosen_silently(other, target):
@@ -165,11 +170,15 @@ def test_restore_does_not_pick_a_newer_empty_cluster_over_the_lost_clusters_hist
 
 
 def stored(store, start, end, *, cluster=1, has_base=True):
-    base = BaseWriter(store, Point(1, 1, start * SECOND), cluster_id=cluster, nonce=0)
+    base = BaseSnapshotWriter(
+        store, RestorePoint(1, 1, start * SECOND), cluster_id=cluster, nonce=0
+    )
     base.write([b"snapshot"])
     if has_base:
         base.finish()
-    append_entries(store, base.timeline, base.link, (), Point(1, 1, end * SECOND))
+    append_entries(
+        store, base.timeline, base.link, (), RestorePoint(1, 1, end * SECOND)
+    )
     return base.timeline
 
 

@@ -7,7 +7,7 @@ import pytest
 
 from kvd.client.v3 import prefix
 from kvd.replica.archive import timelines, uploader
-from kvd.replica.archive.replay import Target, replay
+from kvd.replica.archive.replay import RecoveryTarget, replay
 from kvd.replica.archive.stores import ArchiveError
 from kvd.replica.archive.timelines import read_timelines
 from kvd.replica.node import driver
@@ -83,7 +83,7 @@ def test_other_cluster_with_same_id_and_indexes_does_not_continue_archived_histo
     second.advance(7)
     found = read_timelines(store)
     assert found[0].cluster_id == found[1].cluster_id
-    assert {checksum(replay(store, it, Target())) for it in found} == {
+    assert {checksum(replay(store, it, RecoveryTarget())) for it in found} == {
         checksum(first.leader),
         checksum(second.leader),
     }
@@ -121,7 +121,7 @@ def test_long_archive_outage_releases_the_raft_log_and_reports_a_gap(
     live.advance(12)
     assert checksum(store.recover()) == checksum(live.leader)
     with pytest.raises(ArchiveError, match=r"does not cover.*last point before it"):
-        store.recover(Target("time_ns", during))
+        store.recover(RecoveryTarget("time_ns", during))
 
 
 def test_writes_are_archived_while_a_slow_base_snapshot_is_uploaded(
@@ -138,7 +138,7 @@ def test_writes_are_archived_while_a_slow_base_snapshot_is_uploaded(
         assert checksum(store.recover()) == moments[-1][1]
     assert len(read_timelines(store)) > 2
     for time_ns, expected in moments[:-1]:
-        assert checksum(store.recover(Target("time_ns", time_ns))) == expected
+        assert checksum(store.recover(RecoveryTarget("time_ns", time_ns))) == expected
 
 
 def test_large_uploads_are_split_and_count_only_when_complete(
@@ -227,7 +227,7 @@ def test_forced_new_cluster_does_not_continue_the_originals_archived_history(
         member.restart()
         live.advance(5)
     found = {it.name: it for it in read_timelines(store)}
-    assert checksum(replay(store, found[original.name], Target())) == expected
+    assert checksum(replay(store, found[original.name], RecoveryTarget())) == expected
     assert checksum(store.recover()) == checksum(live.leader)
 
 
@@ -242,7 +242,7 @@ def test_leader_starts_a_new_archived_history_if_another_writer_is_ahead_of_it(
     live.write()
     live.advance(4)
     (own,) = (it for it in read_timelines(store) if it.name != shared.name)
-    assert checksum(replay(store, own, Target())) == checksum(live.leader)
+    assert checksum(replay(store, own, RecoveryTarget())) == checksum(live.leader)
 
 
 def test_hung_upload_of_a_base_snapshot_releases_the_snapshot(
@@ -302,7 +302,9 @@ def test_retention_keeps_exactly_the_histories_needed_for_the_retention_period(
         live.advance(1)
         time_ns, expected = moments[max(number - 6, 0)]
         if number:
-            assert checksum(store.recover(Target("time_ns", time_ns))) == expected
+            assert (
+                checksum(store.recover(RecoveryTarget("time_ns", time_ns))) == expected
+            )
     assert len(read_timelines(store)) <= 4
 
 
@@ -332,7 +334,9 @@ def test_random_faults_never_restore_a_state_that_the_cluster_did_not_have(
     restored, covered = {}, []
     for revision, keys in history.items():
         try:
-            restored[revision] = keys_of(store.recover(Target("revision", revision)))
+            restored[revision] = keys_of(
+                store.recover(RecoveryTarget("revision", revision))
+            )
             covered.append(revision)
         except ArchiveError as error:
             restored[revision] = "does not cover" in str(error) and keys

@@ -102,7 +102,7 @@ def test_recent_read_index_round_is_not_retried(core, reads):
     reads.wait(now=0.0)
     reads.start_round(now=1.0)
     reads.retry(requested_before=0.5)
-    assert not reads.has_queued
+    assert not reads.has_queued_reads
 
 
 def test_pending_read_index_requests_are_dropped_on_leader_change(core, reads):
@@ -111,7 +111,7 @@ def test_pending_read_index_requests_are_dropped_on_leader_change(core, reads):
     reads.start_round(now=0.0)
     reads.drop(1)
     reads.drop(1)
-    assert reads.has_queued
+    assert reads.has_queued_reads
     reads.start_round(now=0.0)
     reads.confirm(2, 1)
     release(reads, 1)
@@ -122,7 +122,7 @@ def test_reads_stay_queued_until_there_is_a_leader(core, reads):
     core.has_leader = False
     reads.wait(now=0.0)
     reads.start_round(now=0.0)
-    assert reads.has_queued
+    assert reads.has_queued_reads
     core.has_leader = True
     reads.start_round(now=0.0)
     assert len(core.asked) == 1

@@ -835,7 +835,7 @@ def test_quickly_encoded_snapshot_chunks_are_batched_into_one_write(
             world.clock.rightNow += chunk_seconds
             yield bytes(1_000)
 
-    assert len(snapshots._next_batch(chunks(), 0)) == chunks_in_piece * 1_000
+    assert len(snapshots._encode_next_batch(chunks(), 0)) == chunks_in_piece * 1_000
 
 
 def test_leader_sends_entries_before_writing_them_to_its_wal():

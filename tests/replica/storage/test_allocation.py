@@ -105,7 +105,7 @@ def test_corruption_or_zeros_before_a_valid_record_fail_startup():
 
 
 def test_planted_bug_treating_any_zeros_as_the_wal_end_is_caught(monkeypatch):
-    monkeypatch.setattr(segments, "is_unused", lambda *_: True)
+    monkeypatch.setattr(segments, "has_only_zeros_from", lambda *_: True)
     with pytest.raises((AssertionError, pytest.fail.Exception)):
         check_corruption_is_rejected()
 

@@ -240,7 +240,7 @@ def test_planted_bug_renaming_a_snapshot_before_fsync_is_caught(monkeypatch):
 def test_planted_bug_deleting_the_old_snapshot_too_early_is_caught(monkeypatch):
     async def hasty(self):
         storage, run = self._storage, self._storage.run
-        draft = await run(self._open_draft)
+        draft = await run(self._open_snapshot_draft)
         await run(draft.finish)
         await run(self._storage._snapshots._disk.remove, snap(2))
         await run(storage.publish, draft)

@@ -6,7 +6,7 @@ import pytest
 
 from kvd.errors import StorageError
 from kvd.raft.messages import EntryKind
-from kvd.replica.storage.salvage import read_intact
+from kvd.replica.storage.salvage import read_intact_data
 from tests.replica.storage.fakes import (
     DATA_DIR,
     IDENTITY,
@@ -35,7 +35,7 @@ COMPLETE = "no log entries were left out"
 
 
 def salvage(machine, *, skip_lost=False):
-    return run(read_intact(machine.disk, machine.settings, skip_lost=skip_lost))[0]
+    return run(read_intact_data(machine.disk, machine.settings, skip_lost=skip_lost))[0]
 
 
 def indexes(contents):

@@ -76,7 +76,7 @@ def test_two_bootstrapping_members_exchange_their_state():
     assert result_of(world, one.query_state(2)) == state_without_peers(2)
     assert result_of(world, two.query_state(1)) == state_without_peers(1)
     known = InitialMembers({1: 0xF7, 2: UNKNOWN}, 3)
-    one.announce(known)
+    one.announce_initial_members(known)
     assert result_of(world, two.query_state(1)) == BootstrapState(
         known, has_started=False
     )
@@ -86,7 +86,7 @@ def test_bootstrap_query_uses_the_last_announced_directory_id():
     world, _ = bootstrapped_cluster(founders={1: 0xF7})
     one = bootstrapping_member(world, 1)
     assert isinstance(result_of(world, one.query_state(2)), DataLost)
-    one.announce(InitialMembers({1: 0xF7, 2: directory_id_of(2)}, 4))
+    one.announce_initial_members(InitialMembers({1: 0xF7, 2: directory_id_of(2)}, 4))
     assert result_of(world, one.query_state(2)).has_started
 
 

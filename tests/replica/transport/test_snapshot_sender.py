@@ -325,7 +325,7 @@ def test_invalid_snapshot_transfer_is_aborted_and_its_file_deleted(boxes):
 def test_planted_bug_skipping_snapshot_verification_is_caught(monkeypatch):
     def end(self, checksum, response):
         self._end_response = response
-        self._advance()
+        self._write_or_commit_snapshot()
 
     monkeypatch.setattr(SnapshotStream, "finish_transfer", end)
     with pytest.raises(AssertionError):

@@ -15,7 +15,7 @@ from kvd.server.autopilot.survey import Surveyor
 _propose_list = Newcomer._propose_bootstrap_list
 _survey_all = Surveyor.survey_all
 _apply = Newcomer._request_to_join
-_move = set_aside._move
+_move = set_aside._move_member_data
 
 
 def _bootstrap_with_whoever_responds(self, survey):
@@ -51,10 +51,10 @@ _replace = partial(partial, patch.object)
 
 BUGS = {
     "bootstrap-without-all": _replace(
-        Newcomer, "_propose_list", _bootstrap_with_whoever_responds
+        Newcomer, "_propose_bootstrap_list", _bootstrap_with_whoever_responds
     ),
-    "agree-twice": _replace(Newcomer, "_may_store", lambda *_: True),
-    "reuse-id": _replace(Newcomer, "_apply", _take_over_the_old_id),
+    "agree-twice": _replace(Newcomer, "_may_store_members", lambda *_: True),
+    "reuse-id": _replace(Newcomer, "_request_to_join", _take_over_the_old_id),
     "replace-live-member": _replace(policy.Policy, "_may_replace", lambda *_: True),
     "ignore-quorum": _replace(policy, "majority", lambda _: 0),
     "set-aside-without-leader": _replace(
