@@ -196,7 +196,8 @@ def describe_error(error: StorageError, directories: Mapping[str, str]) -> str:
     :param directories: absolute paths, keyed by flag name.
     """
     around = [name for name, path in directories.items() if error.path.startswith(path)]
-    # Use the longest matching path, in case one directory is inside another.
+    # Blame the flag whose directory is the longest match for the error's path, in case
+    # one directory is inside another.
     option = max(around, key=lambda name: len(directories[name]), default="")
     line = f"{option}: {error}" if option else str(error)
     data = directories["data-dir"]

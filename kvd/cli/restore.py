@@ -183,12 +183,15 @@ def _check_single_member(initial_cluster: str) -> None:
 
 
 def _state_from_v3_store(v3: V3) -> ReplayedState:
-    """Return a member's replicated state that contains only the given v3 store."""
+    """
+    Build the full replicated state for a new member from a v3 store, with no other
+    data.
+    """
     auth = Auth()
     applier = Applier([auth, V2(auth=auth), v3], _cluster_without_members())
     applier.applied_index = 1
-    # Copy the state through a snapshot, which also proves that a member will be able to
-    # read the data.
+    # Serialize the state to a kvd snapshot and load it again, which also proves that a
+    # member will be able to read the data.
     state = ReplayedState()
     state.load(applier.snapshot())
     return state
@@ -270,7 +273,8 @@ def _verify_checksum(data: mmap.mmap) -> None:
 
 def _cluster_without_members() -> ClusterMachine:
     """
-    Create an empty membership state machine at the feature level that v3 requires.
+    Create a membership state machine with no members, and with the cluster features
+    that the v3 API needs enabled.
     """
     cluster = ClusterMachine()
     state = {"members": [], "removed": [], "version": CLUSTER_VERSION}

@@ -234,8 +234,8 @@ class Held(proxies.BaseHeld[Any], _Resource[Any]):
         scope, self._scope = cast(asyncio.Timeout, self._scope), None
         try:
             await scope.__aexit__(kind, *rest)
-        # TimeoutError means that the block was canceled only because the lock was lost,
-        # so raise LockLost below instead.
+        # This TimeoutError comes from canceling the ``async with`` block when the lock
+        # was lost. Suppress it, because LockLost is raised below.
         except TimeoutError:
             kind = None
         await super().__aexit__(kind)

@@ -194,7 +194,9 @@ class Call(Generic[T]):
         return self._outcome
 
     def abandon(self) -> None:
-        """Cancel the operation, or discard its result if it is too late for that."""
+        """
+        Cancel the reactor-thread operation, or discard its result if it has completed.
+        """
         self._session.thread.submit(self._cancel)
 
     def _run(self) -> None:

@@ -68,10 +68,10 @@ class Client(ClusterClient):
 
     lease_name: str = ""
     """
-    The lease name that the recipes use, always empty because the v2 API has no leases.
+    Always empty, because the v2 API has no leases. Locks and other recipes read it.
 
-    Without a lease, the server chooses the name of an in-order key, and a recipe
-    recognizes its own key by a unique value.
+    With v3, a recipe names its key after its lease. With v2, the server chooses the
+    name, and the recipe recognizes its own key by a unique value.
     """
 
     def __attrs_post_init__(self) -> None:
@@ -82,8 +82,8 @@ class Client(ClusterClient):
     @property
     def tree(self) -> Client:
         """
-        The key interface for the recipes, such as locks. For v2, it is the client
-        itself.
+        The object through which locks and other recipes access keys: for v2, this
+        client.
 
         :meta private:
         """

@@ -88,8 +88,8 @@ class ClusterClient:
         ``Limits.release_seconds`` for unreachable members.
         """
         self._failover.close()
-        # Limit the wait, because closing a TLS connection needs a response from the
-        # member.
+        # Limit the wait for connections to close, because closing a TLS connection
+        # needs a response from the member.
         closed = self.retries.with_release_deadline(self._wire.close())
         self.retries.cancel_overdue()
         return closed

@@ -151,8 +151,8 @@ class Failover:
                 if is_final:
                     self.endpoints.mark_responsive(endpoint)
                     self.note_revision(parse_etcd_index(response))
-                    # If an earlier attempt may have been applied, an error response to
-                    # this retry does not show whether it was.
+                    # An earlier attempt at this write may have been applied, so an
+                    # error response to the retry leaves the write's outcome unknown.
                     if response.status == 200 or not may_be_applied:
                         return response
                 else:

@@ -69,8 +69,8 @@ def is_visible_to_watch(watched: Text, key: str) -> bool:
     """
     above, path = _path_components(watched), _path_components(key)
     if any("\ufffd" in component for component in (*path, *above)):
-        # Assume a match. The server replaced non-UTF-8 bytes with U+FFFD, so the paths
-        # cannot be compared.
+        # Assume that the event's key is under the watched key. The server replaced
+        # non-UTF-8 bytes with U+FFFD, so the paths cannot be compared.
         return True
     if above[: len(path)] == path:
         return True

@@ -49,7 +49,7 @@ class PrivateReactor(PollReactor):
 
     def wake_when_idle(self, wake: Callable[[], object]) -> None:
         """
-        Call ``wake`` to wake another thread just before the reactor next waits for I/O.
+        Defer ``wake``, which wakes another thread, until the reactor is about to poll.
 
         If that thread were woken any earlier, it would only go back to sleep to wait
         for the GIL.

@@ -82,7 +82,10 @@ class Proxy(Generic[X]):
         raise NotImplementedError
 
     def _request(self, method: Callable[[X], Deferred[T]]) -> Call[T]:
-        """Prepare a reactor-thread call that the client's request timeouts bound."""
+        """
+        Prepare a call in the reactor thread that is limited by the client's request
+        timeouts.
+        """
         return Call(self._session, partial(method, self._target))
 
     def _wait(
@@ -283,7 +286,8 @@ class Resource(Proxy[X]):
         If the caller cannot wait, release it in the background and return None.
         """
         if kind is GeneratorExit or self._owner.thread.is_inherited:
-            # Do not block, because the garbage collector may be closing a generator.
+            # Release the resource without blocking, because the garbage collector may
+            # be closing a generator that holds it.
             self._dispose_soon()
             return None
         return self._request(lambda target: self._dispose(target) or succeed(None))
@@ -341,7 +345,7 @@ class BaseHeld(BaseOwnership[Held]):
         self, method: Callable[[Held], Deferred[None]]
     ) -> Callable[[Held], Deferred[None]]:
         """
-        Record that ``method`` gives up the lock on purpose, so no loss is reported.
+        Record that ``method`` releases the lock on purpose, so LockLost is not raised.
         """
         self._is_given_up = True
         return method
@@ -413,7 +417,10 @@ class BaseStream(Closable[Stream[T]]):
 
 @attrs.define(eq=False, repr=False)
 class Tracked(Generic[Live]):
-    """A self-updating list of instances or settings, and a count of its changes."""
+    """
+    A self-updating list of service instances or configuration settings, and a count of
+    its changes.
+    """
 
     directory: Live = attrs.field(init=False)
     changes: int = 0
@@ -421,12 +428,17 @@ class Tracked(Generic[Live]):
     is_closed: bool = False
 
     def on_change(self, *_: object) -> None:
-        """Count a change of the instances or settings, and wake the waiting streams."""
+        """
+        Count an update of the watched service instances or settings, and wake the
+        streams that wait for one.
+        """
         self.changes += 1
         self.waiters.fire(None)
 
     def close(self) -> None:
-        """Stop tracking the instances or settings, and end their streams."""
+        """
+        Stop watching the service instances or settings, and end their update streams.
+        """
         self.is_closed = True
         self.directory.close()
         self.waiters.fire(None)
@@ -434,7 +446,7 @@ class Tracked(Generic[Live]):
 
 def start_live(make: Callable[..., Live]) -> Deferred[Tracked[Live]]:
     """
-    Create and start a self-updating list of instances or settings.
+    Create and start a self-updating list of service instances or settings.
 
     :param make: builds it, given a ``changed`` callback.
     """
@@ -446,9 +458,10 @@ def start_live(make: Callable[..., Live]) -> Deferred[Tracked[Live]]:
 @attrs.define(eq=False, repr=False)
 class _Snapshots(Stream[T]):
     """
-    A stream that yields the instances or settings now and after each change.
+    A stream of snapshots of the watched service instances or configuration settings.
 
-    A slow consumer skips to the latest state.
+    It yields one now and one after each change. A slow consumer skips to the latest
+    state.
     """
 
     _tracked: Tracked[Any]
@@ -473,7 +486,10 @@ class _Snapshots(Stream[T]):
 class BaseLive(Closable[Tracked[Live]]):
     @property
     def age_seconds(self) -> float:
-        """The seconds since the instances or settings were last known to be current."""
+        """
+        The seconds since the local copy of the service instances or settings was last
+        known to be current.
+        """
         return self._target.directory.age_seconds
 
     @property

@@ -47,7 +47,10 @@ class QuorumProbe:
         return seconds if probed == endpoint else None
 
     def reset(self) -> None:
-        """Forget the last successful probe, which says nothing about another member."""
+        """
+        Forget the last successful health probe, for use when switching to another
+        member.
+        """
         self._last_success = _NO_SUCCESS
 
     async def probe(self, endpoint: str) -> tuple[Attempt, ...]:

@@ -81,7 +81,8 @@ class Renewal:
 
     def start(self, start_seconds: float) -> None:
         """
-        Start the renewal loop and the loss deadline.
+        Start renewing the key or lease, and set the time at which it counts as lost
+        unless renewed.
 
         :param start_seconds: the clock time at which the key or lease was requested.
         """
@@ -94,14 +95,19 @@ class Renewal:
         )
 
     def check(self) -> None:
-        """Check the loss deadline now, since timers fire late after a process pause."""
+        """
+        Mark the key or lease as lost if its renewal is overdue.
+
+        The timer that does this fires late after a process pause.
+        """
         now = self._retries.clock.seconds()
         if self._deadline is not None and now >= self._valid_until_seconds:
             self._mark_lost(_NOT_RENEWED)
 
     def peek_loss(self) -> str:
         """
-        Return why the key or lease counts as lost now, or "", without recording it.
+        Return why the key or lease counts as lost now, or "" if it is held. Changes no
+        state.
         """
         is_overdue = self._retries.clock.seconds() >= self._valid_until_seconds
         return self.loss_reason or (_NOT_RENEWED if is_overdue else "")

@@ -58,8 +58,9 @@ class Retries:
         # Releases of locks or leases that missed their deadline and continue in the
         # background.
         self._overdue: set[Deferred[None]] = set()
-        # True after a release has missed its deadline, until the cluster responds or no
-        # release is overdue. Further releases do not wait during that time.
+        # True after releasing a lock or lease has timed out, until the cluster responds
+        # or no such release is pending. Meanwhile, callers do not wait for further
+        # releases.
         self._is_unreachable = False
         self._logged_seconds: float | None = None
 

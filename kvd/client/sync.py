@@ -102,11 +102,13 @@ class _Resource(proxies.Resource[T]):
         if (call := self._exit(kind)) is not None:
             _run(call)
 
-    # Type checkers must still reject ``async with``.
+    # Hide these methods from type checkers, so that they still flag ``async with`` on
+    # the blocking client's objects.
     if not TYPE_CHECKING:
 
         async def __aenter__(self) -> None:
-            # The resource is already acquired, and would be renewed forever.
+            # Release the already acquired lock, lease or watch before raising, or it
+            # would be kept alive forever.
             self._dispose_soon()
             raise TypeError("'async with' needs the Client from kvd.client.aio")
 

@@ -306,7 +306,7 @@ class Watch(Stream[Change]):
 
     def _mark_up_to_date(self, endpoint: str) -> None:
         """
-        Record that the watch was up to date at the member's last successful probe.
+        Record that the watch was up to date when its member last passed a health probe.
 
         A live watch reports every event up to that time. Without a successful probe,
         the member may be arbitrarily stale.

@@ -211,7 +211,8 @@ class InProcessResponse:
 
     def _set_outcome(self, result: Failure | InProcessResponse) -> None:
         """
-        Fire the response's Deferred, or postpone that during the request's submission.
+        Fire the response's Deferred, or postpone that if the request is still being
+        submitted to the member.
         """
         self._result = result
         if not self._in_request_call:

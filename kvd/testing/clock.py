@@ -92,7 +92,10 @@ class Timeline:
         return timer
 
     def push(self, timer: Timer) -> None:
-        """Schedule or reschedule a timer. Its older heap entries become stale."""
+        """
+        Schedule or reschedule a timer. Earlier entries for it in the timer heap are
+        then ignored.
+        """
         self._sequence = timer.sequence = self._sequence + 1
         heapq.heappush(self._heap, (timer.time, timer.sequence, timer))
 

@@ -12,7 +12,8 @@ from kvd.testing.clock import SimulatedCrash
 from kvd.testing.files import Directory, Inode, apply_changes
 from kvd.testing.handles import SimulatedFile, SimulatedLock, SimulatedOpenFile
 
-# Of every 8 torn writes, this many leave zeros in place of the missing bytes.
+# How many out of 8 simulated torn writes pad the file with zeros instead of leaving it
+# short.
 _ZEROS_IN_8 = 1
 _FREE_BYTES = 1 << 40
 # The typical number of disk operations in a storage worker's job: an append, its fsync,
@@ -281,8 +282,8 @@ class SimulatedDisk:
         job, self.job = self.job, None
         if job is not None:
             self.crash_after = self._random.randrange(_CALLS_IN_JOB)
-            # Ignore the job's errors, because the process that would receive them has
-            # crashed.
+            # Ignore errors from the interrupted storage job, because the process that
+            # would receive them has crashed.
             with suppress(Exception, SimulatedCrash):
                 job()
 

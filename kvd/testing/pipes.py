@@ -127,7 +127,8 @@ class Pipe:
 
     def on_peer_read(self, size: int) -> None:
         """
-        Account for bytes that the peer has read, and resume the producer if possible.
+        Subtract bytes that the peer has read from those in flight, and resume the
+        producer if possible.
         """
         self._in_flight_bytes -= size
         if self._blocked and self._in_flight_bytes <= IN_FLIGHT_BYTES_MAX // 2:

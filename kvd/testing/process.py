@@ -19,7 +19,7 @@ import attrs
 from kvd.base.deprecation import renamed
 from kvd.testing.servers import HOST, Server, ServerFailed, ServerLocation, free_ports
 
-# Start attempts, because another process may take a port that was just free.
+# How often to try starting the member, because another process may take its port first.
 _STARTS_MAX = 3
 _IN_USE = "in use"  # part of the EADDRINUSE message
 # The v2 index of a new member once its startup writes are done: it was added, published

@@ -18,7 +18,10 @@ from kvd.cli.kvctl.transport import JSON, EndpointResponse, Request
 _NEW_PASSWORD: Final = "New password: "  # noqa: S105 -- a prompt
 _AUTH_ENABLE_PATH: Final = "/v2/auth/enable"
 _Patterns: TypeAlias = Sequence[str] | None
-"""A role's keys, or key prefixes ending in ``*``. None if none were ever granted."""
+"""
+The keys, or key prefixes ending in ``*``, that a role may access. None if the role was
+never granted any.
+"""
 
 
 class Account(NamedTuple):
@@ -35,7 +38,8 @@ class Account(NamedTuple):
     def send(
         self,
         method: str,
-        document: Mapping[str, Any] | None = None,  # Any: arbitrary JSON values
+        # Typed as Any, because the request body holds arbitrary JSON values.
+        document: Mapping[str, Any] | None = None,
         *,
         accepted: Sequence[int] = (200,),
         deadline: float | None = None,
@@ -59,7 +63,8 @@ def _connect(context: Context) -> Cluster:
     :raises CommandError: if the cluster is unreachable.
     """
     cluster = context.cluster
-    if context.is_set("debug"):  # etcdctl prints the endpoints twice for these commands
+    # Like etcdctl, print the cluster's endpoints a second time for account commands.
+    if context.is_set("debug"):
         context.warn(f"Cluster-Endpoints: {', '.join(cluster.endpoints)}")
     return cluster
 
@@ -207,7 +212,9 @@ def _add_role(context: Context) -> None:
     try:
         _parse_role(role.send("GET", deadline=deadline))
     except ClusterError:
-        pass  # Assume that the role is new. A real error also fails the PUT below.
+        # If the role cannot be read, assume that it is new. Any other cause also fails
+        # the PUT request below.
+        pass
     else:
         raise CommandError(f"Role {role.name} already exists")
     document = {"role": role.name, "permissions": _permissions_document()}

@@ -134,7 +134,8 @@ def _verify_chunks(chunks: Iterator[bytes]) -> Iterator[bytes]:
 
 def list_timelines(context: Context) -> None:
     """
-    List an archive's timelines (snapshot plus log) and the range each can restore.
+    List an archive's timelines (snapshot plus log) and the range of history that each
+    can restore.
     """
     (url,) = context.arguments(1, "Error: expected the URL of one archive")
     with _as_command_error():
@@ -180,8 +181,9 @@ def verify(context: Context) -> int:
         timelines = _read_timelines(store)
         newest = max(timelines, key=lambda it: (it.end[:2], it.is_intact))
         for timeline in timelines:
-            # An older timeline without a base snapshot is not an error. A leader change
-            # leaves one behind if it interrupts the snapshot's upload.
+            # Do not report an older timeline (log sequence in the archive) that lacks
+            # its base snapshot. That is normal if a leader change interrupted the
+            # snapshot's upload.
             if not timeline.chain and timeline is not newest:
                 context.print_lines(f"timeline {timeline.name} has no base snapshot")
                 continue

@@ -57,7 +57,7 @@ class Cluster:
 
     @property
     def endpoints(self) -> tuple[str, ...]:
-        """The endpoints' URLs, in the order in which they were shuffled."""
+        """The URLs of the cluster's endpoints, in their shuffled order."""
         return tuple(item.url for item in self._endpoints)
 
     def restricted_to(self, url: str) -> Cluster:

@@ -211,7 +211,7 @@ class Context:
     @cached_property
     def cluster(self) -> Cluster:
         """
-        The cluster, which is connected and synced on first access.
+        The cluster client. The first access connects and discovers the members' URLs.
 
         Like etcdctl, commands access it before they validate their arguments.
 

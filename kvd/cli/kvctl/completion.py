@@ -27,7 +27,8 @@ _COMPLETE_FILES: Final = ":file"
 _FILE_PLACEHOLDERS: Final = ("file", "directory", "<file>", "[directory]")
 """Help placeholders that denote a file or directory name."""
 SHELLS: Final = {
-    # Keys are untrusted input, so the scripts must quote them before shell evaluation.
+    # Key names offered as completions are untrusted, so the completion scripts must
+    # quote them before the shell evaluates them.
     "bash": r"""# kvctl completion bash: source <(kvctl completion bash)
 _kvctl() {
   # COMP_WORDS is cut at colons and equal signs, of which URLs have some.

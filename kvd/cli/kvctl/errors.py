@@ -91,7 +91,8 @@ class EndpointFailed(ClusterError):
     @property
     def with_endpoint(self) -> str:
         """
-        The error message, with the endpoint's URL in front unless it copies etcdctl's.
+        The error message, prefixed with the endpoint's URL unless the message must
+        match etcdctl's exactly.
         """
         text = str(self)
         return text if text.startswith("client: ") else f"{self.endpoint}: {text}"

@@ -211,7 +211,7 @@ def _parse_int64(text: str) -> int:
     return value
 
 
-# Each parser raises ValueError for invalid input.
+# The parser for each type of flag value. Each raises ValueError for invalid input.
 _PARSERS: Final[dict[type[FlagValue], Callable[[str], FlagValue]]] = {
     bool: _parse_bool,
     str: str,

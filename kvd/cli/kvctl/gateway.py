@@ -128,7 +128,8 @@ class Gateway:
 
         :param log_in_first: False to log in only if the cluster requires it.
         """
-        # A write is sent only once, so it may use the whole command timeout.
+        # A write is never retried on another endpoint, so its one attempt may use the
+        # whole command timeout.
         send = partial(
             self._post, method, message, long_poll=not reads, streamed=streamed
         )
@@ -166,7 +167,8 @@ class Gateway:
             cluster rejected the call.
         """
         request = self.encode(method, message, **options)
-        # Only writes set long_poll, and writes must not be sent twice.
+        # A request with ``long_poll`` set is a write, which must not be retried on
+        # another endpoint.
         once, deadline = request.long_poll, self._deadline or self.cluster.deadline()
         response = self.cluster.send(request, once=once, deadline=deadline)
         if request.streamed and response.status == 200:
@@ -267,7 +269,8 @@ def connect_gateway(context: Context, *formats: str) -> Gateway:
     if context.output not in (formats or ("simple", "json")):
         raise CommandError("Error: unsupported output format", BAD_FEATURE)
     settings = build_settings(context)
-    # A write may use the whole command timeout, but one connection attempt may not.
+    # Limit the time to connect to each endpoint, even though a write may wait the whole
+    # command timeout for its response.
     dial_seconds = min(settings.dial_seconds, settings.request_seconds or inf)
     settings = settings._replace(dial_seconds=dial_seconds)
     cluster = connect(context, sync=False, request_settings=settings)

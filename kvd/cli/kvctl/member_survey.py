@@ -88,7 +88,8 @@ class MemberSurvey:
         lists = self._query_all(self._fetch_members, given, errors)
         if not lists:
             raise MemberListUnavailable(errors)
-        # Prefer a v3 list, which marks learners. A learner serves only the v2 list.
+        # Prefer a member list from the v3 API, which says which members are learners.
+        # An endpoint that is itself a learner returns only the v2 list.
         members = min(lists.values(), key=lambda listed: listed[0].learner is None)
         urls = dict.fromkeys(url for member in members for url in member.client_urls)
         urls |= dict.fromkeys(given)

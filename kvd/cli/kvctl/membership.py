@@ -114,8 +114,8 @@ class Membership:
         except _V2Disabled:
             pass
         except ClusterError as error:
-            # Prefer the v3 error if the v3 API responded properly, because it says what
-            # is wrong and a v2 server error does not.
+            # Both APIs failed. Report the v3 error if it is a valid API response,
+            # because it gives the cause and a v2 server error does not.
             if isinstance(failure, InvalidResponse) and not (
                 is_denial(failure) and is_denial(error)
             ):

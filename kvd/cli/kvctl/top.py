@@ -126,8 +126,8 @@ def _rate_cell(observed: Observation, before: Observation | None, kind: str) -> 
     newer, older = _count_requests(observed, kind), _count_requests(before, kind)
     seconds = observed.at_seconds - before.at_seconds
     if newer is None or older is None or seconds <= 0 or newer < older:
-        # No rate is available. A counter that decreased means that the member
-        # restarted.
+        # Show no request rate without a usable earlier sample. A counter that decreased
+        # means that the member restarted.
         return NOTHING
     return f"{(newer - older) / seconds:.1f}"
 

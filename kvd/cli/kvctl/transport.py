@@ -28,7 +28,8 @@ FORM: Final = "application/x-www-form-urlencoded"
 JSON: Final = "application/json"
 CLIENT_CERTIFICATE_OPTION: Final = "kvd-client-certificate"
 """
-The ``Connection`` option by which kvctl states that its TLS certificate is its own.
+A ``Connection`` header option that tells the member to treat kvctl's TLS client
+certificate as the caller's identity, rather than a proxy's.
 
 This copies a constant in :mod:`kvd.net.http.headers`, which is slow to import.
 """

@@ -31,7 +31,8 @@ TOKEN_VARIABLE: Final = "KVD_LEADER_TOKEN"  # noqa: S105 -- not a secret
 RETRY_SECONDS: Final = 5.0
 """Delay before campaigning again after an election error or a failed service start."""
 
-# Number of leadership checks per watchdog timeout.
+# How many times leadership is checked within one timeout of the watchdog that kills the
+# process.
 _CHECKS_PER_TIMEOUT: Final = 8
 
 
@@ -199,8 +200,8 @@ class WhenLeader(MultiService):
                 )
                 held: Held = await self._wait(self._election.campaign(self._name))
             except CancelledError:
-                # Wait until this candidate's key is deleted, or other candidates would
-                # have to wait for it to expire.
+                # Before stopping, wait for this candidate's election key to be deleted.
+                # Otherwise other candidates would have to wait for it to expire.
                 await self._election.withdrawn()
             except ClientError as problem:
                 self._log_problem_once(str(problem))
@@ -237,7 +238,9 @@ class WhenLeader(MultiService):
             await self._wait_before_retry()
 
     def _start_leadership_checks(self, held: Held) -> Timers:
-        """Rearm the watchdog at short intervals while this process is the leader."""
+        """
+        Keep postponing the watchdog's kill timer while this process is the leader.
+        """
         seconds = self._settings.margin_seconds * 3 / 4
 
         def check_leadership() -> None:

@@ -216,8 +216,8 @@ class ServiceAgent:
             await service.when_ready(self._ready_seconds)
         except ClientError:
             if service.problem is not None and self._services.get(name) is service:
-                # Forget the failed service, so that the next request starts a new
-                # watch.
+                # Drop the service whose instance list failed to load, so that the next
+                # request starts a new watch of it.
                 del self._services[name]
             raise
         return service

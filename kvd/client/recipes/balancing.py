@@ -77,8 +77,9 @@ class Load:
     @property
     def is_ejected(self) -> bool:
         """
-        True while the instance is excluded for failures, or its trial request is
-        pending.
+        True while the instance is excluded from load balancing after failures.
+
+        That includes the time while a trial request tests whether it has recovered.
         """
         return self._is_on_trial or self._clock.seconds() < self._until_seconds
 
@@ -101,7 +102,10 @@ class Load:
         self._failures, self._until_seconds, self._is_on_trial = 0, 0.0, False
 
     def failed(self) -> None:
-        """Report a failed request. Requests that predate an ejection are ignored."""
+        """
+        Count a failed request against the instance, unless the request started before
+        the instance was ejected from load balancing.
+        """
         now = self._clock.seconds()
         if now < self._until_seconds:
             return

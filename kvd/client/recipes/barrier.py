@@ -83,8 +83,8 @@ class Barrier:
                     seen, f"{wanted} {self._unique()}"
                 )
             except AmbiguousWrite:
-                # Write again, because another client's write may have reversed this
-                # one.
+                # Write the barrier's state again, because another client's write may
+                # have reversed this one.
                 continue
             if written is not None:
                 return
@@ -225,8 +225,8 @@ class DoubleBarrier(TicketedDirectory):
     async def _start_round(self, node: Node | None, names: list[str]) -> None:
         seen = ABSENT if node is None else KeyState.from_node(node)
         register = Register(self._client, f"{self._path}/round")
-        # Ignore an unknown outcome: the caller reads the ``round`` key next, whichever
-        # client wrote it.
+        # It does not matter whether this write to the barrier's ``round`` key was
+        # applied, because the caller reads that key next.
         with suppress(AmbiguousWrite):
             await register.change(seen, " ".join([self._unique(), *names]))
 

@@ -291,8 +291,8 @@ class LiveDirectory:
             try:
                 await self._follow_changes(view)
             except Closed as problem:
-                # Clear the reference to this coroutine first, or closing would cancel
-                # it.
+                # Clear the reference to this running task first, or closing the
+                # directory watcher would cancel the task itself.
                 self._running = None
                 self._fire_started(problem)
                 return

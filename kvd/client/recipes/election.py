@@ -77,8 +77,8 @@ class Election(FairLock):
         """
 
         def is_cancelled() -> bool:
-            # The Deferred counts as called as soon as it is canceled, even while the
-            # leader's work is still cleaning up.
+            # ``leading.called`` becomes true as soon as the caller cancels that
+            # Deferred, even while the leader's work function is still cleaning up.
             return leading.called
 
         leading = Deferred.fromCoroutine(self._lead(name, work, is_cancelled))

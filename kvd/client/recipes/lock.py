@@ -103,7 +103,8 @@ class Ticket(RenewedKey):
             if not waits:
                 raise _LockBusy
             last = max(before, key=lambda node: node.created_index)
-            # Wait until the key just before ours is removed, or replaced.
+            # Wait until the key of the waiter just ahead of this one is deleted or
+            # overwritten.
             await wait_for_change(
                 self.tree.watch(last.key, after_index=listed.etcd_index),
                 lambda it: (
@@ -117,8 +118,8 @@ class Ticket(RenewedKey):
             try:
                 node = await self._find_own_node(until)
             except ClientError:
-                # Our key cannot be looked up, because the read was rejected or the
-                # client is closed. If it exists, it will expire.
+                # This waiter's key cannot be looked up, because the read was rejected
+                # or the client is closed. If the key exists, it will expire.
                 return
             if node is not None:
                 self.key = node.key
@@ -201,7 +202,9 @@ class TicketedDirectory(RenewedDirectory):
             ticket.check()
             if ticket.loss_reason:
                 raise KeyLost(ticket.loss_reason)
-        except NoResponse:  # The request had no effect, so there is no key to remove.
+        # The request to create this waiter's key had no effect, so there is no key to
+        # remove.
+        except NoResponse:
             raise
         except CancelledError:
             self._withdrawal = withdrawal = run_shielded(ticket.withdraw())

@@ -213,8 +213,9 @@ class ClaimAttempt:
         seen = KeyState.from_node(node)
         while seen.value is not None:
             before = ItemRecord.read(seen.value)
-            # A higher token means a newer claim, but only if it is below the item's
-            # modified index. Any other token was copied from another cluster.
+            # A higher fencing token in the item means that another worker has claimed
+            # it since. Ignore a token at or above the item's modified index, which must
+            # have been copied from another cluster.
             if token < before.token < seen.index:
                 raise KeyLost("another client claimed the queue item")
             is_attempt = (
@@ -231,8 +232,9 @@ class ClaimAttempt:
                 raise KeyLost(self._renewed_key.loss_reason)
             if made is not None:
                 return after, made.index, is_attempt
-            # The item changed, so read it again. Either a worker with an older, lost
-            # claim has counted an attempt, or the item is done.
+            # The compare-and-swap on the item failed, so read it again. Either a worker
+            # whose claim had expired incremented its attempt count, or the item was
+            # finished and removed.
             seen = await register.read()
         return None
 
@@ -383,15 +385,18 @@ class Queue(RenewedDirectory):
         return sum(node.key.rpartition("/")[0] in directories for node in nodes)
 
     async def _find_by_mark(self, mark: str) -> str | None:
-        """Return the name of the item with this unique mark, or None if not found."""
+        """
+        Find a queue item by the unique string that its producer stored in it. Return
+        its name, or None.
+        """
         until = self._client.clock.seconds() + self._retry_seconds
         try:
             listed = await read_linearizable(
                 self._client, f"{self._path}/", recursive=True, until_seconds=until
             )
         except ClientError:
-            # Return "not found", which leaves the outcome of the put unknown. A failed
-            # read does not prove that the put had no effect.
+            # Treat the item as not found, so that the put is reported as having an
+            # unknown outcome. A failed read does not prove that the put had no effect.
             return None
         for node in listed.node.walk():
             if node.value is not None and ItemRecord.read(node.value).mark == mark:

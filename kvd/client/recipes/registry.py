@@ -262,8 +262,8 @@ class Registration:
                 if await self._try_register(replaces=False):
                     break
             except (Replaced, Closed) as problem:
-                # Clear the reference to this coroutine first, or finishing would cancel
-                # it.
+                # Clear the reference to this re-registration task first, or ``_finish``
+                # would cancel the task itself.
                 self._reregistration = None
                 self._finish(problem)
                 return
@@ -278,8 +278,8 @@ class Registration:
         client = self._client
         made = RenewedKey(client.retries, self._times, client, self._value)
         made.on_lost = self._on_lost
-        # Set the key's name before writing it, so that stopping also removes a key that
-        # an earlier attempt wrote.
+        # Record the instance's key path before the key is written, so that
+        # unregistering also removes a key that an earlier attempt wrote.
         made.key = self._key
         return made
 

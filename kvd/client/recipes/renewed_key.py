@@ -104,8 +104,9 @@ class RenewedKey(KeyRenewal):
                         prev_index=self._index,
                     )
                 except CompareFailed:
-                    # Either another client owns the key, or an earlier refresh changed
-                    # its index and the response was lost.
+                    # The refresh failed its index comparison. Either another client
+                    # owns the key, or an earlier refresh changed the index and its
+                    # response was lost.
                     found = (await self.tree.get(self.key, quorum=True)).node
                     if found.value != self._value:
                         return False

@@ -107,8 +107,8 @@ class Retention:
         retained = _message_nodes(directory)
         seen = [node for node in retained if node.created_index <= position]
         if self.count is not None and not seen and len(retained) >= self.count:
-            # A later message may have been removed too: the oldest are removed first,
-            # and none up to the subscriber's offset is left.
+            # The topic is at its message limit and has dropped every message that the
+            # subscriber has seen, so it may have dropped unseen ones too.
             return True
         if self.seconds is None:
             return False
@@ -150,7 +150,8 @@ def _published_text(node: Node) -> str | None:
 
 def _is_far_from_expiry(node: Node, seconds: int) -> bool:
     """
-    Return True if no message newer than this one can have expired yet.
+    Return True if this message is so far from expiry that no newer one can have
+    expired.
 
     This allows for clock skew between the members that stored, expired and read the
     messages.

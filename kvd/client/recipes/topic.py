@@ -164,8 +164,9 @@ class Topic:
         try:
             directory, _ = await read_node_and_index(self._client, self._path)
         except ClientError:
-            # Return "not found", which leaves the outcome unknown. A failed read does
-            # not prove that the message was not published.
+            # Treat the message as not found, so that the publish is reported as having
+            # an unknown outcome. A failed read does not prove that it was not
+            # published.
             return None
         nodes = () if directory is None else directory.nodes
         return next((node.created_index for node in nodes if node.value == value), None)

@@ -107,8 +107,8 @@ class Tree:
     async def get(
         self, key: str, *, recursive: bool = False, quorum: bool = False
     ) -> Response:
-        # Ignore both options: every read through this adapter is recursive and
-        # linearizable.
+        # Ignore ``recursive`` and ``quorum``: every read through this adapter is
+        # recursive and linearizable.
         del recursive, quorum
         listing = await self._client.range(_key_range(key))
         node = _to_node_or_directory(key, listing.kvs)
@@ -142,7 +142,8 @@ class Tree:
 
         The lease stays alive even if another client deletes or overwrites the key.
         """
-        # These conditions are not needed, because the key's lease identifies its owner.
+        # The previous value and index need not be compared, because the key's lease
+        # identifies its owner.
         del prev_value, prev_index
         is_alive = await keep_alive(self._gateway, self._lease_id, ttl)
         listing = await self._client.range(key)

@@ -274,10 +274,10 @@ class Watch(Stream[Change]):
     @property
     def _confirmed_revision(self) -> int:
         """
-        The last received revision, capped at the highest that the client has seen
-        exist.
+        The watch's resume revision, limited to the highest revision that any response
+        has reported.
 
-        The cap matters for a watch that was started at a future revision.
+        The limit matters for a watch that was started at a future revision.
         """
         return min(self._received or 0, self._gateway.highest_revision)
 
@@ -346,10 +346,11 @@ class Watch(Stream[Change]):
 
     def _on_probe_succeeded(self, seconds: float) -> None:
         """
-        Record that the member was up to date at the given time.
+        Record that a health probe found the watch's member up to date at the given
+        time.
 
-        The watch was then up to date too, if the last response had reached the member's
-        revision or arrived before the previous probe.
+        The watch itself also counts as up to date then, unless a response since the
+        previous probe showed it to be behind the member.
         """
         self._backoff.reset()
         if not self._changes.pending:

@@ -57,7 +57,8 @@ class MemoryService(KvdService):
             worker=SimulatedWorker(reactor, host.disk, host.random),
         )
         self._late_imports = LateImports(reactor.callFromThread, ())
-        # Computation takes no virtual time, so the watchdog has no stalls to detect.
+        # Disable the watchdog for reactor stalls, because computation takes no virtual
+        # time.
         self._watchdog = StallWatchdog(
             clock=reactor, interval_seconds=_HOUR, limit_seconds=_HOUR
         )

@@ -29,7 +29,7 @@ from kvd.testing.pipes import Pipe
 
 class _PipeClient(Client):
     """
-    An HTTP client's identity, with its connection so that a fault can break it.
+    An HTTP client's identity, plus its connection, which an injected fault may drop.
 
     :ivar start_seconds: the arrival time of its latest request, on the member's clock.
     """

@@ -57,8 +57,8 @@ class V3Keys:
 
     def writes(self, count: int, value: bytes) -> list[Request]:
         with translate_errors():
-            # This read logs in, and reports missing permissions before the benchmark
-            # starts.
+            # Send one read first, to log in and to report missing permissions before
+            # the benchmark starts.
             self.is_empty()
         return self._build_requests("kv/put", count, value=value)
 

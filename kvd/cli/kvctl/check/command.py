@@ -31,8 +31,8 @@ if TYPE_CHECKING:
     from kvd.cli.kvctl.tls import TlsFiles
 
 CLOCK_SAMPLES: Final = 5
-# This interval spreads the readings of a member's clock (its Date header) evenly over
-# one second.
+# The pause between requests that read a member's clock from its Date header. It spreads
+# the requests evenly over one second.
 CLOCK_SAMPLE_INTERVAL_SECONDS: Final = 0.21
 MOUNTS: Final = "/proc/self/mounts"
 

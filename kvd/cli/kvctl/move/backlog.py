@@ -1,9 +1,9 @@
 """
-Reads the source cluster's changes during writes to the target, and coalesces them.
+Buffers the source cluster's changes while the target is being written to.
 
-The further a migration lags, the more superseded changes it can skip. It therefore
-catches up even with a source that changes faster than the target responds
-(``docs/design/import.rst``).
+Changes to the same key are coalesced, so the further a migration lags, the more
+superseded changes it can skip. It therefore catches up even with a source that changes
+faster than the target responds (``docs/design/import.rst``).
 """
 
 from __future__ import annotations
@@ -102,7 +102,8 @@ class BacklogReader:
         self._watch = watch
         self._waiting: DeferredQueue[Backlog | BaseException] = DeferredQueue()
         self._slots = DeferredSemaphore(2)
-        # The newest queued batch, or None if no more changes may be added to it.
+        # The newest queued batch of source changes, or None if that batch accepts no
+        # more changes.
         self._open: Backlog | None = None
 
     def start(self) -> None:

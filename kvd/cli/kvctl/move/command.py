@@ -245,7 +245,7 @@ async def select_stores(
 
 async def _why_skip_v2(source: ClusterClients, target: ClusterClients) -> str:
     """
-    Return why the migration can skip the v2 API without losing keys, or "" if not.
+    Return the reason why it is safe not to migrate v2 keys, or "" if it is not safe.
     """
     if not await _has_api(V2Store(source)):
         return "the source does not serve the v2 API"

@@ -27,7 +27,11 @@ class Batch:
         self._bytes = 0
 
     def has_capacity(self, changes: tuple[Record, ...]) -> bool:
-        """Return whether changes fit in the batch. An empty batch accepts any size."""
+        """
+        Return whether more changes fit in this batch of writes to the target.
+
+        An empty batch accepts changes of any size.
+        """
         size_bytes = sum(record.size_bytes for record in changes)
         return not self._records or (
             len(self._records) + len(changes) <= _OPERATIONS_MAX
@@ -40,7 +44,9 @@ class Batch:
             self._bytes += record.size_bytes
 
     def take(self) -> list[tuple[Record, ...]]:
-        """Remove all changes, and return them in chunks of one transaction each."""
+        """
+        Empty this batch, and return its changes in chunks of one transaction each.
+        """
         records = tuple(self._records.values())
         self._records, self._bytes = {}, 0
         return [
@@ -125,7 +131,10 @@ class Comparison:
         self.subtrees: dict[str, Digest] = {}
 
     def add(self, source: Record | None, target: Record | None) -> Record | None:
-        """Compare one key, and return the record to write to the target, if any."""
+        """
+        Compare a key's source and target records. Return the record to write to the
+        target, if any.
+        """
         key = (source or target or Record(b"", None)).key
         self.count += 1
         self.expiring += source is not None and source.ttl is not None

@@ -52,7 +52,8 @@ class Migration:
 
     async def claim_target(self, *, delete_others: bool) -> None:
         """
-        Check that no target data would be lost, and mark the target as a copy.
+        Check that no target data would be lost, and write the migration's marker key to
+        the target.
 
         :param delete_others: True if the target's existing keys may be deleted or
             overwritten.
@@ -99,8 +100,8 @@ class Migration:
         if self._when_equal:
             self.request_switchover()
         renew = self._leases.renew
-        # Only print errors of the periodic lease renewals. The final renewal, at the
-        # end of the migration, raises them.
+        # If a periodic renewal of the target's leases fails, print the error and
+        # continue. Only the final renewal, at the end of the migration, raises errors.
         timers = Timers(
             self._clock,
             lambda failure: self._report(f"failed to renew leases: {failure.value}"),
@@ -125,12 +126,12 @@ class Migration:
         """
         moving = self.migrators
         hidden = [migrator for migrator in moving[1:] if migrator.source.is_subtree]
-        # Hidden v2 subtrees need no separate check for new writes, because the index of
-        # the v2 root counts their writes too.
+        # Do not check hidden v2 subtrees (names starting with "_") for new writes
+        # separately, because those writes also advance the index seen at the v2 root.
         watched = [migrator for migrator in moving if migrator not in hidden]
         while moving:
-            # Migrate hidden keys again, since recreating their parent directory deletes
-            # them.
+            # Migrate the hidden v2 keys again, because they are deleted from the target
+            # whenever the migration recreates their parent directory.
             for migrators in (moving, hidden):
                 runs = [Deferred.fromCoroutine(it.run()) for it in migrators]
                 await gatherResults(runs, consumeErrors=True)
@@ -141,16 +142,17 @@ class Migration:
             await deferLater(self._clock, max(0.0, left))
             await self._copy_leases()
             if self.is_equal:
-                # Each key or lease that later expires on the source advances its
-                # revision, so the target must stay ahead by that many more.
+                # The target's revision must stay above the source's. Each later expiry
+                # of a key or lease advances the source's revision, so add one to the
+                # margin for each.
                 expiring = sum(it.full_comparison.expiring for it in self.migrators)
                 for migrator in watched:
                     margin = REVISION_MARGIN + self._leases.count + expiring
                     await migrator.raise_above_source(margin)
             await self._leases.renew()
             has_lost, self._leases.has_lost = self._leases.has_lost, False
-            # Migrate a store again if clients wrote to it while the other stores were
-            # finishing.
+            # Migrate the v2 or v3 store again if clients wrote to it on the source
+            # while the other stores' migrations were finishing.
             moving = [e for e in watched if has_lost or not await e.is_current()]
 
     async def _copy_leases(self) -> None:
@@ -159,7 +161,9 @@ class Migration:
 
     @property
     def is_equal(self) -> bool:
-        """True if the last comparisons found no differing, rejected or lossy keys."""
+        """
+        True if the last comparison of source and target found every key copied exactly.
+        """
         return not any(
             names.count for migrator in self.migrators for names in migrator.problems
         )
@@ -205,14 +209,18 @@ class Migration:
 
     def request_switchover(self) -> None:
         """
-        Request the final phase, in which writers stop. It starts when all stores are
-        ready.
+        Request the migration's final phase, in which clients stop writing to the
+        source.
+
+        The phase starts when all stores are ready for it.
         """
         for migrator in self.migrators:
             migrator.is_preparing = True
 
     def _poll_progress(self) -> None:
-        """Start the switchover if all stores are ready, and report progress."""
+        """
+        Report progress, and start the final phase (switchover) if all stores are ready.
+        """
         is_wanted = all(it.is_preparing and it.is_ready for it in self.migrators)
         if is_wanted and self._switched_seconds is None:
             self._switched_seconds = self._clock.seconds()

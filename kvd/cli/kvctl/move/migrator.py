@@ -44,7 +44,10 @@ _EXPIRY_GRACE_SECONDS: Final = 1.0
 _READ_AHEAD: Final = 100
 """Number of source keys to read at a time when rewriting keys in revision order."""
 _RESTORE_JUMP: Final = 10**8
-"""If the source's revision jumps this much, it was restored from a backup."""
+"""
+If the source's revision jumps by this much, assume that the source was restored from a
+backup.
+"""
 _OUT_OF_ORDER: Final = "created or modified out of order"
 _NOT_POLLED: Final = (2**63, -1)
 _DENIED: Final = (AuthenticationFailed, PermissionDenied, Unauthorized)
@@ -122,10 +125,12 @@ class StoreMigrator:
     # Keys written since the last full comparison started, or None if too many to track.
     _written: set[bytes] | None = attrs.field(default=None, init=False)
     _written_bytes: int = attrs.field(default=0, init=False)
-    # True if the final comparison reads all keys, regardless of the watch's events.
+    # True if the final comparison of source and target must read all keys, not only
+    # those that the watch reported as written.
     _always_compares_all: bool = attrs.field(default=False, init=False)
     _preparations: int = attrs.field(default=0, init=False)
-    # How often a write to the source has postponed the final comparison.
+    # How often a write to the source has postponed the final comparison of source and
+    # target.
     _stale_comparisons: int = attrs.field(default=0, init=False)
     _is_following: bool = attrs.field(default=False, init=False)
     _is_idle: bool = attrs.field(default=False, init=False)
@@ -141,12 +146,14 @@ class StoreMigrator:
     _newest: int = attrs.field(default=0, init=False)
     # The target's largest lag since it was last in sync, for the progress bar.
     _backlog: int = attrs.field(default=1, init=False)
-    # The source's revision or index, and the value of ``_applied``, at the last poll.
+    # The source's revision and the last revision copied to the target, as of the
+    # previous poll of the source.
     _last_poll: tuple[int, int] = attrs.field(default=_NOT_POLLED, init=False)
-    # The target's revision after the last full comparison had rewritten its keys in the
-    # source's order.
+    # The target's revision at the last time when all of its keys were known to be in
+    # the same revision order as on the source.
     _ordered_until: int = attrs.field(default=0, init=False)
-    # The long-running step in progress, as (name, work done, total work).
+    # The long-running migration step to show as progress: (name, writes done, total
+    # writes).
     _task: tuple[str, int, int] | None = attrs.field(default=None, init=False)
 
     def __str__(self) -> str:
@@ -176,12 +183,15 @@ class StoreMigrator:
     @property
     def is_ready(self) -> bool:
         """
-        True if writers can be asked to stop, as waiting would not shorten their pause.
+        True if clients can be asked to stop writing to the source now.
+
+        That is the case once further copying would not shorten their downtime.
         """
         return (
             self._always_compares_all
             or (self._has_caught_up and self._written is not None)
-            # Give up on catching up, because clients write too fast.
+            # Stop waiting for the target to catch up, because clients write to the
+            # source too fast.
             or self._preparations >= _ATTEMPTS_MAX
         )
 
@@ -216,8 +226,9 @@ class StoreMigrator:
 
         :param margin: number of revisions that the source may still use up.
         """
-        # A watcher resumes at the revision after the last one it saw. Add 2, so that
-        # this revision is still below the target's compaction revision.
+        # A watcher from the source resumes at its last revision plus 1. Add 2, so that
+        # the target has compacted that revision and the watcher gets a "compacted"
+        # error.
         goal = await self._source_position() + margin + 2
         await self._raise_revision(goal)
         if not self.imports and not self.is_in_place:
@@ -225,7 +236,8 @@ class StoreMigrator:
 
     async def _raise_revision(self, goal: int) -> None:
         """
-        Raise the target's revision so that its history before ``goal`` can be dropped.
+        Raise the target's revision so that its history before revision ``goal`` can be
+        compacted.
         """
         mark = await self.source.cluster_id()
         if self.imports:
@@ -295,8 +307,9 @@ class StoreMigrator:
                     found.position = until if self.source.is_subtree else found.position
                     break
                 position, changes = self.source.decode_event(change)
-                # When a whole store is watched, a skipped index means a change that the
-                # watch did not report, such as to a hidden key.
+                # A gap in the event indexes of a whole-store watch means that the
+                # source had a change that watches do not report, such as a write to a
+                # hidden v2 key.
                 is_next = self.source.is_subtree or position == found.position + 1
                 if not is_next or not await self.source.is_expiry(change):
                     break
@@ -332,7 +345,8 @@ class StoreMigrator:
 
     async def _compare(self) -> None:
         """
-        Compare all keys, or only recently written ones, and write the differences.
+        Compare all or only recently written keys, and fix those that differ on the
+        target.
         """
         position = await self._source_position()
         if position != self.comparison.position:
@@ -364,7 +378,8 @@ class StoreMigrator:
 
     async def _restore_revision_order(self, timeline: Timeline) -> None:
         """
-        Rewrite the compared keys that the target lacks or has out of revision order.
+        Rewrite keys that are missing on the target, or whose revisions are in a
+        different order than on the source.
         """
         # Raise the target's revision first. Locks use a key's revision as a fencing
         # token, so no key may get a lower revision than on the source.
@@ -374,9 +389,9 @@ class StoreMigrator:
         if self.comparison is self.full_comparison:
             self._ordered_until, _ = await self.target.read_marker()
             return
-        # A partial comparison reads only recently written keys. If it had to rewrite a
-        # change from before the last full comparison, that change is now out of order
-        # relative to the unread keys, so all keys must be compared again.
+        # This comparison read only recently written keys. If it rewrote an older change
+        # on the target, that change now has a higher revision than keys that were not
+        # read. Compare all keys again to restore the source's revision order.
         old = self.full_comparison.position
         key = timeline.find_reordered_key(old, self._ordered_until)
         if key is not None:
@@ -421,7 +436,10 @@ class StoreMigrator:
         self._task = None
 
     async def _keys_to_recheck(self) -> Sequence[bytes] | None:
-        """Return the keys that the final comparison must read, or None for all keys."""
+        """
+        Return the keys to compare one last time before the migration ends, or None for
+        all.
+        """
         if (
             self._always_compares_all
             or self._written is None
@@ -430,15 +448,15 @@ class StoreMigrator:
             return None
         if self._applied < self.comparison.position:
             self.comparison.position = self._applied
-            # If the source was written to after the watch was closed, compare nothing
-            # yet, so that the caller copies those writes first.
+            # Clients wrote to the source after its watch was closed. Return no keys to
+            # compare, so that the caller first copies those writes to the target.
             if not await self.is_current():
                 self._stale_comparisons += 1
                 return ()
         for _ in range(_ATTEMPTS_MAX):
             count = await self.source.count()
-            # The key counts can differ briefly, because a lease expires on one cluster
-            # before the other.
+            # The key counts of source and target can differ briefly, because a lease
+            # expires on one cluster before the other.
             if not await self.is_current() or count == await self.target.count():
                 return sorted(self._written)
             await deferLater(self._clock, _EXPIRY_GRACE_SECONDS)
@@ -467,8 +485,9 @@ class StoreMigrator:
                 backlog = await reader.next()
                 self._is_idle = False
                 self._has_put |= backlog.has_put
-                # Compare batch sizes only if the batch reaches the source's latest
-                # polled revision. An older batch does not show the remaining lag.
+                # A shrinking batch of changes shows that the target is catching up.
+                # Measure that only on batches that reach the source's last polled
+                # revision, since older batches do not show the remaining lag.
                 is_recent = backlog.position >= self._last_poll[0]
                 self._is_steady |= is_recent and backlog.size >= previous_size
                 previous_size = backlog.size if is_recent else inf
@@ -480,7 +499,8 @@ class StoreMigrator:
             return
         except ClientError:
             self._written = None
-            # The next comparison will find any missed changes.
+            # The next comparison of source and target will find any changes that the
+            # watch missed.
             await deferLater(self._clock, POLL_SECONDS)
         finally:
             self._is_idle = self._is_following = False
@@ -492,8 +512,8 @@ class StoreMigrator:
         Write a batch of changes to the target, preserving their revisions or order.
         """
         if not self.imports and self.is_ahead and backlog.revisions > 1:
-            # Coalescing skipped some revisions, so first raise the target's revision.
-            # Otherwise keys would get lower revisions than on the source.
+            # Superseded source changes were skipped, so the target's revision lags.
+            # Raise it first, or keys would get lower revisions than on the source.
             await self._raise_revision(backlog.position)
         batch = Batch()
         for group in backlog.groups():
@@ -506,7 +526,8 @@ class StoreMigrator:
 
     async def _poll_source(self, watch: Watch | V3Watch) -> None:
         """
-        Measure the target's lag, and close the watch when it is time to compare again.
+        Measure the target's lag, and close the source watch when both clusters' keys
+        should be compared again.
         """
         position = await self._source_position()
         seen_position, seen_applied = self._last_poll

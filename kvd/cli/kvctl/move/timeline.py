@@ -72,9 +72,10 @@ class Timeline:
 
     def find_reordered_key(self, source: int, target: int) -> bytes | None:
         """
-        Return a key for which an old source write was applied late, or None.
+        Return a key that was written early on the source but late on the target, or
+        None.
 
-        :param source: a write is old if its source revision is at most this.
+        :param source: a write is early if its source revision is at most this.
         :param target: a write is late if its target revision is greater than this.
         """
         for step in self._steps:

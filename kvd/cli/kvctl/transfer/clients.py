@@ -29,7 +29,8 @@ resume, and its absence protects a live cluster from being overwritten.
 Reporter = Callable[[str], object]
 _REQUESTS_MAX: Final = 16
 _REPORT_INTERVAL_SECONDS: Final = 10.0
-# The error text of a cluster whose feature level is too low for imports.
+# The error text from a cluster that has not enabled kvd's key import API, because its
+# cluster-wide feature level is too low.
 _TOO_OLD: Final = "not capable"
 _TRANSIENT_ERRORS: Final = ("database space exceeded", "too many requests")
 """
@@ -101,7 +102,8 @@ async def create_if_absent(request: Awaitable[object]) -> bool:
 
 async def is_supported(importing: Awaitable[object]) -> bool:
     """
-    Await an import request, and return False if it is unsupported or not permitted.
+    Await a request to kvd's key import API. Return False if the cluster does not
+    support or permit it.
     """
     try:
         await importing

@@ -16,7 +16,7 @@ from kvd.cli.kvctl.transfer.records import Record
 from kvd.client import ClientError
 
 NOTES_MAX: Final = 20
-_QUEUED_PER_JOB: Final = 4  # records submitted per worker thread
+_QUEUED_PER_JOB: Final = 4  # records submitted at once per import thread
 
 
 class ImportStopped(Exception):

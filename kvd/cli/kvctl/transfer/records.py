@@ -102,8 +102,8 @@ class Record:
             return False
         if self.ttl is None or other.ttl is None:
             return self.ttl is other.ttl
-        # Allow some extra difference, because a TTL is rounded to whole seconds each
-        # time it is read, reduced by the elapsed time, and written.
+        # Allow the two TTLs to differ a little more, because copying a key rounds its
+        # TTL to whole seconds several times.
         tolerance = TTL_TOLERANCE_SECONDS + min(self.ttl // 10, 3)
         return abs(self.ttl - other.ttl) <= tolerance
 
@@ -120,7 +120,8 @@ class Record:
     @property
     def is_about_to_expire(self) -> bool:
         """
-        True if the key expires so soon that one cluster may already have deleted it.
+        True if the key expires so soon that the source or target cluster may already
+        have deleted it.
         """
         return self.ttl is not None and self.ttl <= TTL_TOLERANCE_SECONDS
 

@@ -70,8 +70,9 @@ class V2Store:
     @property
     def is_subtree(self) -> bool:
         """
-        True if this store is only a subtree, so its index also counts other keys'
-        changes.
+        True if only a subtree of the v2 keys is transferred.
+
+        The etcd index then also advances with changes to keys outside the subtree.
         """
         return self._top != "/"
 
@@ -219,7 +220,9 @@ class V2Store:
         await for_each([it for it in records if it not in expiring], self._write_record)
 
     async def import_all(self, records: tuple[Record, ...]) -> None:
-        """Like :meth:`write`, but keep the indexes of the keys."""
+        """
+        Write records through kvd's import API, which preserves their source indexes.
+        """
         # Apply deletions first, because one may delete a parent directory of an
         # imported key.
         await self.write(tuple(record for record in records if record.value is None))
@@ -262,7 +265,8 @@ class V2Store:
         self, record: Record, to_key: _Write, to_directory: _Write
     ) -> None:
         """
-        Write a record with ``to_key``, or with ``to_directory`` if it is a directory.
+        Write a record to the cluster with the client method ``to_key``, or with
+        ``to_directory`` if the record is a directory.
         """
         # Use a TTL of at least 1 second, because 0 would mean no expiry.
         ttl = None if record.ttl is None else max(1, record.ttl)
@@ -282,7 +286,8 @@ class V2Store:
         client = self._side.v2
         try:
             await self._send_record(record, client.create, client.mkdir)
-        # Return the existing key, or retry if it was deleted meanwhile.
+        # The create failed because the key exists, so return its record. If it was
+        # deleted meanwhile, retry the create.
         except KeyExists:
             return await self.find(record.key) or await self.create(record)
         return None

@@ -283,7 +283,10 @@ class V3Store:
         await self._write(records)
 
     async def import_all(self, records: tuple[Record, ...]) -> None:
-        """Like :meth:`write`, but keep the revisions and versions of the keys."""
+        """
+        Write records through kvd's import API, which preserves their source revisions
+        and versions.
+        """
         deleted = tuple(record for record in records if record.value is None)
         if deleted:
             await self._write(deleted)
@@ -356,7 +359,8 @@ class V3Store:
             writable = [item for item in records if self._leases.has(item.lease)]
             try:
                 return await send(writable)
-            # A lease expired while the request was delayed, so try again.
+            # A record's lease expired before the write arrived, so retry without the
+            # keys of expired leases.
             except LeaseNotFound:
                 tries += 1
                 if tries == _ATTEMPTS_MAX:

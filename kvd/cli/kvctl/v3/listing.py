@@ -84,7 +84,8 @@ def run(context: Context) -> None:
 
 def _direct_child(key: str, directory: str) -> str:
     """Return the direct child of ``directory`` that is, or contains, ``key``."""
-    slash = key.find("/", max(len(directory), 1))  # a leading slash is part of the name
+    # a key's leading slash is not a directory separator
+    slash = key.find("/", max(len(directory), 1))
     return key if slash < 0 else key[: slash + 1]
 
 
