@@ -113,7 +113,7 @@ class Raft(State):
         """Process a Raft message from a peer."""
         dispatch.step(self, message)
 
-    def report_disk(self, *, writable: bool) -> None:
+    def report_disk_health(self, *, writable: bool) -> None:
         """
         Set whether the local disk is writable; heartbeat responses tell the leader.
         """
@@ -149,7 +149,7 @@ class Raft(State):
         """
         return membership.propose(self, change)
 
-    def promotable(self, among: Mapping[int, int]) -> int:
+    def promotable_learner(self, among: Mapping[int, int]) -> int:
         """
         Return the ID of a learner that is ready for promotion, or 0 if none is.
 
@@ -183,7 +183,7 @@ class Raft(State):
 
     # -- Completion reports from the driver --------------------------------------------
 
-    def persisted(self, persist: Persist) -> None:
+    def report_persisted(self, persist: Persist) -> None:
         """
         Record that the disk write ``persist`` is durable.
 

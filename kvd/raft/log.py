@@ -123,7 +123,7 @@ class Log:
         """Return the size of the entries in (``after``, ``last``], with overhead."""
         return self._bytes_up_to_index(last) - self._bytes_up_to_index(after)
 
-    def last_index_within(self, first: int, last: int, bytes_max: int) -> int:
+    def last_index_within_bytes(self, first: int, last: int, bytes_max: int) -> int:
         """
         Return the last index of a slice from ``first`` that fits in ``bytes_max``.
 
@@ -134,7 +134,7 @@ class Log:
         position = bisect_right(self._ends, limit, start, last - self.offset)
         return max(self.offset + position, first)
 
-    def tail(self, last: int, bytes_max: int) -> int:
+    def start_of_tail_within(self, last: int, bytes_max: int) -> int:
         """
         Return the index after which the entries up to ``last`` fit in ``bytes_max``.
 
@@ -145,7 +145,7 @@ class Log:
             return self.offset
         return self.offset + bisect_left(self._ends, threshold) + 1
 
-    def last_at_or_before(self, index: int, term: int) -> int:
+    def last_index_up_to_term(self, index: int, term: int) -> int:
         """
         Return the highest index up to ``index`` whose term is at most ``term``.
 

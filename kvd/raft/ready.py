@@ -117,7 +117,9 @@ def _next_committed_entries(state: State) -> tuple[Entry, ...]:
     first = state.delivered_index + 1
     if last < first:
         return ()
-    last = state.log.last_index_within(first, last, state.config.committed_bytes_max)
+    last = state.log.last_index_within_bytes(
+        first, last, state.config.committed_bytes_max
+    )
     state.pending_changes += sum(first <= index <= last for index in state.log.changes)
     state.delivered_index = last
     return state.log.slice(first, last)

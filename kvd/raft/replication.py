@@ -107,7 +107,7 @@ def _send_entries(state: State, progress: Progress) -> bool:
     last = first - 1
     if first <= log.last:
         last = min(log.last, first + ENTRIES_MAX - 1)
-        last = log.last_index_within(first, last, state.config.append_bytes_max)
+        last = log.last_index_within_bytes(first, last, state.config.append_bytes_max)
     _queue_append_message(
         state, progress, log.slice(first, last) if last >= first else ()
     )
@@ -177,7 +177,7 @@ def handle_append_response(state: State, message: AppendResponse) -> None:
     if message.rejected:
         hint = message.hint_index
         if message.hint_term > 0:
-            hint = state.log.last_at_or_before(hint, message.hint_term)
+            hint = state.log.last_index_up_to_term(hint, message.hint_term)
         if progress.record_rejection(message.index, hint):
             state.send_wanted = True
         return
@@ -350,7 +350,9 @@ def _reject_append(state: State, message: AppendEntries) -> None:
     5.3).
     """
     log = state.log
-    hint = log.last_at_or_before(min(message.prev_index, log.last), message.prev_term)
+    hint = log.last_index_up_to_term(
+        min(message.prev_index, log.last), message.prev_term
+    )
     hint_term = max(log.term(hint), 0)
     state.after_sync.append(
         AppendResponse(

@@ -28,7 +28,7 @@ def handle_install(state: State, message: InstallSnapshot) -> None:
         # The log already has these entries, and the snapshot proves them committed.
         state.commit_to(meta.index)
         acknowledge_append(state, message.sender, meta.index)
-    elif not state.is_installing:
+    elif not state.is_installing_snapshot:
         log.reset(meta.index, meta.term)
         state.commit_to(meta.index)
         state.incoming = meta
@@ -65,7 +65,7 @@ def on_snapshot_created(state: State, meta: SnapshotMeta) -> None:
 
 def compact(state: State, index: int) -> None:
     """Discard log entries that are applied and covered by a durable snapshot."""
-    if state.snapshot is not None and not state.is_installing:
+    if state.snapshot is not None and not state.is_installing_snapshot:
         state.log.compact(min(index, state.applied_index, state.snapshot.index))
 
 

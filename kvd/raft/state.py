@@ -234,7 +234,7 @@ class State:
     def has_committed_in_term(self) -> bool:
         return self.log.term(self.commit) == self.term
 
-    def may_be_led_by(self, member_id: int) -> bool:
+    def could_be_leader(self, member_id: int) -> bool:
         """
         True if a member missing from the local configuration could be the leader.
 
@@ -270,7 +270,7 @@ class State:
         return self.persisting is not None and self.persisting.snapshot is not None
 
     @property
-    def is_installing(self) -> bool:
+    def is_installing_snapshot(self) -> bool:
         """True while a received snapshot is being persisted or restored."""
         return (
             self._is_saving_snapshot

@@ -294,7 +294,7 @@ class Components:
                 own_id=settings.member_id,
                 cluster=cluster,
             ),
-            may_lead=self.raft.may_be_led_by,
+            may_lead=self.raft.could_be_leader,
             facts=self._describe_cluster,
             version=partial(version_document, cluster, self.config),
             settings=PeerSettings(queue_bytes_max=self.config.peer_queue_bytes_max),

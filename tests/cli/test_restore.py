@@ -216,8 +216,8 @@ def test_restore_invalidates_earlier_auth_tokens():
         bolt_database(auth={b"authEnabled": b"\1"}, authUsers={b"ann": user})
     )
     accounts = other.v3.accounts
-    assert not accounts.is_current(Principal("ann", 1))
-    assert accounts.is_current(Principal("ann", accounts.revision))
+    assert not accounts.is_credential_valid(Principal("ann", 1))
+    assert accounts.is_credential_valid(Principal("ann", accounts.revision))
     section = other.v3.snapshot()
     again = Subject()
     run_to_completion(

@@ -179,7 +179,7 @@ class Member:
         persist, self.saving = self.saving, None
         self.disk.save(persist)
         self.network.send(persist.after_sync)
-        self.raft.persisted(persist)
+        self.raft.report_persisted(persist)
 
     def saved(self):
         """Complete the pending disk write."""

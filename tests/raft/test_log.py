@@ -84,7 +84,7 @@ def test_index_search_by_term_matches_a_linear_search(terms, compacted, index, t
     log = filled(terms)
     log.stable = log.last
     log.compact(min(compacted, log.last))
-    found = log.last_at_or_before(index, term)
+    found = log.last_index_up_to_term(index, term)
     known = {0: 0, **dict(enumerate(terms, 1))}
     wanted = max(i for i, t in known.items() if i <= index and t <= term)
     if index < log.offset:
@@ -110,7 +110,7 @@ def test_log_slice_is_the_longest_that_fits_the_byte_limit(payloads, limit, data
     log.compact(compacted)
     first = data.draw(st.integers(compacted + 1, len(payloads)))
     last = data.draw(st.integers(first, len(payloads)))
-    fitting = log.last_index_within(first, last, limit)
+    fitting = log.last_index_within_bytes(first, last, limit)
     assert first <= fitting <= last
     size = sum(sizes[first - 1 : fitting])
     assert size == log.bytes_between(first - 1, fitting)
@@ -131,7 +131,7 @@ def test_log_tail_is_the_longest_that_fits_the_byte_limit(payloads, limit, data)
     log.stable = log.last
     log.compact(data.draw(st.integers(0, len(payloads) - 1)))
     last = data.draw(st.integers(log.offset, len(payloads)))
-    start = log.tail(last, limit)
+    start = log.start_of_tail_within(last, limit)
     assert log.offset <= start <= last
     assert log.bytes_between(start, last) <= limit
     assert start == log.offset or log.bytes_between(start - 1, last) > limit

@@ -734,41 +734,41 @@ def test_learner_must_catch_up_before_promotion():  # M15
 def test_learner_is_promotable_once_its_lag_is_small():  # M15
     lag = membership.LAG_MAX
     member = make_ready_leader(voters=(1, 2), learners=(3,))
-    assert member.raft.promotable({3: 0}) == 0, "it has never responded"
+    assert member.raft.promotable_learner({3: 0}) == 0, "it has never responded"
     member.propose(*[b""] * (lag + 5))
     ack(member, 2)
     ack(member, 3, index=4)
-    assert member.raft.promotable({3: 0}) == 0, "it lags too far behind"
+    assert member.raft.promotable_learner({3: 0}) == 0, "it lags too far behind"
     ack(member, 3, index=member.raft.commit - lag)
-    assert member.raft.promotable({3: 0}) == 3
-    assert member.raft.promotable({4: 0}) == 0, "it is not a learner"
+    assert member.raft.promotable_learner({3: 0}) == 3
+    assert member.raft.promotable_learner({4: 0}) == 0, "it is not a learner"
     member.raft.report_unreachable(3)
-    assert member.raft.promotable({3: 0}) == 0, "it may be down"
+    assert member.raft.promotable_learner({3: 0}) == 0, "it may be down"
     ack(member, 3)
-    assert member.raft.promotable({3: 0}) == 3
+    assert member.raft.promotable_learner({3: 0}) == 3
     assert member.change(ChangeKind.UPDATE, 2) is None
-    assert member.raft.promotable({3: 0}) == 0, "another change is pending"
+    assert member.raft.promotable_learner({3: 0}) == 0, "another change is pending"
     ack(member, 2, 3)
     assert member.change(ChangeKind.ADD_VOTER, 3) is None
     ack(member, 2, 3)
-    assert member.raft.promotable({3: 0}) == 0
+    assert member.raft.promotable_learner({3: 0}) == 0
     make_follower(member, term=member.raft.term + 1)
-    assert member.raft.promotable({3: 0}) == 0
+    assert member.raft.promotable_learner({3: 0}) == 0
 
 
 def test_member_with_a_stale_configuration_may_accept_an_unknown_leader():
     newcomer = Network(disks={1: Disk()})[1]
-    assert newcomer.raft.may_be_led_by(9)
+    assert newcomer.raft.could_be_leader(9)
     make_follower(newcomer, leader=9)
-    assert newcomer.raft.may_be_led_by(9)
-    assert not newcomer.raft.may_be_led_by(8), "the leader is already known"
+    assert newcomer.raft.could_be_leader(9)
+    assert not newcomer.raft.could_be_leader(8), "the leader is already known"
     member = start_lone_member((1, 1), commit=2)
-    assert member.raft.may_be_led_by(9)
+    assert member.raft.could_be_leader(9)
     member.applies_at_once = False
     member.state.commit += 1
-    assert not member.raft.may_be_led_by(9), "an unapplied entry may change this"
+    assert not member.raft.could_be_leader(9), "an unapplied entry may change this"
     alone = start_lone_member(voters=(1,))
-    assert not alone.raft.may_be_led_by(9), "a sole voter has no other leader"
+    assert not alone.raft.could_be_leader(9), "a sole voter has no other leader"
 
 
 def test_a_leader_that_becomes_a_learner_steps_down():
@@ -813,11 +813,11 @@ def test_learner_that_lost_its_log_is_replicated_to_again(compacted):
     network[4].disk = Disk()
     for _ in range(2):  # Once per lost message.
         leader.raft.report_unreachable(4)
-    assert leader.raft.promotable({4: 0}) == 0, "its log may be empty"
+    assert leader.raft.promotable_learner({4: 0}) == 0, "its log may be empty"
     network[4].start()
     network.tick(count=5)
     assert network[4].applied == leader.applied
-    assert leader.raft.promotable({4: 0}) == 4
+    assert leader.raft.promotable_learner({4: 0}) == 4
 
 
 @pytest.mark.parametrize("compacted", [False, True])
@@ -850,9 +850,9 @@ def test_learner_is_not_promoted_on_acks_from_before_it_lost_its_disk():
     member.propose(b"the learner, with an empty disk now, publishes itself")
     ack(member, 2)
     published = {3: member.raft.commit}
-    assert member.raft.promotable(published) == 0
+    assert member.raft.promotable_learner(published) == 0
     ack(member, 3)
-    assert member.raft.promotable(published) == 3
+    assert member.raft.promotable_learner(published) == 3
 
 
 def test_lost_commit_index_is_resent_to_a_learner():
@@ -920,7 +920,7 @@ def test_neither_applying_nor_skipping_a_change_violates_an_invariant():
     ready = member.raft.ready()
     # The change is not delivered until its commit is durable.
     assert ready.committed == ()
-    member.raft.persisted(ready.persist)
+    member.raft.report_persisted(ready.persist)
     ready = member.raft.ready()
     with pytest.raises(InvariantViolated, match="neither applied nor skipped"):
         member.raft.applied(ready.committed[-1].index)

@@ -760,12 +760,12 @@ def test_a_member_neither_applies_nor_campaigns_during_a_restore():
     ready = raft.ready()
     assert raft.incoming is None
     assert raft.applied_index == 0
-    raft.persisted(ready.persist)
+    raft.report_persisted(ready.persist)
     raft.step(append((9, 1), 1, commit=10))
     ready = raft.ready()
     assert ready.restore == meta(9, 1)
     assert ready.committed == ()
-    raft.persisted(ready.persist)
+    raft.report_persisted(ready.persist)
     for _ in range(50):
         raft.tick()
     assert raft.role is Role.FOLLOWER
@@ -863,7 +863,7 @@ def test_unapplied_committed_entries_are_delivered_again():
 def test_reporting_an_unrequested_persist_or_apply_violates_an_invariant():
     member = start_lone_member((1, 1))
     with pytest.raises(InvariantViolated, match="not the one in progress"):
-        member.raft.persisted(Persist(None, (), None, ()))
+        member.raft.report_persisted(Persist(None, (), None, ()))
     with pytest.raises(InvariantViolated, match="handed out"):
         member.raft.applied(2)
 
@@ -890,10 +890,10 @@ def test_leader_learns_which_followers_have_writable_disks():
     def writable():
         return {p.member_id: p.writable for p in leader.raft.status().progress}
 
-    network[2].raft.report_disk(writable=False)
+    network[2].raft.report_disk_health(writable=False)
     network.tick(count=1)
     assert writable() == {2: False, 3: True}
-    network[2].raft.report_disk(writable=True)
+    network[2].raft.report_disk_health(writable=True)
     network.tick(count=1)
     assert writable() == {2: True, 3: True}
 

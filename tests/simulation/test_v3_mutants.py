@@ -83,7 +83,7 @@ def test_simulator_finds_progress_notification_sent_ahead_of_events(monkeypatch)
 
 
 def test_simulator_finds_partially_applied_transaction(monkeypatch):
-    make_changes = transaction.Transaction.make_changes
+    make_changes = transaction.Transaction.write_staged_changes
 
     def half(self):
         if len(self._puts) > 2:
@@ -91,7 +91,7 @@ def test_simulator_finds_partially_applied_transaction(monkeypatch):
             self._changes.free(1)
         make_changes(self)
 
-    monkeypatch.setattr(transaction.Transaction, "make_changes", half)
+    monkeypatch.setattr(transaction.Transaction, "write_staged_changes", half)
     expect(r"never was true: RecordedResponse\(what='Txn", faults=("kill",), v3=True)
 
 

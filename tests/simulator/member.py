@@ -313,7 +313,7 @@ class CheckedRun(Run):
             is_removed=lambda member_id: member_id in cluster.removed,
             is_removal_established=lambda: raft.is_established,
             directory_ids=self._directories,
-            may_lead=raft.may_be_led_by,
+            may_lead=raft.could_be_leader,
             facts=facts,
             deliver=lambda _: None,
         )

@@ -33,7 +33,7 @@ def _is_starting(run: CheckedRun) -> bool:
 
 def _is_restoring(run: CheckedRun) -> bool:
     """Return True while a member is receiving or installing a snapshot."""
-    return run.ready and (run.core.is_installing or run.receives_snapshot)
+    return run.ready and (run.core.is_installing_snapshot or run.receives_snapshot)
 
 
 def _is_leaving(run: CheckedRun) -> bool:

@@ -46,13 +46,15 @@ class ReadableKeys:
 
     def count(self, key_range: Interval) -> int:
         """Count the readable keys in a range."""
-        return sum(self._store.count(part) for part in self._ranges.parts_of(key_range))
+        return sum(
+            self._store.count(part) for part in self._ranges.intersect_range(key_range)
+        )
 
     def scan(self, key_range: Interval, limit: int) -> tuple[list[bytes], list[bytes]]:
         """Return the first ``limit`` readable keys in a range, and their records."""
         keys: list[bytes] = []
         records: list[bytes] = []
-        for part in self._ranges.parts_of(key_range):
+        for part in self._ranges.intersect_range(key_range):
             more, more_records = self._store.scan(part, limit - len(keys))
             keys += more
             records += more_records
@@ -74,7 +76,7 @@ class ReadableKeys:
 
     def can_see(self, path: str) -> bool:
         """Return whether the viewer may read any possible key in a directory."""
-        return any(self._ranges.parts_of(prefix_interval(encode_path(path))))
+        return any(self._ranges.intersect_range(prefix_interval(encode_path(path))))
 
     def can_read_all(self, path: str) -> bool:
         """Return whether the viewer may read every key in a directory."""

@@ -178,7 +178,7 @@ class Authorization:
         if isinstance(principal, Rejection):
             return principal
         caller.principal = principal
-        if accounts.is_replaced(principal):
+        if accounts.is_user_recreated(principal):
             return rpc_errors.AUTH_OLD_REVISION
         now = Principal(principal.user, accounts.revision)
         return self._store.check_permission(now, request)

@@ -111,7 +111,7 @@ class Caller:
         """
         Encode the authenticated user as a protobuf field to append to a Raft log entry.
         """
-        return b"" if self.principal is None else self.principal.entry_field()
+        return b"" if self.principal is None else self.principal.encode_requester()
 
 
 class ChunkedMessage(NamedTuple):

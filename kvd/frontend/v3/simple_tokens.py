@@ -77,7 +77,7 @@ class SimpleTokens:
         principal, used = known
         if (
             now - used > self._ttl_seconds
-            or not self._context.store.accounts.is_current(principal)
+            or not self._context.store.accounts.is_credential_valid(principal)
         ):
             return None
         self._tokens[token] = principal, now

@@ -166,7 +166,7 @@ class Watches:
         events = []
         left = SHORT_BYTES
         for change in changes:
-            before = self.store.record_before(change) if previous else None
+            before = self.store.previous_record(change) if previous else None
             left -= len(change) + len(before or b"")
             if left < 0:
                 return None
@@ -642,7 +642,7 @@ class _OpenWatcher:
         # compaction may run before the first encoding step.
         if self._previous:
             encoding = _run_with_pinned_history(
-                service.store.pin_before(changes[0]), encoding
+                service.store.pin_previous_records(changes[0]), encoding
             )
         self._encoding = service.scheduler.run_later(encoding, self._call.flow)
         self._encoding.addCallbacks(self._on_encoded, self._on_encode_failed)
@@ -661,7 +661,7 @@ class _OpenWatcher:
                 self._response_prefix,
                 revision,
                 changes,
-                self._service.store.record_before if self._previous else None,
+                self._service.store.previous_record if self._previous else None,
                 self._bytes_max,
             )
         )

@@ -370,7 +370,7 @@ class Driver:
     def _continue_after_wal_write(self, persist: Persist) -> None:
         if persist.after_sync:
             self._send_messages(persist.after_sync)
-        self.raft.persisted(persist)
+        self.raft.report_persisted(persist)
         self._run_iteration()
 
     def on_failure(self, failure: Failure) -> None:
@@ -537,12 +537,12 @@ class Driver:
         # Keep some entries from before the snapshot, so that a slightly lagging
         # follower can catch up without a snapshot transfer.
         if len(members.voters) + len(members.learners) > 1:
-            size_limit_index = self.raft.log.tail(
+            size_limit_index = self.raft.log.start_of_tail_within(
                 meta.index, self._snapshots.catchup_bytes
             )
             first = max(meta.index - self._catchup_entries, size_limit_index)
         archived = self.archived_index
-        if archived is not None and archived >= self.raft.log.tail(
+        if archived is not None and archived >= self.raft.log.start_of_tail_within(
             meta.index, UNARCHIVED_BYTES_MAX
         ):
             first = min(first, archived)
@@ -558,7 +558,7 @@ class Driver:
         before = log.offset
         if before < last:
             self.raft.compact(
-                log.last_index_within(before + 1, last, COMPACTED_BYTES_MAX)
+                log.last_index_within_bytes(before + 1, last, COMPACTED_BYTES_MAX)
             )
         if log.offset >= last:
             self._compact_to = 0

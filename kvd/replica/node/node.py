@@ -774,7 +774,7 @@ class Node:
             before=before, reason=self.timeout_reasons.reason_for
         )
         self.reads.retry(requested_before=now - self._settings.election_seconds / 2)
-        self._raft.report_disk(writable=self._housekeeping.can_write)
+        self._raft.report_disk_health(writable=self._housekeeping.can_write)
         self.driver.run_guarded(self._raft.tick)
         self.driver.wake()
         self._housekeeping.tick()

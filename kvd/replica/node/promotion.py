@@ -66,7 +66,7 @@ class LearnerPromoter:
             and self._cluster.can_vote(record)
             and self.is_wanted(record)
         }
-        learner = self._raft.promotable(self._published)
+        learner = self._raft.promotable_learner(self._published)
         if learner == NOBODY:
             return
         _log.info(

@@ -250,7 +250,7 @@ class PeerListener:
         return (
             self._directory_ids.id_of(hello.member_id) != UNKNOWN
             or hello.expected_directory_id == ours.directory_id
-            or self._directory_ids.published(ours.member_id) == UNKNOWN
+            or self._directory_ids.published_id_of(ours.member_id) == UNKNOWN
         )
 
     def _may_admit_unlisted_member(self, hello: HelloFields) -> bool:

@@ -73,9 +73,9 @@ class DirectoryIds:
     def id_of(self, member_id: int) -> int:
         """Return the ID of a member's data directory, or ``UNKNOWN``."""
         initial_id = self.initial_members.directory_ids.get(member_id, UNKNOWN)
-        return self.published(member_id) or initial_id
+        return self.published_id_of(member_id) or initial_id
 
-    def published(self, member_id: int) -> int:
+    def published_id_of(self, member_id: int) -> int:
         """
         Return the data directory ID that a member published through the Raft log.
 

@@ -56,7 +56,7 @@ class Principal(ValueClass):
         self.user: Final = user
         self.revision: Final = revision
 
-    def entry_field(self) -> bytes:
+    def encode_requester(self) -> bytes:
         """
         Encode the ``requester`` field that is appended to this user's log entries.
         """
@@ -189,7 +189,7 @@ class Accounts:
             if requires_root(request):
                 return rpc_errors.USER_NOT_FOUND
             return rpc_errors.PERMISSION_DENIED
-        if not self.is_current(principal):
+        if not self.is_credential_valid(principal):
             return rpc_errors.AUTH_OLD_REVISION
         lease_keys = LeaseKeyChecker(leases, user.name, user.created)
         permissions = self.effective_permissions(user)
@@ -219,7 +219,7 @@ class Accounts:
         user = self.users.get(owner.user)
         if user is None or user.created != owner.created or ROOT in user.roles:
             return True
-        return user.name == permissions.user or permissions.write.cover(
+        return user.name == permissions.user or permissions.write.covers_ranges(
             self.effective_permissions(user).write
         )
 
@@ -228,12 +228,12 @@ class Accounts:
         user = self.users.get(name) if self.enabled else None
         return None if user is None else LeaseOwner(user.name, user.created)
 
-    def is_current(self, principal: Principal) -> bool:
+    def is_credential_valid(self, principal: Principal) -> bool:
         """True if the user exists and the credential has not been invalidated."""
         user = self.users.get(principal.user)
         return user is not None and principal.revision >= max(user.since, self.since)
 
-    def is_replaced(self, principal: Principal) -> bool:
+    def is_user_recreated(self, principal: Principal) -> bool:
         """
         True if the user was deleted and recreated after the credential was verified.
         """
@@ -480,7 +480,7 @@ class Accounts:
     # -- Snapshots ---------------------------------------------------------------------
 
     @property
-    def is_unmodified(self) -> bool:
+    def is_never_configured(self) -> bool:
         """
         True if auth was never configured, so older releases can read the snapshot.
         """

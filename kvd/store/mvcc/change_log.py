@@ -224,7 +224,7 @@ class ChangeLog:
             del self._key_set_changed[: self._discarded]
             self._discarded = 0
 
-    def free_some(self) -> bool:
+    def free_one_batch(self) -> bool:
         """Free one batch of an obsolete change log; return False once it is empty."""
         if not self._changes:
             return False

@@ -195,7 +195,7 @@ class V3:
         # The two sets of lagging watchers take turns at catching up.
         self._backlogs = [self._near, self._far]
         # The oldest revision that a slow watcher still needs. One value covers the time
-        # since the last call to release_undelivered, and the other the interval before
+        # since the last call to release_stalled_history, and the other the interval before
         # that call.
         self._undelivered = self._undelivered_before = NEVER
         # Stores that a snapshot or key import replaced, which are freed incrementally.
@@ -304,7 +304,7 @@ class V3:
             return rejection
         before = transaction.put(put)
         self.puts += 1
-        transaction.make_changes()
+        transaction.write_staged_changes()
         return ApplyResult(
             self._store.revision, PutResult(before if put.prev_kv else None)
         )
@@ -324,7 +324,7 @@ class V3:
         live = self._store.live
         for key, value, lease in puts:
             transaction.put_record(key, value, lease, live.get(key))
-        transaction.make_changes()
+        transaction.write_staged_changes()
         self.puts += len(puts)
         self.txns += len(puts) > 1
         done = PutResult(None)
@@ -561,7 +561,7 @@ class V3:
     def compute_checksum(self) -> ChecksumSteps:
         header = b"%d %d %r" % (len(self.leases), self._lease_sum, self.alarms)
         accounts = self.accounts
-        if not accounts.is_unmodified:
+        if not accounts.is_never_configured:
             header += b" %d %d %d %d" % (
                 accounts.enabled,
                 accounts.revision,
@@ -651,7 +651,7 @@ class V3:
             changes = store.log.at(revision)
             noted = tuple(
                 [
-                    (key, change, self.record_before(change))
+                    (key, change, self.previous_record(change))
                     for key, change in islice(iter_keyed_changes(changes), budget)
                 ]
             )
@@ -948,7 +948,7 @@ class V3:
             group.cancel_compacted(self._store.log.first)
             has_more = group.step(self._store)
         except Exception as error:
-            for watcher in group.abandon():
+            for watcher in group.reset_after_failure():
                 callback = watcher.callback
                 # Another callback may have canceled the watcher.
                 if callback is not None:
@@ -958,7 +958,7 @@ class V3:
         group.first_undelivered = NEVER
         return has_more
 
-    def record_before(self, change: bytes) -> bytes | None:
+    def previous_record(self, change: bytes) -> bytes | None:
         """
         Return a key's record before a change, or None if it is absent or compacted.
         """
@@ -970,11 +970,11 @@ class V3:
         # which case the lookup finds nothing older than the change.
         return None if found is None or mod_revision_of(found) >= revision else found
 
-    def pin_before(self, change: bytes) -> RevisionPin:
+    def pin_previous_records(self, change: bytes) -> RevisionPin:
         """
         Keep the previous records of this and later changes readable (for ``prev_kv``).
 
-        They stay available to :meth:`record_before` while the returned pin is alive.
+        They stay available to :meth:`previous_record` while the returned pin is alive.
         """
         return self._store.pin(mod_revision_of(change) - 1)
 
@@ -997,7 +997,7 @@ class V3:
             first_unsent, first_undelivered, self._undelivered_bytes_max
         )
 
-    def release_undelivered(self) -> None:
+    def release_stalled_history(self) -> None:
         """
         Stop retaining compacted changes for watchers stalled since the last call.
 
@@ -1011,7 +1011,7 @@ class V3:
         for store in self._replaced:
             # A read that began before the store was replaced may still be using it.
             if not store.is_pinned:
-                if not store.free_some():
+                if not store.free_one_batch():
                     self._replaced.remove(store)
                 return
         self._store.collect_garbage(limit, self._watcher_backlog())

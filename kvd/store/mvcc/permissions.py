@@ -48,11 +48,13 @@ class KeyRanges:
         last = self._ends[at]
         return last is None or (end is not None and start < last and end <= last)
 
-    def cover(self, other: KeyRanges) -> bool:
+    def covers_ranges(self, other: KeyRanges) -> bool:
         """True if these key ranges contain every key of ``other``."""
-        return all(self.contain(key_range) for key_range in other.parts_of(EVERYTHING))
+        return all(
+            self.contain(key_range) for key_range in other.intersect_range(EVERYTHING)
+        )
 
-    def parts_of(self, key_range: Interval) -> Iterator[Interval]:
+    def intersect_range(self, key_range: Interval) -> Iterator[Interval]:
         """
         Yield the parts of ``key_range`` that these ranges cover, in ascending order.
         """
@@ -66,7 +68,7 @@ class KeyRanges:
             if last is None or first < last:
                 yield first, last
 
-    def contain_all(self, keys: SortedMap[bytes, None]) -> bool:
+    def contains_all_keys(self, keys: SortedMap[bytes, None]) -> bool:
         """
         True if these ranges contain all ``keys``. The cost is one lookup per range.
         """
@@ -141,16 +143,16 @@ class LeaseKeyChecker:
         self._left = WALKS_MAX
         self.is_over_limit = False
 
-    def may_use(self, permissions: UserPermissions, lease_id: int) -> bool:
+    def may_use_lease(self, permissions: UserPermissions, lease_id: int) -> bool:
         """True if the user owns a lease, or may write all of its keys."""
         lease = self._leases.get(lease_id)
         owner = None if lease is None else lease.owner
         caller = self._user, self._created
         if owner is not None and (owner.user, owner.created) == caller:
             return True
-        return self.are_keys_within(permissions.write, lease_id)
+        return self.are_lease_keys_within(permissions.write, lease_id)
 
-    def are_keys_within(self, ranges: KeyRanges, lease_id: int) -> bool:
+    def are_lease_keys_within(self, ranges: KeyRanges, lease_id: int) -> bool:
         """
         True if ``ranges`` contains all keys of a lease.
 
@@ -169,7 +171,7 @@ class LeaseKeyChecker:
         if self._left < 0:
             self.is_over_limit = True
             return False
-        return ranges.contain_all(lease.keys)
+        return ranges.contains_all_keys(lease.keys)
 
 
 # A function that checks the permissions for one type of request. Its second argument is
@@ -209,7 +211,7 @@ def _allows_put(
     return (
         permissions.write.contain(key_range)
         and (not request.prev_kv or permissions.read.contain(key_range))
-        and (not request.lease or leases.may_use(permissions, request.lease))
+        and (not request.lease or leases.may_use_lease(permissions, request.lease))
     )
 
 
@@ -266,7 +268,7 @@ def _allows_lease_use(
     request: pb.LeaseRevokeRequest | pb.LeaseKeepAliveRequest,
     leases: LeaseKeyChecker,
 ) -> bool:
-    return leases.may_use(permissions, request.ID)
+    return leases.may_use_lease(permissions, request.ID)
 
 
 def _allows_time_to_live(
@@ -274,7 +276,9 @@ def _allows_time_to_live(
     request: pb.LeaseTimeToLiveRequest,
     leases: LeaseKeyChecker,
 ) -> bool:
-    return not request.keys or leases.are_keys_within(permissions.read, request.ID)
+    return not request.keys or leases.are_lease_keys_within(
+        permissions.read, request.ID
+    )
 
 
 _RULES: Final[dict[type, _Rule]] = {

@@ -112,7 +112,7 @@ def encode(state: SnapshotState, pin: RevisionPin) -> Iterator[bytes]:
     leases = state.leases.copy()
     header += [_encode_item(_ALARM_KIND, _ALARM.pack(*alarm)) for alarm in state.alarms]
     accounts: list[tuple[int, Iterator[bytes]]] = []
-    if not state.accounts.is_unmodified:
+    if not state.accounts.is_never_configured:
         first, users, roles = state.accounts.encode()
         header.append(_encode_item(_ACCOUNTS_KIND, first))
         accounts = [(_USER_KIND, users), (_ROLE_KIND, roles)]

@@ -207,13 +207,13 @@ class Store:
         """
         cost = len(record) + KEY_BYTES
         if before is not None:
-            self.supersede(key, before)
+            self.add_to_key_history(key, before)
             self.live_size -= len(before) + KEY_BYTES
         self.live.put(key, record)
         self.live_size += cost
         self.size += cost
 
-    def supersede(self, key: bytes, record: bytes) -> KeyHistory:
+    def add_to_key_history(self, key: bytes, record: bytes) -> KeyHistory:
         """Add a live record to its key's history, before it is replaced or deleted."""
         modified = mod_revision_of(record)
         history = self.histories.get(key)
@@ -238,7 +238,7 @@ class Store:
         Readers still see the key until the revision is finished and the key is removed
         from ``live``.
         """
-        history = self.supersede(key, record)
+        history = self.add_to_key_history(key, record)
         history[1].extend(_REVISION.pack(self.revision + 1))
         self.live_size -= len(record) + KEY_BYTES
         self.size += len(change) + KEY_BYTES
@@ -413,12 +413,12 @@ class Store:
         elif self.sub_revisions:
             self.sub_revisions.pop(key)
 
-    def free_some(self) -> bool:
+    def free_one_batch(self) -> bool:
         """
         Free one batch of a replaced store's memory; return False once it is empty.
         """
         return (
-            self.log.free_some()
+            self.log.free_one_batch()
             or self.live.free_run()
             or self.histories.free_run()
             or self.sub_revisions.free_run()

@@ -329,7 +329,7 @@ class Transaction:
 
     def commit(self) -> Generator[None, None, None]:
         """Commit all changes atomically, then detach deleted keys from their leases."""
-        self.make_changes()
+        self.write_staged_changes()
         for at, (lease, key) in enumerate(self._detached, start=1):
             holder = self._leases.get(lease)
             if holder is not None:
@@ -337,7 +337,7 @@ class Transaction:
             if not at % STEP_KEYS:
                 yield
 
-    def make_changes(self) -> None:
+    def write_staged_changes(self) -> None:
         """
         Write the staged changes to the store as one revision.
 

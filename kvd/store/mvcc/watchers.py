@@ -241,7 +241,7 @@ class WatcherGroup:
                 self._gathered[watcher] = []
         self.position = self._first_gathered = first
 
-    def abandon(self) -> list[Watcher]:
+    def reset_after_failure(self) -> list[Watcher]:
         """Reset the group after a failure, and return the watchers that it had."""
         watchers = self.all()
         self._index = _WatcherIndex()

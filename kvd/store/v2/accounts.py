@@ -47,7 +47,7 @@ class User:
     roles: OptionalStrings
     since: int
 
-    def with_root(self) -> User:
+    def with_implicit_root_role(self) -> User:
         """Return this user, adding the implicit root role if it is the root user."""
         roles = self.roles or ()
         if self.name != ROOT or ROOT in roles:
@@ -106,7 +106,7 @@ def apply_user_change(
     """
     Return the user that results from an update request, or its rejection.
 
-    :param old: the current user, as returned by :meth:`User.with_root`.
+    :param old: the current user, as returned by :meth:`User.with_implicit_root_role`.
     :param index: the auth index (the count of v2 auth changes) after this change.
     """
     roles = set(old.roles or ())

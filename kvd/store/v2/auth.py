@@ -99,7 +99,7 @@ class Auth(V2WriteEmulatorBase):
         Return a user, or None. As in etcd, the root user always has the root role.
         """
         user = self._users.get(name)
-        return None if user is None else user.with_root()
+        return None if user is None else user.with_implicit_root_role()
 
     def password_hash(self, name: str) -> str:
         """
@@ -216,7 +216,9 @@ class Auth(V2WriteEmulatorBase):
             self._record_failed_write("create", f"/users/{name}")
             return AuthRejection(409, f"auth: User {name} already exists.")
         since = self.index + 1
-        user = User(name, change.password_hash, change.roles, since).with_root()
+        user = User(
+            name, change.password_hash, change.roles, since
+        ).with_implicit_root_role()
         self._update_accounts_size(user, None)
         self._users[name] = user
         self._record_write("create", f"/users/{name}")

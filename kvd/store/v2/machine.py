@@ -139,7 +139,7 @@ class V2:
     def bump_revision(self, revision: int) -> Generator[None, None, None]:
         """Advance the etcd index to ``revision``, and discard the event history."""
         yield
-        self._store.skip_to(revision)
+        self._store.skip_to_index(revision)
 
     def internal_writes(self, writes: Sequence[InternalWrite]) -> None:
         """
@@ -218,7 +218,7 @@ class V2:
         replace_store()
         first = self.history_first_index
         if seen + 1 < first:
-            store.hub.drop_before(first)
+            store.hub.drop_watchers_before(first)
         since = max(seen + 1, first)
         store.hub.catch_up(store.history.since(since, last=store.index))
         if store.observer is not None:

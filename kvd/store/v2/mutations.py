@@ -285,7 +285,7 @@ def import_node(store: Store, command: Command, time_ns: int) -> MutationResult:
             value, created=created, modified=modified, expiration_ns=expiration
         )
     parent.put(name, node)
-    store.skip_to(max(store.index + 1, modified))
+    store.skip_to_index(max(store.index + 1, modified))
     view = NodeView(path, None, command.dir, expiration, None, modified, created)
     return Event("import", view, None, store.index, False, time_ns)
 

@@ -84,7 +84,7 @@ class StoreSnapshot:
 def capture(store: Store) -> StoreSnapshot:
     """Capture the current state in a time independent of the number of keys."""
     captured = StoreSnapshot(
-        store.index, store.stats.replicated(), store.history.all(), store.root
+        store.index, store.stats.replicated_counters(), store.history.all(), store.root
     )
     store.freeze()
     return captured
@@ -224,7 +224,7 @@ def decode_snapshot(store: Store, chunks: Iterable[bytes]) -> RestoreSteps:
         for at in range(index - events + 1, index + 1):
             event = _read_event(source, shared)
             history.append(event)
-            shared.forget_before(at + 1 - len(history))
+            shared.forget_events_before(at + 1 - len(history))
             budget -= 1 if event is None else _decoding_cost(event.weight)
             if budget < 0:
                 budget = _NODES_MAX
@@ -247,7 +247,7 @@ def decode_snapshot(store: Store, chunks: Iterable[bytes]) -> RestoreSteps:
         store.epoch = max(store.epoch, root.epoch)
         store.root = root
         store.expiries = expiries
-        store.stats.replace_replicated(tuple(counters))
+        store.stats.restore_replicated_counters(tuple(counters))
         store.history = history
 
     return replace
@@ -287,7 +287,7 @@ class _ValueDeduplicator:
         known = self._known.get(file_modified_index(file), file)
         return known if known == file else file
 
-    def forget_before(self, index: int) -> None:
+    def forget_events_before(self, index: int) -> None:
         """
         Forget the nodes of events before ``index``, which the history has evicted.
         """

@@ -81,11 +81,11 @@ class StoreStats:
         """All counters in etcd's order, ``watchers`` last."""
         return tuple(getattr(self, name) for name in SHOWN)
 
-    def replicated(self) -> tuple[int, ...]:
+    def replicated_counters(self) -> tuple[int, ...]:
         """The counters that are equal on every member."""
         return tuple(getattr(self, name) for name in REPLICATED)
 
-    def replace_replicated(self, counters: tuple[int, ...]) -> None:
+    def restore_replicated_counters(self, counters: tuple[int, ...]) -> None:
         for name, count in zip(REPLICATED, counters, strict=True):
             self.from_snapshots[name] += count - getattr(self, name)
             setattr(self, name, count)

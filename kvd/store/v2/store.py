@@ -85,7 +85,7 @@ class Store:
             view = file_view(key, node)
         return Event("get", view, None, self.index, False)
 
-    def skip_to(self, index: int) -> None:
+    def skip_to_index(self, index: int) -> None:
         """
         Jump to a higher etcd index, and clear the event history.
 
@@ -93,7 +93,7 @@ class Store:
         """
         first, self.index = self.index + 1, index
         self.history = EventHistory(self.history.events_max)
-        self.hub.drop_before(index + 1)
+        self.hub.drop_watchers_before(index + 1)
         if self.observer is not None:
             self.observer(MissedChanges("v2", first, index))
 

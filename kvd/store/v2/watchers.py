@@ -157,7 +157,7 @@ class WatcherHub:
             or (recorded.removes_directory and any(self._watched_paths_under(key)))
         )
 
-    def drop_before(self, index: int) -> None:
+    def drop_watchers_before(self, index: int) -> None:
         """Drop the watchers that started before ``index``, since they missed events."""
         for here in list(self._by_path.values()):
             for watcher in list(here):

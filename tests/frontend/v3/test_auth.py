@@ -345,7 +345,9 @@ def test_lagging_member_catches_up_before_denying_a_request(cluster):
     outcome = cluster.start("HashKV", pb.HashKVRequest())
     assert not outcome
     grant = pb.AuthUserGrantRoleRequest(user="ann", role="root")
-    body = pb.Request(user_grant_role=grant).SerializeToString() + root.entry_field()
+    body = (
+        pb.Request(user_grant_role=grant).SerializeToString() + root.encode_requester()
+    )
     cluster.v3.apply(index=50, time_ns=0, body=body)
     cluster.member.iterate()
     cluster.clock.pump([0] * 9)
@@ -354,7 +356,7 @@ def test_lagging_member_catches_up_before_denying_a_request(cluster):
     cluster.caller = Caller(metadata={"token": b"abc.51"})
     outcome = cluster.start("Put", pb.PutRequest(key=b"/w/1"))
     issue = pb.IssueTokenRequest(user="ann", secret="abc")
-    by = Principal("ann", 99).entry_field()
+    by = Principal("ann", 99).encode_requester()
     body = pb.Request(issue_token=issue).SerializeToString() + by
     cluster.v3.apply(index=51, time_ns=cluster.wall_time_ns(), body=body)
     cluster.member.iterate()
@@ -579,7 +581,7 @@ def apply_token_entry(cluster, *, seconds_ago):
     issue = pb.IssueTokenRequest(user="ann", secret="abc")
     body = pb.Request(issue_token=issue).SerializeToString()
     time_ns = cluster.wall_time_ns() - seconds_ago * 10**9
-    by = Principal("ann", 99).entry_field()
+    by = Principal("ann", 99).encode_requester()
     return cluster.v3.apply(index=51, time_ns=time_ns, body=body + by).value
 
 

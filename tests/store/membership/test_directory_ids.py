@@ -41,11 +41,11 @@ def test_directory_id_comes_from_bootstrap_or_from_publishing(cluster):
         UNKNOWN,
         UNKNOWN,
     ]
-    assert known.published(1) == UNKNOWN
+    assert known.published_id_of(1) == UNKNOWN
     apply_request(
         cluster, encode_publish_request(3, "three", ("http://c3:2379",), 0xF3)
     )
-    assert known.id_of(3) == known.published(3) == 0xF3
+    assert known.id_of(3) == known.published_id_of(3) == 0xF3
 
 
 def test_directory_ids_logged_before_the_local_member_joined_are_ignored(cluster):

@@ -79,7 +79,7 @@ class Subject:
     def collect_all_garbage(self):
         """Collect all garbage, including the history retained for slow watchers."""
         for _ in range(2):
-            self.v3.release_undelivered()
+            self.v3.release_stalled_history()
         while self.v3.has_garbage:
             self.v3.collect_garbage(7)
 

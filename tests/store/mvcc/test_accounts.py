@@ -31,7 +31,7 @@ class Guarded(Subject):
         self.by = None
 
     def apply(self, body):
-        return super().apply(body + (self.by.entry_field() if self.by else b""))
+        return super().apply(body + (self.by.encode_requester() if self.by else b""))
 
     def become(self, user):
         self.by = Principal(user, self.v3.accounts.revision) if user else None
@@ -114,7 +114,7 @@ def key_set(members):
 
 @given(st.lists(st.tuples(keys, ends), max_size=6), st.lists(keys, max_size=20))
 def test_bulk_key_permission_check_matches_checking_each_key(given_, asked):
-    found = KeyRanges(given_).contain_all(key_set(asked))
+    found = KeyRanges(given_).contains_all_keys(key_set(asked))
     assert found == all(any(contains(item, key) for item in given_) for key in asked)
 
 
@@ -122,7 +122,7 @@ def test_bulk_key_permission_check_matches_checking_each_key(given_, asked):
 def test_granted_key_ranges_split_an_interval_into_its_permitted_parts(
     given_, least, end, asked
 ):
-    parts = list(KeyRanges(given_).parts_of((least, end)))
+    parts = list(KeyRanges(given_).intersect_range((least, end)))
     assert parts == sorted(parts, key=lambda part: part[0])
     assert all(stop is None or start < stop for start, stop in parts)
     for key in asked:
@@ -143,8 +143,8 @@ def test_lease_permission_check_cost_is_independent_of_the_key_count(monkeypatch
         return bisect(*arguments)
 
     monkeypatch.setattr(permissions, "bisect_right", count)
-    assert KeyRanges([(b"0", b"025"), (b"025", b"1")]).contain_all(attached)
-    assert not KeyRanges([(b"0", b"025"), (b"026", b"1")]).contain_all(attached)
+    assert KeyRanges([(b"0", b"025"), (b"025", b"1")]).contains_all_keys(attached)
+    assert not KeyRanges([(b"0", b"025"), (b"026", b"1")]).contains_all_keys(attached)
     assert len(looks) < 10
 
 
@@ -248,7 +248,7 @@ def test_role_held_by_many_users_is_deleted_incrementally(guarded):
     for number in range(300):
         guarded.add_user(f"u{number}")
     body = pb.Request(role_delete=pb.AuthRoleDeleteRequest(role="web"))
-    data = body.SerializeToString() + guarded.by.entry_field()
+    data = body.SerializeToString() + guarded.by.encode_requester()
     value = guarded.v3.apply(index=9, time_ns=0, body=data)
     assert isinstance(value, IncrementalApply)
     assert finished(value.steps).revision
@@ -412,13 +412,13 @@ def test_lease_permissions_are_checked_once_per_request(guarded, monkeypatch):
         guarded.grant_permission("web", b"/s/%d" % number, b"", WRITE)
         guarded.put(b"/s/%d" % number, lease=7)
     looks = []
-    contain_all = permissions.KeyRanges.contain_all
+    contain_all = permissions.KeyRanges.contains_all_keys
 
     def count(*arguments):
         looks.append(1)
         return contain_all(*arguments)
 
-    monkeypatch.setattr(permissions.KeyRanges, "contain_all", count)
+    monkeypatch.setattr(permissions.KeyRanges, "contains_all_keys", count)
     guarded.become("ann")
     puts = [operation(put(key=b"/w/%d" % number, lease=7)) for number in range(99)]
     assert guarded.txn(success=puts).revision

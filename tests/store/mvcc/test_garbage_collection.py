@@ -188,7 +188,7 @@ def test_previous_record_lookup_stays_correct_while_its_revision_is_being_freed(
     publish(subject)
     change = received[0][0][0]
     while subject.v3.has_garbage:
-        before = subject.v3.record_before(change)
+        before = subject.v3.previous_record(change)
         assert before is None or mod_revision_of(before) == 2
         subject.v3.collect_garbage(1)
 
@@ -260,7 +260,7 @@ class SlowWatchClient:
             self.heard += [mod_revision_of(change) for change in changes] or [
                 "compacted"
             ]
-            self.before += map(self.v3.record_before, changes)
+            self.before += map(self.v3.previous_record, changes)
         return self.takes
 
     def take_the_rest(self):
@@ -275,7 +275,7 @@ class SlowWatchClient:
 
 def test_compaction_retains_changes_for_slow_watchers():
     reader = SlowWatchClient()
-    reader.v3.release_undelivered()
+    reader.v3.release_stalled_history()
     assert reader.take_the_rest() == [2, 3, 4, 5, 6]
     reader.subject.collect_all_garbage()
     assert reader.v3.size == reader.v3.live_size
@@ -294,7 +294,7 @@ def test_compaction_retains_previous_records_for_slow_watchers(compacted):
 def test_history_for_slow_watchers_is_released_after_two_cleanup_intervals():
     reader = SlowWatchClient()
     for _ in range(2):
-        reader.v3.release_undelivered()
+        reader.v3.release_stalled_history()
     assert reader.take_the_rest() == [2, "compacted"]
 
 
@@ -318,11 +318,11 @@ def test_pinned_previous_record_survives_compaction_until_it_is_released():
     for value in (b"1", b"2", b"3"):
         subject.put(b"a", value)
     change = subject.v3._store.log.at(3)
-    hold = subject.v3.pin_before(change)
+    hold = subject.v3.pin_previous_records(change)
     subject.compact(4)
     subject.v3.publish()
     subject.collect_all_garbage()
-    assert mod_revision_of(subject.v3.record_before(change)) == 2
+    assert mod_revision_of(subject.v3.previous_record(change)) == 2
     del hold
     subject.collect_all_garbage()
-    assert subject.v3.record_before(change) is None
+    assert subject.v3.previous_record(change) is None

@@ -137,16 +137,16 @@ def test_previous_record_is_available_until_its_revision_is_compacted(subject):
     for value in (b"1", b"2", b"3"):
         subject.put(b"a", value)
     changes = [subject.range(b"a", revision=item)[1].records[0] for item in (2, 3, 4)]
-    before = [subject.v3.record_before(item) for item in changes]
+    before = [subject.v3.previous_record(item) for item in changes]
     assert before == [None, *changes[:2]]
     subject.compact(3)
     deliver_all(subject)
     subject.collect_all_garbage()
-    before = [subject.v3.record_before(item) for item in changes]
+    before = [subject.v3.previous_record(item) for item in changes]
     assert before == [None, None, changes[1]], "as in etcd"
     subject.compact(4)
     subject.collect_all_garbage()
-    assert subject.v3.record_before(changes[1]) is None
+    assert subject.v3.previous_record(changes[1]) is None
 
 
 def test_restore_cancels_watchers_that_missed_compacted_changes(subject):
@@ -318,7 +318,7 @@ def test_watcher_gets_previous_records_despite_a_compaction(subject):
     before = []
 
     def on_changes(changes, _revision):
-        before.extend(subject.v3.record_before(item) for item in changes)
+        before.extend(subject.v3.previous_record(item) for item in changes)
         return True
 
     def watch():

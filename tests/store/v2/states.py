@@ -17,7 +17,7 @@ def state_of(machine):
         return hashlib.sha256(b"".join(machine.snapshot().chunks)).digest()
     store = machine._store
     total = hashlib.sha256()
-    head = (store.index, store.stats.replicated(), store.history.all())
+    head = (store.index, store.stats.replicated_counters(), store.history.all())
     total.update(ascii(head).encode())
     waiting = [("", store.root)]
     while waiting:

@@ -219,7 +219,7 @@ class SkipsOnSnapshot(V2):
 
 class SkipsWhatHistoryLacks(V2):
     def _replace(self, replace_store):
-        self._store.hub.drop_before = lambda index: None
+        self._store.hub.drop_watchers_before = lambda index: None
         super()._replace(replace_store)
 
 

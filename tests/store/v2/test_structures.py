@@ -143,7 +143,9 @@ def test_restored_store_behaves_like_the_original():
     subject = filled()
     again = subject.restarted()
     assert state_of(again.v2) == state_of(subject.v2)
-    assert again.v2.stats.replicated() == subject.v2.stats.replicated()
+    assert (
+        again.v2.stats.replicated_counters() == subject.v2.stats.replicated_counters()
+    )
     for one in (subject, again):
         assert [event.node.key for event in one.sync(NOW + 7)] == ["/empty", "/a/b"]
         one.post("/many", "y")
