@@ -56,7 +56,7 @@ def _limit_only_at_headers() -> None:
     def never_full(_ledger, reservation, _size) -> None:
         reservation.flow.is_full = False
 
-    _after(FrameLayer, "_read_block", reject_if_over_budget)
+    _after(FrameLayer, "_read_header_block", reject_if_over_budget)
     _after(Ledger, "resize", never_full)
     Ledger._shed_top_consumers = lambda _ledger: None
 

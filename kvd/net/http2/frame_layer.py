@@ -204,12 +204,12 @@ class FrameLayer(FrameSender):
                 return
         if flags & frames.END_STREAM:
             stream.has_ended = True
-            stream.receiver.received(stream, content, True)
+            stream.receiver.on_data(stream, content, True)
             return
         if size > len(content):
             stream.credit += size - len(content)
         if content:
-            stream.receiver.received(stream, content, False)
+            stream.receiver.on_data(stream, content, False)
         else:
             self._rate_limit_frame(1)
 
@@ -296,11 +296,11 @@ class FrameLayer(FrameSender):
                 self.reset(stream, frames.PROTOCOL_ERROR)
                 return
             stream.has_ended = True
-            stream.receiver.opened(stream)
+            stream.receiver.on_open(stream)
             if stream_id in self.streams:
-                stream.receiver.received(stream, b"", True)
+                stream.receiver.on_data(stream, b"", True)
         else:
-            stream.receiver.opened(stream)
+            stream.receiver.on_open(stream)
 
     def _read_trailers(self, stream_id: int, flags: int, block: bytes) -> None:
         are_valid = self._heads.read_trailers(block)
@@ -319,7 +319,7 @@ class FrameLayer(FrameSender):
             self.reset(stream, frames.PROTOCOL_ERROR)
             return
         stream.has_ended = True
-        stream.receiver.received(stream, b"", True)
+        stream.receiver.on_data(stream, b"", True)
 
     def _read_window_update(self, stream_id: int, content: bytes) -> None:
         if len(content) != 4:

@@ -204,7 +204,7 @@ class FrameSender:
         self._discard_stream(stream)
         self._remember_closed_stream(stream.id)
         self._output.append(frames.reset(stream.id, code))
-        receiver.closed(stream)
+        receiver.on_close(stream)
         self._flush_if_idle()
 
     def grow_receive_window(
@@ -251,7 +251,7 @@ class FrameSender:
         """Remove a stream without sending RST_STREAM, and notify its receiver."""
         receiver = stream.receiver
         self._discard_stream(stream)
-        receiver.closed(stream)
+        receiver.on_close(stream)
 
     def resume_later(self, stream: Stream) -> None:
         """Resume a stream without queued data once the connection is no longer full."""
@@ -262,7 +262,7 @@ class FrameSender:
         stream.resume_task = None
         if stream.was_blocked and not stream.blocked:
             stream.was_blocked = False
-            stream.receiver.resumed(stream)
+            stream.receiver.on_resume(stream)
 
     def add_stream_memory(self, stream: Stream, size: int) -> None:
         """
@@ -317,7 +317,7 @@ class FrameSender:
                 resumed.append(stream)
         for stream in resumed:
             if stream.id in self.streams:
-                stream.receiver.resumed(stream)
+                stream.receiver.on_resume(stream)
         self._is_busy = was_busy
 
     def _send_data(self, stream: Stream, size: int) -> int:

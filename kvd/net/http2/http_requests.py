@@ -47,10 +47,10 @@ class HttpRequests(StreamReceiver):
         self.client = client
         self.secure = False
 
-    def opened(self, stream: Stream) -> None:
+    def on_open(self, stream: Stream) -> None:
         """Give the new stream a receiver of its own."""
         stream.receiver = _HttpRequest(stream, self)
-        stream.receiver.opened(stream)
+        stream.receiver.on_open(stream)
 
 
 class _HttpRequest(StreamReceiver):
@@ -75,7 +75,7 @@ class _HttpRequest(StreamReceiver):
         """Whether the response is waiting for an event, like a watch."""
         return self._call is not None and self._call.is_idle
 
-    def opened(self, stream: Stream) -> None:
+    def on_open(self, stream: Stream) -> None:
         """Look up the route's body limit, and send ``100 Continue`` if expected."""
         if not stream.has_ended:
             self._body_max = body_bytes_max(self._owner.server, self._build_request())
@@ -83,7 +83,7 @@ class _HttpRequest(StreamReceiver):
             if self._body_max and _EXPECTED in stream.head.fields:
                 stream.layer.send_headers(stream, _CONTINUE)
 
-    def received(self, stream: Stream, data: bytes, ended: bool) -> None:
+    def on_data(self, stream: Stream, data: bytes, ended: bool) -> None:
         """Buffer body data, and submit the request once it is complete or too large."""
         if self._call is not None:
             return
@@ -103,7 +103,7 @@ class _HttpRequest(StreamReceiver):
         stream, buffered = self._stream, len(self._body)
         declared = max(stream.left, 1) if stream.left >= 0 else _UNKNOWN_BYTES
         missing = min(declared, self._body_max + 1 - buffered)
-        stream.layer.bodies.received(
+        stream.layer.bodies.on_data(
             stream, size=size, buffered=buffered, missing=missing
         )
 
@@ -112,7 +112,7 @@ class _HttpRequest(StreamReceiver):
         if self._call is not None and self._call.has_started:
             super().shed(stream)
             return
-        self.closed(stream)
+        self.on_close(stream)
         self.write_response(plain_error(429, SHED, RETRY_AFTER), b"")
 
     def time_out(self, stream: Stream) -> None:  # noqa: ARG002 -- one stream per receiver
@@ -124,13 +124,13 @@ class _HttpRequest(StreamReceiver):
         if self._call is not None:
             self._call.drain()
 
-    def resumed(self, stream: Stream) -> None:  # noqa: ARG002 -- one stream per receiver
+    def on_resume(self, stream: Stream) -> None:  # noqa: ARG002 -- one stream per receiver
         """Resume a streamed response, because the client is reading again."""
         self._release_backlog()
         if self._call is not None:
             self._call.resume()
 
-    def closed(self, stream: Stream) -> None:  # noqa: ARG002 -- one stream per receiver
+    def on_close(self, stream: Stream) -> None:  # noqa: ARG002 -- one stream per receiver
         """Cancel the call, because the stream was reset or the connection was lost."""
         self._release_backlog()
         call, self._call = self._call, None

@@ -28,7 +28,7 @@ class RequestBodies:
         # The number of body bytes that each incomplete request still has to send.
         self.incomplete: Final[dict[Stream, int]] = {}
 
-    def received(
+    def on_data(
         self, stream: Stream, *, size: int, buffered: int, missing: int
     ) -> None:
         """

@@ -27,7 +27,7 @@ class StreamReceiver:
     """
     Handles the events of an HTTP/2 stream. Most default methods do nothing.
 
-    Many streams may share one receiver, or :meth:`opened` may assign a separate
+    Many streams may share one receiver, or :meth:`on_open` may assign a separate
     receiver to each stream.
     """
 
@@ -36,10 +36,10 @@ class StreamReceiver:
         """Whether the stream is waiting for an event, like a watch with no changes."""
         return False
 
-    def opened(self, stream: Stream) -> None:
+    def on_open(self, stream: Stream) -> None:
         """Handle a new stream whose request headers are complete."""
 
-    def received(self, stream: Stream, data: bytes, ended: bool) -> None:
+    def on_data(self, stream: Stream, data: bytes, ended: bool) -> None:
         """Handle part of the request body. ``ended`` is true for the last part."""
 
     def time_out(self, stream: Stream) -> None:
@@ -57,10 +57,10 @@ class StreamReceiver:
     def drain(self, stream: Stream) -> None:
         """End the stream if it could run forever, because the server is stopping."""
 
-    def resumed(self, stream: Stream) -> None:
+    def on_resume(self, stream: Stream) -> None:
         """Resume sending, because the stream is no longer blocked."""
 
-    def closed(self, stream: Stream) -> None:
+    def on_close(self, stream: Stream) -> None:
         """Clean up after the stream was reset or the connection was lost."""
 
 

@@ -31,18 +31,18 @@ class RecordingReceiver(StreamReceiver):
     def route(self, head: RequestHeaders) -> None:
         head.receiver = self
 
-    def opened(self, stream: Stream) -> None:
+    def on_open(self, stream: Stream) -> None:
         self.header_blocks.append(stream.head)
         self.bodies[stream.id] = b""
 
-    def received(self, stream: Stream, data: bytes, ended: bool) -> None:
+    def on_data(self, stream: Stream, data: bytes, ended: bool) -> None:
         self.bodies[stream.id] += data
         if ended:
             self.ended.append(stream.id)
         elif data:
             stream.layer.grow_receive_window(stream, len(data), now=True)
 
-    def closed(self, stream: Stream) -> None:
+    def on_close(self, stream: Stream) -> None:
         self.lost.append(stream.id)
 
 
