@@ -184,7 +184,7 @@ def test_value_decoders_raise_only_peer_error_on_random_bytes(noise):
 
 @modest
 @given(changes, configurations(), metas)
-def test_changes_configurations_and_snapshot_metadata_round_trip(
+def test_config_changes_configurations_and_snapshot_metadata_survive_encoding(
     change, configuration, meta
 ):
     assert codec.decode_change(codec.encode_change(change)) == change
@@ -222,7 +222,7 @@ def test_append_with_out_of_order_terms_is_rejected():
 
 @pytest.mark.parametrize("count", [1, 2])
 @pytest.mark.parametrize("view", [bytes, memoryview])
-def test_single_entry_fast_path_matches_the_general_layout_and_checks(count, view):
+def test_fast_codec_for_single_entry_appends_matches_the_general_codec(count, view):
     entries = tuple(Entry(1 + n, 2, EntryKind.CHANGE, b"abc") for n in range(count))
     header = struct.pack(">BBQQQQQQI", 1, 3, 1, 2, 3, 0, 1, 0, count)
     header += struct.pack(">Q", 2) * count + struct.pack(">I", 3) * count
@@ -250,7 +250,7 @@ def test_entry_count_larger_than_the_message_is_rejected():
         codec.decode_message(header + b"\0" * 100)
 
 
-def test_forwarded_noop_or_malformed_change_is_rejected():
+def test_forwarded_noop_entry_or_malformed_config_change_is_rejected():
     for proposal in ((EntryKind.NOOP, b""), (EntryKind.CHANGE, b"garbage")):
         message = Propose(1, 2, 0, (proposal,))
         with pytest.raises(PeerError):

@@ -164,7 +164,7 @@ def test_candidate_steps_down_when_a_majority_denies_its_vote():
     assert member.raft.role is Role.FOLLOWER
 
 
-def test_lost_pre_vote_does_not_change_the_term():
+def test_losing_a_pre_vote_round_does_not_change_the_term():
     member = start_lone_member(term=4)
     time_out(member)
     assert member.raft.role is Role.PRE_CANDIDATE
@@ -173,14 +173,14 @@ def test_lost_pre_vote_does_not_change_the_term():
     assert (member.raft.role, member.raft.term) == (Role.FOLLOWER, 4)
 
 
-def test_pre_vote_rejection_with_a_higher_term_is_adopted():
+def test_member_adopts_the_higher_term_of_a_pre_vote_rejection():
     member = start_lone_member(term=4)
     time_out(member)
     member.step(VoteResponse(1, 2, 9, False, True))
     assert (member.raft.role, member.raft.term) == (Role.FOLLOWER, 9)
 
 
-def test_vote_compares_last_term_and_then_last_index():  # R12, raft paper 5.4.1
+def test_voter_compares_logs_by_last_term_and_then_by_last_index():  # R12, raft paper 5.4.1
     for last, granted in (
         ((2, 3), True),  # equal
         ((2, 4), True),  # longer
@@ -194,7 +194,7 @@ def test_vote_compares_last_term_and_then_last_index():  # R12, raft paper 5.4.1
             assert take_vote_response(member).granted is granted, (last, pre)
 
 
-def test_member_votes_for_one_candidate_per_term_and_may_repeat_it():  # raft paper 5.2
+def test_member_votes_for_one_candidate_per_term_and_may_repeat_that_vote():  # raft paper 5.2
     member = start_lone_member()
     for sender, granted in ((2, True), (3, False), (2, True)):
         member.step(vote_request(1, sender=sender))
@@ -427,7 +427,7 @@ def test_candidate_follows_a_leader_of_the_same_term():  # raft paper 5.2
     assert (member.raft.role, member.raft.leader) == (Role.FOLLOWER, 2)
 
 
-def test_two_leaders_in_one_term_stop_the_member():
+def test_member_stops_when_it_sees_two_leaders_in_one_term():
     member = start_lone_member()
     term = make_leader(member)
     with pytest.raises(InvariantViolated, match="two leaders"):
@@ -438,7 +438,7 @@ def test_two_leaders_in_one_term_stop_the_member():
         member.raft.step(Heartbeat(1, 3, 3, 0, 1))
 
 
-def test_misaddressed_messages_are_ignored():
+def test_messages_addressed_to_another_member_are_ignored():
     member = start_lone_member()
     member.step(Heartbeat(2, 3, 7, 0, 1))
     member.step(Heartbeat(1, 1, 7, 0, 1))
@@ -557,7 +557,7 @@ def test_member_at_term_zero_adopts_a_peers_term_only_up_to_a_sanity_limit():
 @pytest.mark.parametrize(
     ("term", "sender", "taken"), [(2, 3, True), (3, 3, False), (2, 9, False)]
 )
-def test_transfer_vote_request_overrides_a_live_leader_only_from_voter_in_next_term(
+def test_leadership_transfer_overrides_a_live_leader_only_from_a_voter_in_next_term(
     term, sender, taken
 ):
     member = start_lone_member(term=1)

@@ -17,7 +17,7 @@ def filled(terms, offset=0):
     return log
 
 
-def test_make_entries_builds_consecutive_entries():
+def test_entry_builder_helper_assigns_consecutive_indexes():
     made = make_entries(5, 2, EntryKind.NORMAL, [b"a", b"b"])
     assert made == [
         Entry(5, 2, EntryKind.NORMAL, b"a"),
@@ -52,7 +52,7 @@ def test_gaps_and_decreasing_terms_are_rejected():
         log.compact(2)
 
 
-def test_truncation_lowers_the_durable_index():
+def test_truncating_the_log_lowers_the_index_of_the_last_durable_entry():
     log = filled([1, 1, 2, 2])
     log.submitted = log.stable = 4
     log.truncate(3)

@@ -52,7 +52,7 @@ def make_ready_leader(**how):
     return member
 
 
-def test_leader_accepts_no_change_before_committing_in_its_term():  # M01, Ongaro 2015
+def test_leader_accepts_no_config_change_before_committing_an_entry_in_its_term():  # M01, Ongaro 2015
     member = start_lone_member((1, 1), commit=2)
     make_leader(member)
     assert member.change(ChangeKind.ADD_VOTER, 4) is ChangeRejection.NOT_READY
@@ -72,7 +72,7 @@ def test_leader_accepts_no_change_before_committing_in_its_term():  # M01, Ongar
 
 
 # M01, the scenario of Ongaro 2015
-def test_competing_changes_never_create_two_disjoint_majorities():
+def test_competing_config_changes_never_create_two_disjoint_majorities():
     # Member 1 leads {1,2,3,4} and appends the addition of 5 while partitioned. Member 2
     # is elected and removes 1. Then the partition heals.
     network = Network([1, 2, 3, 4], strict_reconfig=False)
@@ -117,7 +117,7 @@ def test_only_one_config_change_can_be_in_flight():  # M02, thesis 4.1
     assert member.log.last == last + 1, "only one of two changes is appended"
 
 
-def test_follower_rejects_a_change_while_another_is_pending():  # M02
+def test_follower_rejects_a_config_change_while_another_is_pending():  # M02
     member = start_lone_member(term=1)
     assert member.change(ChangeKind.REMOVE, 3) is ChangeRejection.NO_LEADER
     make_follower(member, 2, term=1)
@@ -192,7 +192,7 @@ def test_removed_leader_commits_its_removal_and_then_steps_down():  # M05, thesi
     assert member.raft.role is Role.FOLLOWER
 
 
-def test_commit_of_a_change_is_persisted_immediately():
+def test_commit_index_is_persisted_immediately_when_a_config_change_commits():
     # Otherwise the survivor of two would need the removed member's vote after a
     # restart.
     network = Network((1, 2))
@@ -210,7 +210,7 @@ def test_commit_of_a_change_is_persisted_immediately():
     assert network[1].raft.role is Role.LEADER
 
 
-def test_removed_member_stays_until_the_remaining_quorum_has_persisted_the_commit():
+def test_removed_member_stays_until_a_quorum_has_persisted_the_commit_of_its_removal():
     check_removal_from_two_member_cluster()
 
 
@@ -289,7 +289,7 @@ def test_leader_being_removed_rejects_leadership_transfers():
 
 
 @pytest.mark.parametrize("roomy", [2, 3])
-def test_removed_leader_transfers_to_an_up_to_date_voter_with_disk_space(roomy):
+def test_removed_leader_hands_leadership_to_an_up_to_date_voter_with_disk_space(roomy):
     member = make_ready_leader(voters=(1, 2, 3, 4))
     assert member.change(ChangeKind.REMOVE, 1) is None
     ack(member, 2, 3)
@@ -356,7 +356,7 @@ def test_all_members_learn_when_a_quorum_has_persisted_a_config_change_commit():
     assert network[2].raft.is_established
 
 
-def test_vote_messages_propagate_the_commit_of_a_removal():
+def test_vote_messages_tell_peers_that_a_member_removal_is_committed():
     check_election_when_longest_log_missed_removal()
 
 
@@ -411,7 +411,7 @@ def test_learner_discovers_its_promotion_from_a_vote_request():
     assert {m.to for m in take_sent(member, RequestVote)} == {2, 3, 4}
 
 
-def test_commit_index_in_a_vote_request_needs_a_matching_entry():
+def test_commit_index_in_a_vote_request_is_adopted_only_if_the_local_entry_matches():
     member = start_lone_member((1, 1, 2), commit=1)
     take_sent(member)
     for commit, term in ((3, 1), (4, 2), (1, 1)):
@@ -427,7 +427,7 @@ def test_commit_index_in_a_vote_request_needs_a_matching_entry():
     assert member.raft.commit == 2
 
 
-def test_candidate_restarts_its_campaign_after_learning_of_a_change():
+def test_candidate_restarts_its_campaign_after_learning_of_a_config_change():
     member = start_lone_member((1,), commit=1, voters=(1, 2, 3, 4))
     removal = change_entry(2, 1, ChangeKind.REMOVE, 4)
     member.step(AppendEntries(1, 2, 1, 1, 1, (removal,), 1))
@@ -558,7 +558,7 @@ def test_removed_member_learns_of_removal():  # M07
     assert network[3].raft.role is Role.FOLLOWER
 
 
-def test_rejection_of_a_forwarded_change_is_sent_to_its_proposer():  # M02
+def test_rejection_of_a_forwarded_config_change_is_sent_to_its_proposer():  # M02
     network = Network((1, 2, 3))
     leader = network.elect(1)
     network.tick(count=2)
@@ -580,7 +580,7 @@ def test_rejection_of_a_forwarded_change_is_sent_to_its_proposer():  # M02
 
 
 # M08, etcd strict-reconfig-check
-def test_change_is_rejected_if_it_would_lose_quorum():
+def test_config_change_is_rejected_if_the_cluster_would_lose_quorum():
     network = Network([1, 2, 3])
     leader = network.elect(1)
     network[3].crash()
@@ -680,7 +680,7 @@ def test_config_changes_are_replayed_at_restart():  # M12, PySyncObj #133
         assert network[restarted].state.configuration == expected
 
 
-def test_change_in_the_log_proves_that_the_previous_change_is_committed():
+def test_config_change_in_the_log_proves_that_the_previous_one_is_committed():
     # A torn write keeps an entry and loses the commit index that came with it.
     hard_state, entries = bootstrap([1, 2, 3])
     entries += [
@@ -799,7 +799,7 @@ def test_new_member_receives_the_whole_log():
 
 
 @pytest.mark.parametrize("compacted", [False, True])
-def test_learner_that_lost_its_log_is_replicated_to_again(compacted):
+def test_leader_resends_the_log_to_a_learner_that_lost_it(compacted):
     network = Network([1, 2, 3])
     leader = network.elect(1)
     network.tick(count=1)
@@ -911,7 +911,7 @@ def test_change_skipped_at_apply_leaves_the_configuration_unchanged():
     assert member.change(ChangeKind.REMOVE, 2) is None
 
 
-def test_neither_applying_nor_skipping_a_change_violates_an_invariant():
+def test_committed_config_change_that_is_neither_applied_nor_skipped_is_an_error():
     member = make_ready_leader()
     member.change(ChangeKind.REMOVE, 3)
     member.raft.step(
@@ -987,7 +987,7 @@ def test_proposals_are_not_forwarded_to_a_leader_being_removed(kind):
     assert not member.raft.propose([b"x"])
 
 
-def test_core_exposes_its_id_configuration_and_transfer_state():
+def test_raft_core_exposes_its_id_configuration_and_leadership_transfer_state():
     member = make_ready_leader()
     core = member.raft
     assert core.member_id == 1

@@ -659,13 +659,15 @@ PLANTED = [
         for row, plant, rule in PLANTED
     ],
 )
-def test_injected_bug_fails_the_test_for_its_rule(plant, rule, monkeypatch):
+def test_each_injected_raft_bug_fails_the_test_of_the_rule_that_it_breaks(
+    plant, rule, monkeypatch
+):
     plant(monkeypatch)
     with pytest.raises(CAUGHT):
         rule()
 
 
-def test_every_required_rule_has_an_injected_bug():
+def test_every_required_raft_safety_rule_has_an_injected_bug_that_breaks_it():
     rows = {row for row, _, _ in PLANTED}
     marked = {f"R{n:02}" for n in (*range(1, 16), 17, *range(19, 25), 26, 27)}
     marked |= {f"M{n:02}" for n in (1, 2, 3, 5, 6, 10, 11, 12)}
@@ -699,7 +701,9 @@ def test_randomized_test_finds_an_injected_bug(plant, monkeypatch):
     ids=lambda plant: plant.__name__,
 )
 @pytest.mark.slow
-def test_randomized_removals_detect_a_member_that_leaves_too_early(plant, monkeypatch):
+def test_randomized_test_detects_a_removed_member_that_shuts_down_too_early(
+    plant, monkeypatch
+):
     plant(monkeypatch)
     with pytest.raises(CAUGHT):
         for seed in range(100, 700):

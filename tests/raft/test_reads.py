@@ -82,7 +82,7 @@ def test_reads_that_arrive_together_share_one_heartbeat_round():
     assert len(member.reads) == 60
 
 
-def test_next_heartbeat_confirms_reads_whose_round_was_lost():
+def test_next_heartbeat_confirms_reads_whose_heartbeat_round_was_lost():
     member = make_ready_leader()
     member.read(7)
     take_sent(member)
@@ -197,7 +197,7 @@ def test_sole_voter_confirms_reads_immediately_after_its_first_commit():
     assert member.reads == {1: 1, 2: 1}
 
 
-def test_pending_reads_are_bounded():
+def test_number_of_pending_linearizable_reads_is_limited():
     member = make_ready_leader(reads_pending_max=3)
     assert [member.read(n) for n in range(5)] == [True, True, True, False, False]
     member.step(ReadIndexRequest(1, 3, 0, 77))
@@ -234,7 +234,7 @@ def test_read_response_within_the_timeout_is_accepted():
     assert member.reads == {1: 5}
 
 
-def test_read_sequence_numbers_differ_after_a_restart():
+def test_read_request_sequence_numbers_are_not_reused_after_a_restart():
     network = Network([1, 2, 3])
     network.elect(1)
     network[3].read(1)
@@ -247,7 +247,7 @@ def test_read_sequence_numbers_differ_after_a_restart():
     assert one.context != other.context
 
 
-def test_removed_leader_does_not_count_itself_for_reads():
+def test_removed_leader_does_not_count_itself_in_the_quorum_that_confirms_reads():
     member = make_ready_leader(voters=(1, 2, 3))
     member.change(ChangeKind.REMOVE, 1)
     ack(member, 2, 3)
@@ -263,7 +263,9 @@ def test_removed_leader_does_not_count_itself_for_reads():
 
 @pytest.mark.parametrize("reader", [1, 2])
 @pytest.mark.parametrize("steps", range(12))
-def test_pause_at_any_step_of_a_read_never_yields_stale_data(reader, steps):  # R25
+def test_process_pause_at_any_step_of_a_read_never_yields_stale_data(
+    reader, steps
+):  # R25
     """
     A member may be paused (SIGSTOP, garbage collection) at any point in a read.
 

@@ -161,7 +161,7 @@ def test_ack_beyond_the_leaders_log_is_ignored():
     assert member.has_notice("invalid_append_response")
 
 
-def test_old_append_does_not_truncate_matching_suffix():  # R08, raft paper 5.3
+def test_delayed_append_does_not_truncate_later_entries_that_match_the_leaders_log():  # R08, raft paper 5.3
     member = start_lone_member((1, 1, 1, 1))
     make_follower(member, 2, term=1)
     before = list(member.log.entries)
@@ -221,7 +221,7 @@ def test_follower_that_lost_acknowledged_entries_stops():
         member.raft.step(Heartbeat(1, 2, 1, 5, 1))
 
 
-def test_commit_index_is_persisted_only_with_the_next_entry():
+def test_commit_index_is_persisted_only_when_the_next_entry_is_saved():
     member = start_lone_member((1,))
     member.step(append((1, 1), 1))
     persists = member.persists
@@ -283,7 +283,7 @@ def test_append_rejection_carries_the_conflicting_term(follower):  # R32, raft p
     network.check()
 
 
-def test_a_long_conflict_is_skipped_in_a_few_round_trips():  # R32
+def test_leader_skips_a_long_conflicting_log_suffix_in_a_few_round_trips():  # R32
     # Both the follower and the leader skip whole terms.
     ours = [1] * 10 + [3] * 200 + [6] * 200
     theirs = [1] * 10 + [2] * 300 + [4] * 200
@@ -340,7 +340,7 @@ def test_proposals_in_one_ready_batch_share_one_append_message():
     assert len(message.entries) == 5
 
 
-def test_followers_at_the_same_position_share_one_entry_tuple():
+def test_appends_to_followers_at_the_same_log_index_share_one_tuple_of_entries():
     member = make_replicating_leader()
     member.raft.propose([b"x", b"y"])
     ready = member.raft.ready()
@@ -422,7 +422,7 @@ def test_unreachable_follower_is_probed_when_it_responds():  # R29
     assert probe.prev_index == 2
 
 
-def test_read_heartbeats_do_not_cause_extra_probes():
+def test_heartbeats_sent_to_confirm_reads_do_not_trigger_extra_probe_appends():
     member = make_replicating_leader()
     member.propose(b"x")
     member.tick(2)
@@ -469,7 +469,7 @@ def test_new_commit_index_is_sent_to_followers_immediately():
     ]
 
 
-def test_commit_only_append_gets_no_response():
+def test_append_that_only_advances_the_commit_index_gets_no_response():
     network = Network([1, 2, 3])
     leader = network.elect(1)
     responses = []
@@ -752,7 +752,7 @@ def test_a_second_snapshot_waits_until_the_first_is_installed():
     assert member.raft.applied_index == 20
 
 
-def test_a_member_neither_applies_nor_campaigns_during_a_restore():
+def test_member_neither_applies_entries_nor_campaigns_while_restoring_a_snapshot():
     member = start_lone_member((1,))
     raft = member.raft
     raft.step(InstallSnapshot(1, 2, 1, meta(9, 1)))
@@ -790,7 +790,7 @@ def test_compaction_is_limited_to_the_snapshot_index():
         member.raft.snapshot_made(meta(4, 1))
 
 
-def test_a_log_compacted_without_a_snapshot_stops_the_member():
+def test_member_stops_if_its_log_is_compacted_but_it_has_no_snapshot():
     member = start_lone_member((1, 1, 1), commit=3)
     make_leader(member)
     member.log.compact(2)
@@ -849,7 +849,7 @@ def test_committed_entries_are_delivered_in_bounded_batches():
     assert sizes == [2, 2, 2]
 
 
-def test_unapplied_committed_entries_are_delivered_again():
+def test_committed_entries_not_yet_applied_are_delivered_to_the_application_again():
     raft = with_six_committed()
     handed = []
     while raft.has_ready():
@@ -860,7 +860,7 @@ def test_unapplied_committed_entries_are_delivered_again():
     assert raft.applied_index == 6
 
 
-def test_reporting_an_unrequested_persist_or_apply_violates_an_invariant():
+def test_reporting_a_save_or_apply_that_raft_never_requested_violates_an_invariant():
     member = start_lone_member((1, 1))
     with pytest.raises(InvariantViolated, match="not the one in progress"):
         member.raft.report_persisted(Persist(None, (), None, ()))

@@ -317,5 +317,5 @@ def test_scripted_scenario_produces_the_expected_output(path):
         path.write_text("\n\n".join(written) + "\n", encoding="utf-8")
 
 
-def test_scenario_scripts_are_found():
+def test_raft_scenario_script_files_are_discovered():
     assert len(list(DATA.glob("*.txt"))) >= 7

@@ -58,7 +58,7 @@ def test_leader_transfer_waits_for_a_slow_target():  # M16
     assert take_sent(member, TimeoutNow) == [TimeoutNow(2, 1, member.raft.term)]
 
 
-def test_leader_transfer_ends_after_an_election_timeout():  # M16
+def test_unfinished_leader_transfer_is_aborted_after_an_election_timeout():  # M16
     member = make_ready_leader()
     member.propose(b"x")
     member.transfer(2)
@@ -105,7 +105,7 @@ def test_second_leader_transfer_replaces_the_first():  # M16
     assert [m.to for m in take_sent(member, TimeoutNow)] == [3]
 
 
-def test_leader_transfer_blocks_proposals_meanwhile():  # M16
+def test_proposals_are_blocked_during_a_leader_transfer():  # M16
     member = make_ready_leader()
     member.transfer(2)
     assert not member.propose(b"x")
@@ -157,7 +157,7 @@ def test_timeout_now_message_is_obeyed_only_from_the_leader():
     assert (member.raft.role, member.raft.term) == (Role.CANDIDATE, 5)
 
 
-def test_transfer_succeeds_although_voters_have_an_active_leader():
+def test_leader_transfer_succeeds_although_voters_still_hear_from_the_old_leader():
     network = Network([1, 2, 3])
     leader = network.elect(1)
     for _ in range(5):

@@ -48,7 +48,7 @@ def writes(cluster) -> list[tuple[str, str]]:
     return [(write.action, write.key) for write in only_writes(cluster)]
 
 
-def test_every_membership_change_counts_the_same_internal_v2_reads_as_etcd(cluster):
+def test_membership_changes_increment_the_v2_read_statistics_as_in_etcd(cluster):
     """etcd does these reads too, which shows in its store statistics."""
 
     def looks():
@@ -94,7 +94,7 @@ def test_members_are_listed_by_id(cluster):
     assert cluster.member(9) is None
 
 
-def test_an_added_member_is_unstarted_until_it_publishes_itself(cluster):
+def test_added_member_is_listed_as_unstarted_until_it_publishes_its_attributes(cluster):
     assert add(cluster, record(4)) == record(4)
     assert writes(cluster) == [("create", "/0/members/4/raftAttributes")]
     urls = ("http://h4:2379",)
@@ -150,7 +150,7 @@ def test_last_voter_cannot_be_removed(cluster):
     assert cluster.change(ConfigChange(ChangeKind.REMOVE, 4)).learner
 
 
-def test_update_changes_only_the_peer_urls(cluster):
+def test_member_update_changes_only_the_peer_urls(cluster):
     apply_request(cluster, encode_publish_request(1, "one", ("http://c:1",)))
     cluster.take_writes()
     given = record(1, peer_urls=("http://new:1",), name="ignored")
@@ -250,7 +250,7 @@ def test_unknown_member_cannot_publish_attributes(cluster):
     assert rejection_reason(notified) is RejectionReason.NOT_FOUND
 
 
-def test_cluster_version_only_increases_and_each_increase_is_a_write(cluster):
+def test_cluster_version_only_increases_and_each_increase_counts_as_a_v2_write(cluster):
     assert cluster.version == ""
     assert apply_request(cluster, encode_version("3.4.0")) == "3.4.0"
     assert writes(cluster) == [("set", "/0/version")]
@@ -282,7 +282,7 @@ def test_member_record_round_trips(made):
     assert decode_record(encode_record(made)) == made
 
 
-def test_a_snapshot_carries_members_removed_ids_and_version(cluster):
+def test_snapshot_preserves_members_removed_member_ids_and_the_cluster_version(cluster):
     cluster.change(ConfigChange(ChangeKind.REMOVE, 3))
     add(cluster, record(2**64 - 1), ChangeKind.ADD_LEARNER)
     apply_request(cluster, encode_publish_request(1, "one", ("http://c:1",)))
@@ -323,7 +323,7 @@ def test_snapshot_with_an_unknown_version_is_rejected(cluster):
         )()
 
 
-def test_cluster_machine_has_no_watchers_or_expirations(cluster):
+def test_membership_state_machine_has_no_watchers_or_expiring_keys(cluster):
     cluster.publish()
     cluster.internal_writes([])
     assert cluster.due(time_ns=2**62) == ()

@@ -48,7 +48,7 @@ def test_directory_id_comes_from_bootstrap_or_from_publishing(cluster):
     assert known.id_of(3) == known.published_id_of(3) == 0xF3
 
 
-def test_directory_ids_logged_before_the_local_member_joined_are_ignored(cluster):
+def test_data_directory_ids_logged_before_the_local_member_joined_are_ignored(cluster):
     """
     force-new-cluster gives a member a new ID, while its log still has the old one.
     """
@@ -57,7 +57,7 @@ def test_directory_ids_logged_before_the_local_member_joined_are_ignored(cluster
     assert directory_ids(cluster, initial_members={}, own_id=3).id_of(2) == 0xF2
 
 
-def test_removed_member_still_knows_the_directory_ids(cluster):
+def test_removed_member_still_knows_the_data_directory_ids_of_the_members(cluster):
     """A removed leader must not count responses from a member that lost its data."""
     apply_request(cluster, encode_publish_request(2, "two", ("http://c2:2379",), 0xF2))
     cluster.change(ConfigChange(ChangeKind.REMOVE, 3))
@@ -76,7 +76,7 @@ def test_removed_member_still_knows_the_directory_ids(cluster):
         ({}, False, 1, 0xF1, True),  # The local member has not started either.
     ],
 )
-def test_only_initial_members_with_their_original_directory_may_bootstrap(
+def test_only_initial_members_with_their_original_data_directory_may_bootstrap(
     cluster, initial_members, has_started, member_id, directory_id, may
 ):
     known = directory_ids(
@@ -85,13 +85,13 @@ def test_only_initial_members_with_their_original_directory_may_bootstrap(
     assert known.may_bootstrap(member_id, directory_id) is may
 
 
-def test_member_that_has_published_may_not_bootstrap_again(cluster):
+def test_member_that_has_published_its_attributes_may_not_bootstrap_again(cluster):
     known = directory_ids(cluster)
     apply_request(cluster, encode_publish_request(1, "one", ("http://c1:2379",), 0xF1))
     assert not known.may_bootstrap(1, 0xF1)
 
 
-def test_directory_ids_are_in_snapshots_but_not_in_cluster_info(cluster):
+def test_data_directory_ids_are_in_snapshots_but_not_in_the_cluster_info(cluster):
     apply_request(cluster, encode_publish_request(2, "two", ("http://c2:2379",), 0xF2))
     section = cluster.snapshot()
     other = type(cluster)()
@@ -106,7 +106,7 @@ def test_directory_ids_are_in_snapshots_but_not_in_cluster_info(cluster):
     )
 
 
-def test_member_record_from_an_older_release_has_no_directory_id(cluster):
+def test_member_record_from_an_older_release_has_no_data_directory_id(cluster):
     assert record(1) == MemberRecord(1, "", ("http://h1:2380",), (), False, UNKNOWN)
     apply_request(cluster, encode_publish_request(1, "one", ("http://c1:2379",)))
     assert cluster.member(1).directory_id == UNKNOWN

@@ -58,11 +58,11 @@ def restored(data, known=9):
     ("levels", "due"),
     [((), 1), ((0,), 1), ((3, 2, 4), 2), ((3, 0, 4), 1), ((1, 1), 1), ((5,), 5)],
 )
-def test_supported_level_is_the_minimum_over_all_members(levels, due):
+def test_cluster_supports_the_lowest_feature_level_among_its_members(levels, due):
     assert cluster_of(*levels).supported_feature_level == due
 
 
-def test_feature_level_rises_only_as_far_as_all_support_and_never_falls():
+def test_feature_level_rises_only_as_far_as_all_members_support_and_never_falls():
     cluster = cluster_of(3, 2, 3)
     assert raise_level(cluster, 3) == 1
     assert raise_level(cluster, 2) == cluster.feature_level == 2
@@ -88,13 +88,13 @@ def test_removed_member_does_not_limit_the_feature_level():
     assert raise_level(cluster, 2) == 2
 
 
-def test_raising_the_feature_level_consumes_no_etcd_index():
+def test_raising_the_feature_level_does_not_advance_the_v2_index():
     cluster = cluster_of(2)
     raise_level(cluster, 2)
     assert cluster.take_writes() == []
 
 
-def test_unsupported_feature_level_stops_the_member_without_changes():
+def test_unsupported_feature_level_stops_the_member_and_leaves_its_state_unchanged():
     old = cluster_of(2, 2, known=1)
     before = content(old)
     with pytest.raises(UpgradeRequired, match=r"at feature level 2, .* install"):
@@ -102,7 +102,7 @@ def test_unsupported_feature_level_stops_the_member_without_changes():
     assert content(old) == before
 
 
-def test_old_release_ignores_a_level_raise_that_its_own_member_record_rules_out():
+def test_old_release_ignores_a_feature_level_above_what_its_member_record_supports():
     assert raise_level(cluster_of(2, 1, known=1), 2) == 1
 
 
@@ -123,7 +123,7 @@ def test_feature_level_is_checked_before_the_rest_of_a_snapshot():
         restored(data, known=6)
 
 
-def test_level_1_encodings_omit_the_level_field():
+def test_records_encoded_at_feature_level_1_omit_the_level_field():
     """Logs, snapshots and checksums stay identical to those of earlier releases."""
     cluster = cluster_of(1, 0)
     assert b"level" not in content(cluster)
@@ -143,7 +143,7 @@ def test_cluster_info_includes_the_feature_level():
 
 
 @pytest.mark.parametrize(("level", "stored"), [(4, (0, False)), (5, (3, True))])
-def test_autopilot_attributes_are_stored_only_at_level_5(level, stored):
+def test_autopilot_attributes_are_stored_only_from_feature_level_5(level, stored):
     cluster = cluster_of(5)
     raise_level(cluster, level)
     body = encode_publish_request(
@@ -154,7 +154,7 @@ def test_autopilot_attributes_are_stored_only_at_level_5(level, stored):
     assert (record.cluster_size, record.is_stopping) == stored
 
 
-def test_a_voter_can_be_demoted_only_at_level_5_and_unless_it_is_the_last():
+def test_voter_can_be_demoted_only_from_feature_level_5_and_if_other_voters_remain():
     def demote(member_id):
         return cluster.change(ConfigChange(ChangeKind.ADD_LEARNER, member_id))
 

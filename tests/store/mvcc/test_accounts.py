@@ -95,7 +95,7 @@ def coverage_end(given_, key):
 
 
 @given(st.lists(st.tuples(keys, ends), max_size=6), keys, ends)
-def test_interval_is_permitted_if_the_union_of_the_granted_ranges_covers_it(
+def test_key_range_is_permitted_if_the_union_of_the_granted_ranges_covers_it(
     given_, least, end
 ):
     end_of_all = coverage_end(given_, least)
@@ -200,7 +200,7 @@ def test_users_are_added_changed_and_deleted(guarded):
     assert "ann" not in users
 
 
-def test_user_created_without_a_password_cannot_be_given_one(guarded):
+def test_user_created_without_a_password_cannot_be_given_a_password_later(guarded):
     guarded.add_user("nop", password_hash="")
     request = pb.AuthUserChangePasswordRequest(name="nop", hashedPassword="new")
     assert guarded.submit(user_change_password=request).revision
@@ -442,7 +442,7 @@ def test_lease_permission_checks_have_a_work_limit(guarded, monkeypatch):
     assert guarded.txn(success=puts) is rpc_errors.TOO_MANY_OPS
 
 
-def test_permissions_are_checked_at_apply_time(guarded):
+def test_permissions_are_checked_when_the_raft_entry_is_applied(guarded):
     """The permissions at the time of the request's arrival do not matter (T31)."""
     guarded.become("ann")
     assert guarded.put(b"/w/1").revision
@@ -473,7 +473,9 @@ def test_password_change_or_user_recreation_invalidates_credentials(guarded):
     assert guarded.put(b"/w/1") is rpc_errors.AUTH_OLD_REVISION
 
 
-def test_permissions_stay_correct_when_the_cache_is_evicted(guarded, monkeypatch):
+def test_permissions_stay_correct_after_eviction_from_the_permission_cache(
+    guarded, monkeypatch
+):
     monkeypatch.setattr(accounts, "_CACHED_PERMISSIONS_MAX", 1)
     for name in ("ann", "bob", "ann"):
         guarded.become(name)
@@ -495,7 +497,7 @@ def test_permissions_for_all_leases_are_checked_in_steps(guarded):
         finished(guarded.v3.check_leases(guarded.by))
 
 
-def test_issued_tokens_are_passed_to_the_token_callback(guarded):
+def test_issued_auth_tokens_are_passed_to_the_registered_callback(guarded):
     kept = []
     issue = {"issue_token": pb.IssueTokenRequest(user="ann", secret="abc")}
     guarded.become("ann")
@@ -527,7 +529,7 @@ def test_checksum_covers_users_and_roles(guarded):
     assert finished(guarded.v3.compute_checksum()) != before
 
 
-def test_snapshot_without_users_contains_no_auth_item_types(subject):
+def test_snapshot_of_a_store_without_users_contains_no_auth_records(subject):
     subject.put(b"a")
     kinds = []
     data = b"".join(subject.v3.snapshot().chunks)
@@ -564,7 +566,9 @@ def test_raising_the_feature_level_leaves_the_snapshot_unchanged(subject):
     assert b"".join(subject.v3.snapshot().chunks) == before
 
 
-def test_recreated_user_invalidates_the_old_principal(guarded):
+def test_recreating_a_user_invalidates_the_identity_authenticated_as_the_old_user(
+    guarded,
+):
     ann = Principal("ann", guarded.v3.accounts.revision)
     assert guarded.v3.accounts.is_current(ann)
     guarded.submit(user_delete=pb.AuthUserDeleteRequest(name="ann"))

@@ -16,7 +16,7 @@ def changes(monkeypatch):
     return changes
 
 
-def test_many_changes_are_found_by_key_and_keep_their_order(changes):
+def test_changes_in_a_large_revision_are_found_by_key_and_keep_their_order(changes):
     assert len(changes) == 7
     assert repr(changes) == "ChangeMap(7 changes)"
     assert [len(part) for part in changes._parts] == [3, 3, 1]
@@ -31,7 +31,7 @@ def test_many_changes_are_found_by_key_and_keep_their_order(changes):
         changes[b"7"]
 
 
-def test_change_map_is_freed_incrementally(changes):
+def test_map_of_changes_by_key_is_freed_incrementally(changes):
     changes.free(2)  # Frees from at most one dict.
     assert len(changes) == 6
     for _ in range(6):

@@ -30,7 +30,7 @@ def summarize(past):
     return past.revision, past.count, changes
 
 
-def test_observer_receives_each_revision_with_the_previous_records(subject):
+def test_observer_receives_each_revision_with_the_previous_values_of_its_keys(subject):
     noted = []
     subject.put(b"a", b"1")
     subject.v3.observe_changes(noted.append)

@@ -102,7 +102,9 @@ def test_incremental_garbage_collection_is_invisible_to_readers(before, after, p
     assert found == [now[key].message(key) for key in sorted(now)]
 
 
-def test_snapshot_of_a_partly_collected_deletion_can_be_restored(subject):
+def test_snapshot_taken_midway_through_garbage_collecting_a_deletion_is_restorable(
+    subject,
+):
     for key in KEYS:
         subject.put(key)
     subject.delete(b"a", b"d")
@@ -140,7 +142,7 @@ def test_garbage_collection_can_interleave_with_a_multi_step_write(
         assert found == [state[key].message(key) for key in sorted(state)]
 
 
-def test_key_can_be_overwritten_while_its_revision_is_partly_collected(
+def test_key_can_be_overwritten_while_its_revision_is_partly_garbage_collected(
     subject,
 ):
     subject.put(b"a", b"1")
@@ -169,7 +171,7 @@ def test_key_can_be_overwritten_while_its_revision_is_partly_collected(
     assert subject.v3.size == subject.v3.live_size, "nothing else is left"
 
 
-def test_previous_record_lookup_stays_correct_while_its_revision_is_being_freed(
+def test_previous_value_lookup_stays_correct_while_its_revision_is_being_freed(
     subject,
 ):
     """A watcher may receive a revision while that revision is being freed."""
@@ -193,7 +195,7 @@ def test_previous_record_lookup_stays_correct_while_its_revision_is_being_freed(
         subject.v3.collect_garbage(1)
 
 
-def test_collecting_tombstones_never_lowers_the_revision(subject):  # T07
+def test_garbage_collecting_tombstones_never_lowers_the_store_revision(subject):  # T07
     for key in KEYS:
         subject.put(key)
     subject.delete(b"a", b"c")
@@ -282,7 +284,7 @@ def test_compaction_retains_changes_for_slow_watchers():
 
 
 @pytest.mark.parametrize("compacted", [3, 4, 6])
-def test_compaction_retains_previous_records_for_slow_watchers(compacted):
+def test_compaction_retains_previous_key_values_for_slow_watchers(compacted):
     """A Kubernetes API server aborts its watch if a deletion has no previous record."""
     reader = SlowWatchClient(compacted)
     assert reader.take_the_rest() == [2, 3, 4, 5, 6]
@@ -313,7 +315,7 @@ def test_history_for_slow_watchers_is_limited_in_revisions(monkeypatch):
     assert SlowWatchClient().take_the_rest() == [2, "compacted"]
 
 
-def test_pinned_previous_record_survives_compaction_until_it_is_released():
+def test_previous_key_value_still_in_use_survives_compaction_until_it_is_released():
     subject = Subject()
     for value in (b"1", b"2", b"3"):
         subject.put(b"a", value)

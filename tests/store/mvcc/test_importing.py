@@ -63,7 +63,7 @@ def test_writes_applied_in_the_same_batch_as_an_import_stay_visible_to_the_audit
     assert keys == [[b"a"], [], [b"c"]]
 
 
-def test_imported_keys_keep_their_revisions_and_later_writes_continue_them(subject):
+def test_imported_keys_keep_their_revisions_and_later_writes_get_higher_ones(subject):
     kvs = [kv(b"a", value=b"1"), kv(b"b", 300, 900, 41)]
     assert import_keys(subject, *kvs).revision == 900
     assert everything(subject) == kvs
@@ -72,7 +72,7 @@ def test_imported_keys_keep_their_revisions_and_later_writes_continue_them(subje
     assert everything(subject, revision=900) == kvs
 
 
-def test_every_import_raises_the_revision(subject):
+def test_every_key_import_raises_the_store_revision(subject):
     import_keys(subject, kv(b"a", modified=900))
     assert import_keys(subject, kv(b"a")).revision == 901
 
@@ -209,7 +209,7 @@ def test_members_agree_regardless_of_garbage_collection_and_restores(seed):
 
 
 @pytest.mark.parametrize("position", [2, 3, 22, 899, 900, 901])
-def test_a_revision_bump_keeps_keys_and_compacts_everything_before_it(
+def test_revision_bump_keeps_all_keys_and_compacts_all_earlier_revisions(
     subject, position
 ):
     subject.put(b"a")

@@ -74,7 +74,7 @@ def test_owner_can_put_with_and_revoke_a_lease_that_holds_another_users_key():
         pb.PutRequest(key=b"/bob/x", lease=LEASE),
     ],
 )
-def test_the_owner_gains_no_access_to_another_users_key(request_):
+def test_lease_owner_gains_no_access_to_another_users_key_on_its_lease(request_):
     subject = hijacked()
     assert (
         subject.v3.check_permission(subject.by, request_)
@@ -91,7 +91,7 @@ def test_non_owner_with_different_permissions_cannot_revoke_the_lease():
 @pytest.mark.parametrize(
     ("owner", "user"), [("ann", "colleague"), ("ann", "root"), ("root", "bob")]
 )
-def test_non_owner_may_revoke_if_root_or_equally_privileged_or_if_root_is_the_owner(
+def test_non_owner_may_revoke_a_lease_if_root_or_equally_privileged_or_root_owns_it(
     owner, user
 ):
     subject = cluster(owner=owner)
@@ -139,7 +139,7 @@ def test_mixed_version_cluster_keeps_the_snapshots_and_checksums_of_release_1_0(
     )
 
 
-def test_the_owner_is_part_of_the_checksum_until_the_lease_is_revoked():
+def test_lease_owner_is_part_of_the_state_checksum_until_the_lease_is_revoked():
     by_ann, by_bob = cluster(owner="ann"), cluster(owner="bob")
     checksum = finished(by_ann.v3.compute_checksum())
     assert checksum != finished(by_bob.v3.compute_checksum())
@@ -151,7 +151,7 @@ def test_the_owner_is_part_of_the_checksum_until_the_lease_is_revoked():
     )
 
 
-def test_a_corrupt_owner_in_a_snapshot_is_rejected():
+def test_snapshot_with_a_corrupt_lease_owner_is_rejected():
     data = snapshot_of(cluster())
     assert data.count(b"ann\x09") == 1  # the name, followed by the first user item
     with pytest.raises(StorageError):

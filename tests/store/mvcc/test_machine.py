@@ -171,7 +171,7 @@ def test_corrupt_snapshot_is_rejected(subject, data, reason):
         run_to_completion(subject.v3.prepare_restore(version=1, chunks=[data]))()
 
 
-def test_replaced_store_is_freed_incrementally(subject):
+def test_store_replaced_by_a_snapshot_restore_is_freed_incrementally(subject):
     for number in range(1000):
         subject.put(b"%d" % number)
     puts = [pb.PutRequest(key=b"%d" % number) for number in range(3000)]
@@ -187,7 +187,7 @@ def test_replaced_store_is_freed_incrementally(subject):
 
 
 @pytest.mark.parametrize("late", [False, True])
-def test_watcher_gets_a_whole_revision_even_if_the_store_is_replaced(late):
+def test_watcher_gets_a_whole_revision_even_if_a_snapshot_replaces_the_store(late):
     """If ``late`` is set, the watcher is registered after the deletion."""
     subject = Subject(matches_max=50)
     keys = 3000
@@ -243,7 +243,7 @@ def test_checksum_of_a_large_store_is_computed_incrementally():
         subject.collect_all_garbage()
 
 
-def test_reads_stay_correct_after_collecting_a_long_history():
+def test_reads_stay_correct_after_garbage_collecting_a_long_history():
     subject = Subject()
     for number in range(21_000):
         subject.put(b"%d" % (number % 7))
@@ -262,7 +262,9 @@ def test_v3_store_proposes_no_timed_requests_and_ignores_internal_v2_writes(subj
     assert subject.v3.revision == 1
 
 
-def test_read_only_transaction_runs_locally_within_the_cost_limit(subject, monkeypatch):
+def test_cheap_read_only_transaction_runs_locally_without_going_through_raft(
+    subject, monkeypatch
+):
     subject.put(b"a")
     subject.put(b"b")
     read = pb.RequestOp(request_range=pb.RangeRequest(key=b"a", revision=5))
@@ -311,7 +313,7 @@ def test_oldest_watchable_revision_advances_with_compaction(subject):
     assert subject.v3.first_watched_revision == 3
 
 
-def test_count_and_scan_return_the_live_keys(subject):
+def test_counting_and_scanning_keys_skips_deleted_keys(subject):
     for key in (b"a", b"b", b"c"):
         subject.put(key)
     assert subject.v3.count((b"b", None)) == 2
@@ -320,7 +322,7 @@ def test_count_and_scan_return_the_live_keys(subject):
     assert pb.KeyValue.FromString(records[0]).key == b"a"
 
 
-def test_backend_items_use_etcd_revision_keys(subject):
+def test_items_exported_in_etcds_backend_format_are_keyed_by_revision(subject):
     subject.put(b"a")
     subject.delete(b"a")
     items = [item for step in subject.v3.backend_items()() for item in step]
@@ -358,7 +360,7 @@ def test_snapshot_preserves_sub_revisions(subject, monkeypatch):
 
 @pytest.mark.parametrize("singles", [253, 254, 255])
 @pytest.mark.parametrize("is_last", [False, True])
-def test_snapshot_round_trips_when_a_transaction_or_the_end_follows_a_full_chunk(
+def test_snapshot_round_trips_when_a_chunk_fills_up_before_a_transaction_or_the_end(
     subject, singles, is_last
 ):
     puts = [pb.RequestOp(request_put=pb.PutRequest(key=key)) for key in (b"a", b"b")]

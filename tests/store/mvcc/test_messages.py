@@ -54,7 +54,7 @@ def describe(classes, methods):
         )
 
 
-def test_schema_only_adds_to_the_released_schema():
+def test_protobuf_schema_is_backward_compatible_with_the_released_schema():
     """The file is the output of ``describe`` for kvd 1.0.0."""
     released = RELEASED.read_text().splitlines()
     assert len(released) > 400
@@ -69,11 +69,13 @@ def test_schema_only_adds_to_the_released_schema():
         ("/etcdserverpb.Maintenance/Status", {"reads", "learner"}),
     ],
 )
-def test_rpc_method_traits_are_read_from_the_protobuf_method_option(path, traits):
+def test_rpc_method_properties_are_read_from_a_custom_protobuf_method_option(
+    path, traits
+):
     assert pb.METHODS[path].traits == traits
 
 
-def test_every_declared_rpc_trait_is_used_by_some_method():
+def test_every_declared_rpc_method_property_is_used_by_some_method():
     declared = {field.name.replace("_", "-") for field in pb.Traits.DESCRIPTOR.fields}
     assert declared == set().union(*(method.traits for method in pb.METHODS.values()))
 
@@ -102,7 +104,7 @@ def test_fields_with_zero_values_are_not_serialized():
     assert pb.RangeRequest(key=b"", limit=0).SerializeToString() == b""
 
 
-def test_the_last_member_of_a_oneof_wins():
+def test_last_field_of_a_protobuf_oneof_wins_when_parsing():
     data = pb.RequestOp(request_put=pb.PutRequest(key=b"a")).SerializeToString()
     data += pb.RequestOp(request_range=pb.RangeRequest(key=b"b")).SerializeToString()
     assert pb.RequestOp.FromString(data).WhichOneof("request") == "request_range"
@@ -113,7 +115,7 @@ def test_invalid_utf_8_in_a_string_field_is_rejected():
         pb.AuthenticateRequest.FromString(b"\x0a\x01\xff")
 
 
-def test_methods_describe_their_message_types_and_streaming():
+def test_rpc_method_descriptors_give_their_message_types_and_streaming_mode():
     watch = pb.METHODS["/etcdserverpb.Watch/Watch"]
     assert (watch.request, watch.response) == (pb.WatchRequest, pb.WatchResponse)
     assert watch.client_streams

@@ -198,7 +198,7 @@ def etcd_hash(model, revision):
 @settings(max_examples=80, deadline=None)
 @given(steps)
 @pytest.mark.slow
-def test_hashes_follow_the_definition_and_survive_compaction_and_snapshots(taken):
+def test_kv_hashes_match_a_reference_hash_and_survive_compaction_and_snapshots(taken):
     subject, model = Subject(), Model()
     for step in taken:
         run(subject, model, step, [])

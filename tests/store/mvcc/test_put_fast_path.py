@@ -72,7 +72,7 @@ def body_of(request):
         st.one_of(txns, txns, puts, st.sampled_from(["delete", "revoke"])), max_size=9
     )
 )
-def test_fast_and_general_paths_give_the_same_results_and_state(requests):
+def test_put_fast_path_gives_the_same_results_and_state_as_the_general_path(requests):
     short, long = subjects = Subject(), Subject()
     for subject in subjects:
         for lease in (5, 1 << 40, -7):
@@ -96,7 +96,9 @@ def test_fast_and_general_paths_give_the_same_results_and_state(requests):
 
 @settings(max_examples=200)
 @given(txns, st.data())
-def test_fast_path_parses_the_same_as_protobuf(txn, data):
+def test_hand_written_put_parser_gives_the_same_result_as_the_protobuf_library(
+    txn, data
+):
     """This must also hold for corrupt or truncated input."""
     encoded = bytearray(txn.SerializeToString())
     if encoded and data.draw(st.booleans()):
@@ -174,7 +176,7 @@ ONE_PUT = [pb.RequestOp(request_put=pb.PutRequest(key=b"a"))]
         },
     ],
 )
-def test_other_comparisons_and_failure_branches_are_left_to_protobuf(more):
+def test_unsupported_txn_compares_and_failure_branches_use_the_protobuf_parser(more):
     txn = pb.TxnRequest(success=ONE_PUT, **more)
     assert parse_put_txn(txn.SerializeToString()) is None
 
@@ -188,7 +190,7 @@ def test_other_comparisons_and_failure_branches_are_left_to_protobuf(more):
         b"\x0a\x08\x1a\x81\x80\x80\x80\x80\0a",
     ],
 )
-def test_unusual_varints_fall_back_to_protobuf(compare):
+def test_unusually_encoded_varints_fall_back_to_the_protobuf_parser(compare):
     """
     Client requests are re-encoded, but another member's entry might contain these.
     """
@@ -215,7 +217,7 @@ def test_fast_path_is_limited_to_puts_max_operations():
         assert parse_put_entry(body_of(txn) + UNKNOWN) is None
 
 
-def test_unsupported_requests_fall_back_to_protobuf():
+def test_requests_that_the_fast_path_does_not_support_use_the_protobuf_parser():
     put = pb.PutRequest(key=b"a", value=b"b")
     assert parse_put_entry(body_of(put)) == PlainPuts([(b"a", b"b", 0)], None)
     deletion = pb.Request(delete_range=pb.DeleteRangeRequest(key=b"a"))

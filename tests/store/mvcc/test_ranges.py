@@ -32,7 +32,9 @@ def _steps(request):
         yield
 
 
-def test_sorted_range_yields_even_when_its_filter_matches_nothing(subject, monkeypatch):
+def test_sorted_range_yields_to_the_reactor_even_when_its_filter_matches_nothing(
+    subject, monkeypatch
+):
     monkeypatch.setattr(ranges, "STEP_KEYS", 2)
     for number in range(40):
         subject.put(b"%02d" % number)
@@ -40,7 +42,7 @@ def test_sorted_range_yields_even_when_its_filter_matches_nothing(subject, monke
     assert sum(1 for _ in subject.v3.find(request)) >= 20
 
 
-def test_size_estimate_includes_the_copies_made_to_sort_by_value(subject):
+def test_range_memory_estimate_includes_the_copies_made_to_sort_by_value(subject):
     """Otherwise concurrent requests could copy values without any memory limit."""
     for number in range(3):
         subject.put(b"%d" % number, bytes(1 << 20))
@@ -111,7 +113,7 @@ def test_range_is_filtered_then_sorted_then_limited(
     assert (result.count, result.more) == (whole.count, more)
 
 
-def test_equal_sort_values_are_in_the_order_of_their_keys(subject):
+def test_keys_that_tie_on_the_sort_target_are_returned_in_key_order(subject):
     for key in (b"c", b"a", b"b", b"d"):
         subject.put(key, b"1")
     found, _ = subject.range(**EVERYTHING, sort_target="VALUE", limit=3)
@@ -124,7 +126,7 @@ def test_count_only_range_returns_no_records(many):
     assert result.count == many.range(**EVERYTHING)[1].count > 0
 
 
-def test_long_range_is_not_evaluated_in_one_step(subject, monkeypatch):
+def test_range_over_many_keys_is_evaluated_incrementally(subject, monkeypatch):
     monkeypatch.setattr(ranges, "SHORT_KEYS", 3)
     for key in (b"a", b"b", b"c", b"d"):
         subject.put(key)
@@ -148,7 +150,7 @@ def test_range_rejects_compacted_and_future_revisions(subject):
     assert subject.range(b"a", revision=-1)[0][0].version == 4
 
 
-def test_multi_step_range_sees_a_consistent_view(subject):
+def test_incrementally_evaluated_range_sees_a_consistent_view_of_the_store(subject):
     for number in range(9):
         subject.put(b"%d" % number, b"old")
     for request in (
@@ -175,7 +177,9 @@ def test_multi_step_range_sees_a_consistent_view(subject):
         assert sorted(found, key=ORDERS[0]) == expected
 
 
-def test_range_in_a_transaction_sees_only_the_earlier_operations(subject, monkeypatch):
+def test_range_in_a_transaction_sees_only_the_writes_that_precede_it(
+    subject, monkeypatch
+):
     monkeypatch.setattr(transaction, "STEP_KEYS", 2)
     for key in (b"a", b"b", b"c"):
         subject.put(key, b"1")
@@ -195,7 +199,7 @@ def test_range_in_a_transaction_sees_only_the_earlier_operations(subject, monkey
     assert seen == [b"a1 b1 c1", b"a1 b1 bb2 c1", b"b1 bb2 c1", b"b1 bb2 c2"]
 
 
-def test_range_pins_the_revision_of_its_view(subject):
+def test_range_in_progress_protects_its_revision_from_garbage_collection(subject):
     subject.put(b"a", b"1")
     finding = subject.v3.find(pb.RangeRequest(key=b"a"), ReadView(2))
     subject.put(b"a", b"2")
@@ -209,7 +213,7 @@ def test_range_pins_the_revision_of_its_view(subject):
     assert subject.v3.has_garbage
 
 
-def test_the_size_of_a_range_is_known_before_it_is_evaluated(subject):
+def test_response_size_of_a_range_request_is_known_before_it_is_evaluated(subject):
     for number in range(6):
         subject.put(b"%d" % number)
     subject.put(b"0")

@@ -71,7 +71,7 @@ def change_randomly(subject, chance):
 
 
 @pytest.mark.parametrize("seed", range(30))
-def test_interrupted_read_only_transaction_equals_an_atomic_one(seed):
+def test_read_only_transaction_interleaved_with_writes_gives_an_atomic_result(seed):
     chance, subject = Random(seed), Subject()
     for key in KEYS:
         subject.put(key)
@@ -124,7 +124,9 @@ def test_read_only_transaction_restarts_after_a_snapshot_restore(subject):
     assert (result.revision, result.value.succeeded) == (subject.v3.revision, False)
 
 
-def test_revision_created_during_a_read_only_transaction_is_rejected_as_future(subject):
+def test_read_only_transaction_rejects_reading_a_revision_created_after_it_began(
+    subject,
+):
     later = pb.RangeRequest(key=b"a", revision=len(KEYS) + 2)
     steps = begin_long_compare(subject, pb.RequestOp(request_range=later))
     subject.put(b"a")

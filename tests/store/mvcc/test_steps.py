@@ -57,7 +57,9 @@ def steps_of(steps):
     return sum(1 for _ in steps)
 
 
-def test_snapshot_yields_while_skipping_keys_newer_than_its_revision(full):
+def test_snapshot_yields_to_the_reactor_while_skipping_keys_newer_than_its_revision(
+    full,
+):
     assert steps_of(full.v3.snapshot().chunks) > KEYS
     assert finished(full.restored().v3.compute_checksum()) == finished(
         full.v3.compute_checksum()
@@ -70,14 +72,14 @@ def test_revision_with_many_changes_is_restored_incrementally(full):
     assert steps_of(V3().prepare_restore(version=1, chunks=chunks)) > 1.2 * KEYS
 
 
-def test_checksum_yields_while_skipping_deleted_keys(full):
+def test_checksum_yields_to_the_reactor_while_skipping_deleted_keys(full):
     full.delete(b"0", b"1")
     checking = full.v3.compute_checksum()
     full.put(b"z")
     assert steps_of(checking) > KEYS // 2
 
 
-def test_hash_kv_yields_while_skipping_compacted_changes(full):
+def test_hash_kv_yields_to_the_reactor_while_skipping_compacted_changes(full):
     full.delete(b"0", b"1")
     full.compact(full.v3.revision)
     assert steps_of(full.v3.hash_kv(0)) > KEYS // 2
@@ -214,7 +216,7 @@ READ = pb.RequestOp(request_range=pb.RangeRequest(key=b"a"))
     ],
     ids=["compares", "nested", "failing", "deletes", "single keys", "operations"],
 )
-def test_transaction_with_many_small_operations_yields_periodically(
+def test_transaction_with_many_small_operations_yields_to_the_reactor_periodically(
     full, txn, examined, monkeypatch
 ):
     monkeypatch.setattr(ranges, "STEP_KEYS", transaction.STEP_KEYS)

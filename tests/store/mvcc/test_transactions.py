@@ -77,7 +77,7 @@ def compared():
     number=st.integers(-6, 6),
     value=st.sampled_from([b"", b"1", b"2", b"3"]),
 )
-def test_each_key_of_an_interval_must_pass_a_comparison(
+def test_comparison_over_a_key_range_succeeds_only_if_every_key_passes(
     compared, monkeypatch, step_keys, interval, result, target, number, value
 ):
     monkeypatch.setattr(transaction, "STEP_KEYS", step_keys)
@@ -138,7 +138,9 @@ def test_transaction_creates_one_revision_with_its_changes_in_order(subject):
     assert [is_deletion(change) for change in changes] == [False, True, False]
 
 
-def test_inner_comparisons_see_the_state_before_the_outer_transaction(subject):
+def test_nested_txn_comparisons_see_the_state_from_before_the_outer_transaction(
+    subject,
+):
     missing = pb.Compare(key=b"a", target="VERSION", version=0)
     done = subject.txn(
         success=[
@@ -218,7 +220,7 @@ def test_readable_revisions_do_not_depend_on_garbage_collection():  # T08
 
 
 @pytest.mark.usefixtures("_small_steps")
-def test_readers_never_see_part_of_a_multi_step_write(subject):
+def test_readers_never_see_part_of_a_write_that_is_applied_incrementally(subject):
     for number in range(6):
         subject.put(b"%d" % number)
     subject.grant(7)
@@ -245,7 +247,9 @@ def test_readers_never_see_part_of_a_multi_step_write(subject):
     assert subject.v3.leases == {}
 
 
-def test_key_leaves_its_lease_when_deleted_or_attached_to_another(subject):
+def test_key_is_detached_from_its_lease_when_deleted_or_attached_to_another_lease(
+    subject,
+):
     subject.grant(7)
     subject.grant(8)
     for key in (b"a", b"b", b"c"):
@@ -262,7 +266,7 @@ def test_key_leaves_its_lease_when_deleted_or_attached_to_another(subject):
     assert subject.revoke(9).revision == 9, "without keys there is no new revision"
 
 
-def test_deletions_may_overlap(subject):
+def test_delete_ranges_in_one_transaction_may_overlap(subject):
     for key in (b"a", b"b", b"c", b"d"):
         subject.put(key)
     done = subject.txn(

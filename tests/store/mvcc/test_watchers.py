@@ -53,7 +53,7 @@ def deliver_all(subject):
     ("prefix", "end"),
     [(b"a", b"b"), (b"a\xff", b"b"), (b"\xff", None), (b"", None), (b"a\0", b"a\x01")],
 )
-def test_prefix_range_end_follows_all_keys_with_the_prefix(prefix, end):
+def test_prefix_range_end_sorts_after_all_keys_with_the_prefix(prefix, end):
     assert prefix_range_end(prefix) == end
 
 
@@ -86,7 +86,7 @@ def test_key_prefix_and_range_watchers_receive_only_matching_changes(subject):
     assert [len(item.received) for item in recorders] == [1, 6, 3, 8, 5, 18, 7]
 
 
-def test_watcher_added_during_a_large_revision_gets_none_of_it():
+def test_watcher_added_while_a_large_revision_is_delivered_gets_none_of_its_events():
     subject = Subject(matches_max=2)
     first = RecordingWatcher(subject, b"a", b"\0")
     put(subject, b"a", b"b", b"c", b"d", b"e")
@@ -101,7 +101,7 @@ def test_watcher_added_during_a_large_revision_gets_none_of_it():
     assert old.received == everything
 
 
-def test_a_callback_may_cancel_other_watchers(subject):
+def test_watcher_callback_may_cancel_other_watchers(subject):
     recorders = [RecordingWatcher(subject, b"a") for _ in range(3)]
 
     def cancel_all():
@@ -133,7 +133,7 @@ def test_changes_that_a_blocked_watcher_declined_are_delivered_on_resume(subject
     assert slow.received == other.received == ["+a2", "+a3", "+a4"]
 
 
-def test_previous_record_is_available_until_its_revision_is_compacted(subject):
+def test_previous_value_of_a_key_is_available_until_its_revision_is_compacted(subject):
     for value in (b"1", b"2", b"3"):
         subject.put(b"a", value)
     changes = [subject.range(b"a", revision=item)[1].records[0] for item in (2, 3, 4)]
@@ -149,7 +149,7 @@ def test_previous_record_is_available_until_its_revision_is_compacted(subject):
     assert subject.v3.previous_record(changes[1]) is None
 
 
-def test_restore_cancels_watchers_that_missed_compacted_changes(subject):
+def test_snapshot_restore_cancels_watchers_that_missed_compacted_changes(subject):
     """Watchers of future revisions survive, and each watcher is notified only once."""
     behind, future = (
         RecordingWatcher(subject, b"a"),
@@ -187,7 +187,7 @@ def test_watcher_can_be_canceled_while_catching_up():
     assert recorders.received == ["+a2"]
 
 
-def test_large_deletion_reaches_a_thousand_watchers_in_few_steps(subject):
+def test_large_deletion_is_delivered_to_a_thousand_watchers_in_few_batches(subject):
     """Watchers that are added during the delivery receive none of it."""
     keys = 5000
     for number in range(keys):
@@ -214,7 +214,9 @@ def test_large_deletion_reaches_a_thousand_watchers_in_few_steps(subject):
     assert recorders == [1] * 1000 + [keys] * 1000
 
 
-def test_many_watchers_are_notified_once_each_over_several_steps(subject, monkeypatch):
+def test_many_watchers_are_notified_once_each_over_several_delivery_batches(
+    subject, monkeypatch
+):
     monkeypatch.setattr(watchers, "CALLBACKS_MAX", 2)
     recorders = [RecordingWatcher(subject, b"a") for _ in range(5)]
     put(subject, b"a")
@@ -227,7 +229,7 @@ def test_many_watchers_are_notified_once_each_over_several_steps(subject, monkey
 
 
 @pytest.mark.parametrize(("count", "size"), [(100, 0), (1, 100_000)])
-def test_delivery_per_step_is_limited_in_changes_and_bytes(
+def test_each_batch_of_watch_deliveries_is_limited_in_changes_and_bytes(
     subject, monkeypatch, count, size
 ):
     monkeypatch.setattr(watchers, "DELIVERY_BUDGET", 190)
@@ -260,7 +262,9 @@ def test_delivery_iterates_over_pending_watchers_once_per_step(subject):
     assert searches == [len(recorders), 1]
 
 
-def test_prefix_watchers_beyond_the_length_limit_still_match(subject, monkeypatch):
+def test_watchers_of_very_long_prefixes_still_receive_matching_changes(
+    subject, monkeypatch
+):
     monkeypatch.setattr(watchers, "PREFIX_LENGTHS_MAX", 2)
     recorders = [
         RecordingWatcher(subject, b"a" * item, b"a" * (item - 1) + b"b")
@@ -313,7 +317,7 @@ def test_compaction_waits_for_watchers_with_pending_changes(subject):
     assert subject.v3.size == subject.v3.live_size
 
 
-def test_watcher_gets_previous_records_despite_a_compaction(subject):
+def test_watcher_gets_previous_key_values_despite_a_compaction(subject):
     """This holds even for the last of many watchers to be notified."""
     before = []
 
@@ -373,7 +377,7 @@ def test_exception_during_delivery_cancels_only_that_watcher_group(subject, posi
     assert subject.v3.size == subject.v3.live_size
 
 
-def test_many_compacted_watchers_are_canceled_over_several_steps(subject):
+def test_many_watchers_behind_a_compaction_are_canceled_incrementally(subject):
     count = 2 * watchers.CALLBACKS_MAX
     recorders = [RecordingWatcher(subject, b"a", takes=False) for _ in range(count)]
     subject.put(b"a")

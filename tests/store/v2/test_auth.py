@@ -85,7 +85,9 @@ def test_user_can_be_created_and_updated(subject):
     assert subject.auth.password_hash("bert") == ""
 
 
-def test_put_with_roles_creates_a_user_unless_it_exists_or_has_no_password(subject):
+def test_user_put_with_roles_creates_the_user_unless_it_exists_or_has_no_password(
+    subject,
+):
     roles = ("b", "a", "b")
     assert subject.user("ann", "h", roles=roles).account.roles == roles
     exists = "auth: User ann already exists."
@@ -144,7 +146,7 @@ def test_root_user_can_be_removed_only_while_auth_is_disabled(subject):
     assert subject.auth.user("root") is None
 
 
-def test_names_are_listed_in_the_order_of_their_bytes_without_hidden_ones(subject):
+def test_account_names_are_listed_in_byte_order_and_hidden_names_are_omitted(subject):
     for name in ("b", "_hidden", "\U0001f600", "\uffee", "a", "Z"):
         subject.user(name, "h")
         subject.role(name)
@@ -166,7 +168,7 @@ def test_a_role_is_stored_as_it_was_posted(subject):
     subject.assert_rejected(subject.role("r"), 409, "auth: Role r already exists.")
 
 
-def test_grants_and_revokes_of_patterns_are_sorted_and_checked(subject):
+def test_key_pattern_grants_and_revokes_are_validated_and_stored_sorted(subject):
     more = Permissions(("/b",), ("/w",))
     subject.assert_rejected(
         subject.role("r", grant=more), 404, "auth: Role r does not exist."
@@ -284,7 +286,7 @@ def test_only_root_can_change_accounts_while_auth_is_enabled(subject):
         ("/é*", "/é", True, True),
     ],
 )
-def test_pattern_matches_an_exact_path_or_a_prefix(
+def test_permission_pattern_matches_an_exact_key_path_or_a_prefix(
     subject, pattern, path, plain, recursive
 ):
     permissions = Permissions((pattern,), None)
@@ -293,7 +295,9 @@ def test_pattern_matches_an_exact_path_or_a_prefix(
     assert not permissions.allow(path, write=True, recursive=False)
 
 
-def test_any_role_may_grant_access_and_role_lookups_are_counted(subject):
+def test_any_of_a_users_roles_may_grant_access_and_lookups_count_in_the_statistics(
+    subject,
+):
     subject.user("root", "h")
     subject.user("ann", "h", roles=("gone", "a", "b", "c"))
     subject.user("ops", "h", roles=("gone", "root"))
@@ -390,7 +394,7 @@ def test_snapshot_restores_all_accounts_from_bounded_chunks(subject):
     assert again.role("r") == subject.auth.role("r")
 
 
-def test_size_tracks_the_stored_accounts(subject):
+def test_reported_auth_store_size_tracks_the_stored_users_and_roles(subject):
     auth = subject.auth
     subject.role("r", ("/a",), None)
     subject.user("ann", "h")
@@ -499,7 +503,7 @@ def test_repr_omits_password_hashes(subject):
     assert "secret" not in shown
 
 
-def test_auth_machine_has_no_watchers_or_expirations(subject):
+def test_auth_state_machine_has_no_watchers_or_expiring_keys(subject):
     subject.auth.internal_writes([])
     subject.auth.publish()
     assert subject.auth.due(time_ns=1) == ()

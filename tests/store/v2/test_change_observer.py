@@ -12,7 +12,7 @@ def steps(noted):
     return [(past.action, past.key, past.event().etcd_index) for past in noted]
 
 
-def test_observer_receives_every_event_including_refreshes(subject):
+def test_observer_receives_every_event_including_ttl_refreshes(subject):
     noted = []
     subject.set("/before", "1")
     subject.v2.observe_changes(noted.append)
@@ -33,7 +33,7 @@ def test_expired_nodes_trigger_the_expiry_callback(subject):
     assert [(event.node.key, event.etcd_index) for event in noted] == [("/b", 4)]
 
 
-def test_restore_reports_each_new_event_once(subject):
+def test_snapshot_restore_reports_each_new_event_to_the_observer_once(subject):
     behind, noted = V2(), []
     behind.observe_changes(noted.append)
     subject.set("/a", "1")
@@ -44,7 +44,7 @@ def test_restore_reports_each_new_event_once(subject):
     assert noted[1].event().prev.value == "1"
 
 
-def test_restore_reports_events_missing_from_the_history_as_missed():
+def test_snapshot_restore_tells_the_observer_of_events_missing_from_the_history():
     subject = Subject(lambda: V2(history_max=2))
     behind, noted = V2(history_max=2), []
     behind.observe_changes(noted.append)

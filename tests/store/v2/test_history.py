@@ -60,7 +60,9 @@ def test_restored_member_can_replay_every_event_of_the_snapshot(
     assert values_from(other, 1, EVENTS) == [str(number) for number in range(EVENTS)]
 
 
-def test_larger_history_limit_keeps_all_events_from_the_snapshot(written, make_subject):
+def test_member_with_a_larger_history_limit_keeps_all_events_from_a_snapshot(
+    written, make_subject
+):
     other = restored(written, EVENTS + 10, make_subject)
     for number in range(10):
         other.set("/more", str(number))
@@ -72,7 +74,9 @@ def test_larger_history_limit_keeps_all_events_from_the_snapshot(written, make_s
     assert values_from(other, EVENTS + 11) == ["10"]
 
 
-def test_smaller_history_limit_keeps_the_newest_events(written, make_subject):
+def test_member_with_a_smaller_history_limit_keeps_a_snapshots_newest_events(
+    written, make_subject
+):
     other = restored(written, 3000, make_subject)
     with pytest.raises(RequestError, match=r"401: .* cleared \[2001/2000\]"):
         values_from(other, 2000)
@@ -168,7 +172,9 @@ def files(v2):
     return {id(file) for file in found}, len(found)
 
 
-def test_history_and_tree_share_values_even_after_a_restart(make_subject):
+def test_event_history_and_key_tree_share_value_objects_even_after_a_restart(
+    make_subject,
+):
     subject = overwritten(make_subject, 10)
     for item in (subject, subject.restarted()):
         distinct, all_of_them = files(item.v2)

@@ -31,7 +31,7 @@ def test_imported_key_keeps_its_indexes_and_later_keys_sort_after_it(subject):
     assert subject.post("/queue").node.key == "/queue/00000000000000000701"
 
 
-def test_every_import_raises_the_index(subject):
+def test_every_key_import_raises_the_v2_index(subject):
     import_node(subject, "/a", modified=900)
     assert import_node(subject, "/a").etcd_index == subject.v2.index == 901
 
@@ -53,7 +53,7 @@ def test_watchers_cannot_miss_an_import_silently(subject):
 
 
 @pytest.mark.parametrize("depth", [1, 3, 12])
-def test_imported_directory_keeps_its_children_and_running_checksums_are_unaffected(
+def test_imported_directory_keeps_its_children_and_checksums_in_progress_stay_valid(
     subject, depth
 ):
     key = "/d" * 12 + "/key"
@@ -73,7 +73,7 @@ def test_imported_directory_keeps_its_children_and_running_checksums_are_unaffec
 
 
 @pytest.mark.parametrize("is_dir", [False, True])
-def test_an_import_replaces_the_expiration(subject, is_dir):
+def test_importing_an_existing_key_replaces_its_expiration_time(subject, is_dir):
     subject.set("/a", expiration_ns=NOW + SECOND)
     import_node(subject, "/a", dir=is_dir, expiration_ns=NOW + 9 * SECOND)
     assert subject.sync(NOW + 2 * SECOND) == ()
@@ -112,12 +112,12 @@ def test_only_root_may_import():
 
 @pytest.mark.parametrize("by", [None, Principal("root", 9)])
 @pytest.mark.parametrize("op", Op)
-def test_only_imports_need_a_higher_feature_level(subject, op, by):
+def test_only_import_commands_need_a_higher_feature_level(subject, op, by):
     subject.v2.set_feature_level(IMPORTS)
     level = subject.v2.needs_feature_level(encode_command(Command(op, "/a", by=by)))
     assert level == (IMPORTS if op is Op.IMPORT else 1)
 
 
 @pytest.mark.parametrize("body", [b"", b"\1", b"\2", b"\2" + b"\xff" * 13])
-def test_a_truncated_command_is_not_an_import(subject, body):
+def test_truncated_command_is_not_recognized_as_an_import_command(subject, body):
     assert subject.v2.needs_feature_level(body) == 1

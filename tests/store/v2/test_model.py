@@ -290,7 +290,7 @@ def test_store_matches_the_reference_model(steps):
 
 @given(st.lists(commands, max_size=60))
 @settings(max_examples=30, deadline=None)
-def test_store_matches_the_model_when_all_directories_use_buckets(steps):
+def test_store_matches_the_reference_model_when_all_directories_use_hash_buckets(steps):
     bounds = tree.BUCKET_MAX, tree._SHRINK_BELOW, tree.DEPTH_MAX
     tree.BUCKET_MAX, tree._SHRINK_BELOW, tree.DEPTH_MAX = 1, 1, 3
     try:
@@ -314,7 +314,7 @@ def test_store_matches_the_model_when_all_directories_use_buckets(steps):
 
 @given(st.lists(st.one_of(commands, commands, restarts), max_size=60))
 @settings(max_examples=150, deadline=None)
-def test_store_matches_the_model_when_all_paths_use_directory_chains(steps):
+def test_store_matches_the_reference_model_when_all_paths_are_compressed(steps):
     bounds = store.CHAIN_MIN, tree.CHAIN_MIN
     store.CHAIN_MIN = tree.CHAIN_MIN = 1
     try:

@@ -106,7 +106,7 @@ def test_directory_expires_with_its_subtree_as_one_event(subject):
     assert subject.get("/d").node.expiration_ns is None
 
 
-def test_mass_expiration_is_split_into_bounded_sync_commands(subject):
+def test_mass_key_expiration_is_split_into_sync_commands_of_bounded_size(subject):
     """Rule K02 has limits on the nodes per entry and on the entries per call."""
     from kvd.store.v2.machine import EXPIRE_MAX, SYNCS_MAX
 
@@ -250,7 +250,7 @@ def test_extreme_inputs_never_crash_the_state_machine(make_subject):
         survives_poison(make_subject, UsesDatetime)
 
 
-def test_encoder_rejects_numbers_that_do_not_fit():
+def test_command_encoder_rejects_numbers_too_large_for_their_field():
     with pytest.raises(RequestError):
         encode_command(Command(Op.SET, "/k", prev_index=2**64))
     with pytest.raises(RequestError):

@@ -112,7 +112,9 @@ def check_history_keeps_1000_events(make_subject, make) -> None:
     assert subject.v2.stats.watchers == 0
 
 
-def test_index_older_than_1000_events_returns_401(make_subject):
+def test_watch_from_an_index_older_than_1000_events_returns_error_code_401(
+    make_subject,
+):
     check_history_keeps_1000_events(make_subject, V2)
     with pytest.raises((AssertionError, pytest.fail.Exception)):
         check_history_keeps_1000_events(make_subject, lambda: V2(history_max=1001))
@@ -233,7 +235,7 @@ def test_events_are_neither_early_nor_skipped_across_a_snapshot_install(make_sub
 # -- W06 --
 
 
-def test_stream_from_a_past_index_sends_only_one_event(subject):
+def test_streaming_watch_from_a_past_index_sends_only_one_event(subject):
     """As in etcd, the stream gets one event from the history and nothing more."""
     subject.set("/k", "1")
     subject.set("/k", "2")
@@ -281,7 +283,7 @@ def test_slow_watcher_is_closed_without_blocking_the_store(make_subject, monkeyp
         check_slow_watchers_are_dropped(make_subject, V2)
 
 
-def test_mass_expiration_with_many_watchers_queues_bounded_events(subject):
+def test_mass_expiration_with_many_watchers_queues_a_bounded_number_of_events(subject):
     """The total of queued events is limited, and streams beyond it are dropped."""
     for number in range(500):
         subject.set(f"/d/{number}", expiration_ns=NOW + SECOND)

@@ -68,7 +68,7 @@ def test_path_through_a_file_fails_with_not_a_directory(subject):
     assert error_fields(rejection.value) == (104, "/a/b", 1)
 
 
-def test_a_directory_shows_children_but_not_grandchildren_unless_recursive(subject):
+def test_directory_listing_omits_grandchildren_unless_it_is_recursive(subject):
     subject.set("/d/sub/x", "1")
     subject.set("/d/a", "2")
     flat = subject.get("/d").node
@@ -80,7 +80,7 @@ def test_a_directory_shows_children_but_not_grandchildren_unless_recursive(subje
     assert deep.nodes[1].nodes == (node("/d/sub/x", "1", 1, 1),)
 
 
-def test_empty_and_only_hidden_directories_show_no_nodes(subject):
+def test_directory_that_is_empty_or_has_only_hidden_keys_lists_no_children(subject):
     subject.set("/d/_hidden", "1")
     assert subject.get("/d", recursive=True).node.nodes is None
     assert subject.get("/d/_hidden").node.value == "1"
@@ -107,7 +107,7 @@ def test_unsorted_listing_has_the_same_nodes_as_a_sorted_one(subject):
 
 
 @pytest.mark.parametrize("ordered", [True, False])
-def test_large_directory_is_listed_in_steps(subject, ordered):
+def test_large_directory_is_listed_incrementally(subject, ordered):
     names = [f"{number:04}" for number in range(0, 4 * STEP_NODES, 2)]
     for name in names:
         subject.set(f"/d/{name}")
@@ -119,7 +119,7 @@ def test_large_directory_is_listed_in_steps(subject, ordered):
     assert found.count(None) == (2 + 3 if ordered else 2)
 
 
-def test_frozen_listing_is_unaffected_by_later_writes(subject):
+def test_directory_listing_in_progress_is_unaffected_by_later_writes(subject):
     for name in "abc":
         subject.set(f"/d/x/{name}", "1")
     before = subject.get("/", recursive=True)
@@ -136,7 +136,9 @@ def test_frozen_listing_is_unaffected_by_later_writes(subject):
 # -- set --
 
 
-def test_set_creates_parents_with_the_same_index_and_no_events(subject):
+def test_set_creates_parent_directories_with_the_keys_index_and_no_extra_events(
+    subject,
+):
     event = subject.set("/a/b/c", "1")
     assert event.node == node("/a/b/c", "1", 1, 1)
     assert event.prev is None
@@ -264,7 +266,7 @@ def test_compare_and_swap_rejects_the_root_missing_keys_and_directories(subject)
     assert error_fields(subject.cas("/d", "1", prev_index=9)) == (102, "/d", 1)
 
 
-def test_compare_and_delete_of_the_root_returns_102_without_a_cause(subject):
+def test_compare_and_delete_of_the_root_returns_error_code_102_without_a_cause(subject):
     assert error_fields(subject.cad("/", prev_value="x")) == (102, "", 0)
 
 
@@ -328,7 +330,7 @@ def test_keys_deleted_with_their_directory_do_not_expire_later(subject):
 # -- refresh --
 
 
-def test_refresh_by_set_keeps_the_value_and_resets_the_created_index(subject):
+def test_ttl_refresh_by_set_keeps_the_value_and_resets_the_created_index(subject):
     subject.set("/k", "1")
     event = subject.set("/k", refresh=True, expiration_ns=FAR)
     assert event.node == node("/k", "1", 2, 2, expiration=FAR)
@@ -350,14 +352,14 @@ def test_refresh_by_update_or_compare_and_swap_keeps_value_and_created_index(sub
     assert swapped.refresh
 
 
-def test_refresh_of_a_directory_works_through_update(subject):
+def test_ttl_of_a_directory_can_be_refreshed_by_an_update(subject):
     subject.set("/d", dir=True)
     event = subject.update("/d", refresh=True, expiration_ns=FAR)
     assert event.refresh
     assert event.node.expiration_ns == FAR
 
 
-def test_create_and_post_ignore_refresh(subject):
+def test_create_and_post_ignore_the_refresh_flag(subject):
     created = subject.create("/k", refresh=True, expiration_ns=FAR)
     assert not created.refresh
     assert created.node.value == ""
@@ -445,7 +447,7 @@ def test_local_counts_exclude_those_restored_from_a_snapshot(subject):
     assert subject.v2.stats.local_count("sets_success") == 2
 
 
-def test_history_first_index_advances_as_events_are_evicted(make_subject):
+def test_oldest_index_in_the_event_history_advances_as_events_are_evicted(make_subject):
     subject = make_subject(lambda: V2(history_max=2))
     assert subject.v2.history_first_index == 1
     for _ in range(3):
@@ -456,7 +458,7 @@ def test_history_first_index_advances_as_events_are_evicted(make_subject):
         subject.watch("/f", since=1)
 
 
-def test_internal_writes_consume_an_index_but_are_invisible(subject):
+def test_internal_writes_advance_the_v2_index_but_are_invisible_to_clients(subject):
     from kvd.store.state_machine import InternalWrite
 
     actions = ("create", "set", "update", "delete")

@@ -18,7 +18,7 @@ def watch(v2, since):
     return received
 
 
-def test_index_bump_keeps_nodes_and_cancels_earlier_watches():
+def test_bumping_the_v2_index_keeps_all_keys_and_cancels_existing_watches():
     v2 = V2()
     put(v2, "/a")
     waiting = watch(v2, 22)

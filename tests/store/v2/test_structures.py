@@ -53,7 +53,7 @@ def test_large_directory_is_split_into_dicts_of_bounded_size():
     assert set(everything(d)) == set(names[9_900:])
 
 
-def test_cloned_directory_shares_buckets_until_written():
+def test_cloned_directory_shares_hash_buckets_with_the_original_until_written():
     old = directory()
     for n in range(5_000):
         old.put(f"{n}", file())
@@ -110,7 +110,7 @@ def test_empty_directory_is_truthy():
     assert len(directory()) == 0
 
 
-def test_directory_with_neither_dict_nor_table_violates_an_invariant():
+def test_directory_node_without_a_container_for_its_children_violates_an_invariant():
     d = directory()
     d.items = None
     with pytest.raises(InvariantViolated):
@@ -183,7 +183,7 @@ def test_snapshot_is_unaffected_by_concurrent_writes():
     assert state_of(subject.v2) != digest
 
 
-def test_restore_takes_many_steps_and_changes_state_only_at_the_end():
+def test_snapshot_restore_is_incremental_and_changes_the_store_only_at_the_end():
     source, other = filled(), filled()
     for number in range(3_000):
         source.set(f"/more/{number}", "1", expiration_ns=NOW + number)
@@ -221,7 +221,7 @@ def test_restore_takes_many_steps_and_changes_state_only_at_the_end():
     assert state_of(again) == digest
 
 
-def test_a_step_of_a_restore_reads_a_bounded_number_of_bytes():
+def test_each_increment_of_a_snapshot_restore_reads_a_bounded_number_of_bytes():
     source = Subject()
     for number in range(30):
         source.set(f"/{number}", "x" * 1_000_000)
@@ -374,7 +374,7 @@ def test_snapshot_with_an_unknown_version_is_rejected():
 
 
 @pytest.mark.slow
-def test_a_deep_key_takes_memory_in_proportion_to_its_bytes():
+def test_deeply_nested_key_takes_memory_in_proportion_to_its_path_length():
     subject = Subject()
     subject.set("/x", "1")
     deep = "/a" * 2_000
@@ -405,7 +405,9 @@ def test_a_deep_key_takes_memory_in_proportion_to_its_bytes():
 
 
 @pytest.mark.parametrize("ordered", [False, True])
-def test_a_listing_of_a_deep_key_takes_memory_in_proportion_to_its_names(ordered):
+def test_listing_a_deeply_nested_key_takes_memory_in_proportion_to_its_path_names(
+    ordered,
+):
     subject = Subject()
     names = 1000
     subject.set("/long-name" * names, "1")
@@ -470,7 +472,7 @@ def test_lookup_inside_a_compressed_path_compares_the_path_only_once(monkeypatch
     assert len(compared) == 1
 
 
-def test_splitting_an_uncompressed_directory_violates_an_invariant():
+def test_splitting_a_directory_without_path_compression_violates_an_invariant():
     d = directory()
     d.put("a", directory())
     with pytest.raises(InvariantViolated):
@@ -518,7 +520,7 @@ expiring = st.tuples(
 )
 
 
-def test_discarding_an_absent_expiry_does_nothing():
+def test_removing_an_absent_key_from_the_expiry_index_does_nothing():
     subject = ExpiryIndex()
     subject.discard(1, "/a/b")
     assert subject.first() is None
@@ -596,7 +598,7 @@ def test_a_removed_directory_is_freed_in_small_steps(monkeypatch):
     assert subject.keys("/d") == ["/d/1"]
 
 
-def test_publishing_events_also_frees_removed_directories_incrementally():
+def test_notifying_watchers_also_frees_removed_directories_incrementally():
     subject = Subject()
     for number in range(3_000):
         subject.set(f"/d/{number}", "1")

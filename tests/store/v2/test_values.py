@@ -91,7 +91,7 @@ def test_unnormalized_path_is_rejected(path):
         decode_command(encode_command(Command(Op.SET, path)))
 
 
-def test_unknown_versions_operations_and_flags_are_rejected():
+def test_commands_with_unknown_versions_operations_or_flags_are_rejected():
     good = encode_command(Command(Op.SET, "/k"))
     for at, octet in ((0, 2), (1, 99), (1, 0), (2, 32)):
         bad = bytearray(good)
@@ -100,7 +100,7 @@ def test_unknown_versions_operations_and_flags_are_rejected():
             decode_command(bytes(bad))
 
 
-def test_lone_surrogates_can_be_encoded():
+def test_strings_with_lone_unicode_surrogates_can_be_encoded():
     assert text_bytes("\udc80") == b"\x80"
     assert text_bytes("\ud800") == b"\xed\xa0\x80"
     assert text_bytes("\udc80é\ud800") == b"\x80\xc3\xa9\xed\xa0\x80"
@@ -117,7 +117,7 @@ def test_lone_surrogates_can_be_encoded():
         (2**63, NOW),  # 2^63 * 10^9 is a multiple of 2^64
     ],
 )
-def test_huge_ttl_overflows_as_in_go(ttl, expected):
+def test_huge_ttl_overflows_the_same_way_as_in_etcds_go_code(ttl, expected):
     """Each expected value was observed on etcd 3.4.23."""
     assert expiration_from_ttl(NOW, ttl) == expected
     assert -(2**63) <= expected < 2**63
@@ -142,11 +142,11 @@ def test_ttl_that_ends_at_time_zero_means_no_expiration():
         (2**63 * 2, 9_223_372_037),
     ],
 )
-def test_the_ttl_shown_is_rounded_up_and_saturates(left, shown):
+def test_reported_ttl_is_rounded_up_and_capped_at_its_maximum(left, shown):
     assert ttl_seconds(NOW + left, now_ns=NOW) == shown
 
 
-def test_expiration_before_2000_is_permanent_for_set_and_create(subject):
+def test_expiration_before_the_year_2000_makes_a_set_or_created_key_permanent(subject):
     wrapped = expiration_from_ttl(NOW, 9_223_372_036)
     assert expiration_for_new_node(wrapped) is None
     assert expiration_for_new_node(946_684_800 * SECOND) == 946_684_800 * SECOND
@@ -173,6 +173,6 @@ def test_malformed_authenticated_command_is_rejected(body):
         decode_command(body)
 
 
-def test_auth_index_that_does_not_fit_is_rejected():
+def test_command_with_an_auth_index_too_large_to_encode_is_rejected():
     with pytest.raises(RequestError):
         encode_command(Command(Op.SET, "/k", by=Principal("", 2**64)))

@@ -114,7 +114,7 @@ def test_history_replay_matches_by_prefix_and_includes_hidden_keys(subject):
     assert actions_and_keys(replay("/", since=1)) == []
 
 
-def test_replay_of_a_file_deletion_does_not_match_by_prefix(subject):
+def test_history_replay_does_not_match_a_file_deletion_by_path_prefix(subject):
     subject.set("/d", "1")
     subject.delete("/d")
     assert actions_and_keys(subject.watch("/dxyz", since=1)) == []
