@@ -9,7 +9,7 @@ from twisted.internet.task import Clock
 from kvd.base.after_reading import AfterReading
 
 
-def test_callbacks_run_after_all_reads():
+def test_queued_callbacks_run_after_all_socket_reads_of_a_reactor_iteration():
     clock = Clock()
     after, seen = AfterReading(clock), []
 
@@ -34,7 +34,7 @@ def test_nested_callbacks_run_in_the_same_reactor_iteration():
     assert seen == ["save", "send"]
 
 
-def test_callback_queued_outside_a_read_runs_in_next_iteration():
+def test_callback_queued_outside_a_socket_read_runs_in_the_next_reactor_iteration():
     clock = Clock()
     after, seen = AfterReading(clock), []
     after.call(partial(seen.append, 1))

@@ -6,7 +6,7 @@ from kvd.base.completion import completion_of
 from kvd.errors import StorageError
 
 
-def test_waiting_for_a_deferred_leaves_its_result_to_its_owner():
+def test_observing_completion_of_a_deferred_does_not_consume_its_result():
     for made in (succeed(1), fail(StorageError("x"))):
         fired = []
         completion_of(made).addCallback(fired.append)

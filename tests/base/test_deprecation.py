@@ -25,7 +25,7 @@ MODULE_ALIASES = [
 
 
 @pytest.mark.parametrize(("module", "old"), MODULE_ALIASES)
-def test_old_module_attribute_is_the_renamed_object(module, old):
+def test_deprecated_module_attribute_resolves_to_the_renamed_object(module, old):
     new = RENAMED[f"{module.__name__}.{old}"]
     with pytest.deprecated_call(match=f"{old} is deprecated; use {new} instead"):
         assert getattr(module, old) is getattr(module, new)
@@ -50,13 +50,13 @@ def test_unknown_module_attribute_is_an_error(module):
     assert not hasattr(module, "Nonsense")
 
 
-def test_old_keyword_sets_the_renamed_field():
+def test_deprecated_keyword_argument_sets_the_renamed_field():
     with pytest.deprecated_call(match="use watch_idle_seconds") as warnings:
         assert Limits(silent_seconds=3) == Limits(watch_idle_seconds=3)
     assert [warning.filename for warning in warnings] == [__file__]
 
 
-def test_old_keyword_works_with_evolve():
+def test_deprecated_keyword_argument_works_with_attrs_evolve():
     with pytest.deprecated_call():
         assert attrs.evolve(Limits(), silent_seconds=3).watch_idle_seconds == 3
 
@@ -66,7 +66,7 @@ def test_old_attribute_reads_the_renamed_field():
         assert TLS(b"pem").authorities == b"pem"
 
 
-def test_old_methods_and_their_old_keywords_work():
+def test_deprecated_method_names_and_keyword_arguments_still_work():
     with InMemoryMember() as member:
         with pytest.deprecated_call(match="use isolate"):
             assert member.cut_off == member.isolate
@@ -77,7 +77,7 @@ def test_old_methods_and_their_old_keywords_work():
             member.slow_disk(sync_seconds=-1)
 
 
-def test_old_retry_method_accepts_its_old_keywords():
+def test_deprecated_retry_method_accepts_its_deprecated_keyword_arguments():
     with InMemoryMember() as member:
         client = member.client()
         with pytest.deprecated_call() as warnings:
@@ -88,14 +88,14 @@ def test_old_retry_method_accepts_its_old_keywords():
         assert member.result_of(retried).node.value == "1"
 
 
-def test_embedded_class_accepts_the_deprecated_keyword_for_on_exit():
+def test_embedded_member_accepts_the_deprecated_name_of_its_exit_callback():
     statuses = []
     with pytest.deprecated_call(match="use on_exit"):
         Embedded(ended=statuses.append).end(78)
     assert statuses == [78]
 
 
-def test_compatibility_promises_page_lists_exactly_the_renamed_python_names():
+def test_compatibility_doc_lists_exactly_the_renamed_python_names():
     import_module("kvd.testing.process")
     page = (Path(__file__).parents[2] / "docs/promises.rst").read_text()
     section = page.partition(".. _renamed-python-names:")[2].partition(".. _")[0]

@@ -53,7 +53,7 @@ def test_sorted_map_matches_a_sorted_dict_model(changes, least, end, most):
 
 
 @pytest.mark.parametrize("changes", REMOVALS)
-def test_range_removal_works_on_parts_of_sorted_sublists_and_on_whole_sublists(changes):
+def test_removing_a_key_range_works_within_and_across_internal_sublists(changes):
     compare([("put", key, key) for key in range(10)] + changes, 0, None, 9)
 
 
@@ -105,7 +105,7 @@ def test_put_after_get_updates_the_right_key_when_deletions_have_shifted_it(gone
     )
 
 
-def test_map_is_freed_incrementally_by_one_sorted_sublist_per_call():
+def test_map_can_be_cleared_incrementally_one_internal_sublist_per_call():
     keys = SortedMap()
     for key in range(7):
         keys.put(key, None)

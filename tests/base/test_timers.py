@@ -45,7 +45,7 @@ def test_non_positive_interval_is_rejected(seconds):
         Timers(Clock(), print).every(seconds, print)
 
 
-def test_missed_intervals_are_skipped():
+def test_periodic_task_does_not_make_up_for_missed_intervals():
     clock, times = Clock(), []
     timers = Timers(clock, times.append)
     timers.every(2, lambda: times.append(clock.seconds()))
@@ -85,7 +85,9 @@ def test_task_is_not_repeated_until_its_deferred_fires(end):
 
 
 @pytest.mark.parametrize(("is_aligned", "iterations"), [(False, 3), (True, 1)])
-def test_aligned_timers_fire_together_regardless_of_start_time(is_aligned, iterations):
+def test_timers_aligned_to_their_interval_fire_together_regardless_of_start_time(
+    is_aligned, iterations
+):
     clock, times = Clock(), []
     clock.advance(7.013)
     if is_aligned:

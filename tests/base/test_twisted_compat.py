@@ -91,7 +91,7 @@ def private_uses(nodes, inherited=frozenset()):
                 yield text
 
 
-def test_only_twisted_compat_uses_private_library_names():
+def test_only_the_twisted_compat_module_uses_private_names_of_libraries():
     sources = {
         path.relative_to(ROOT).as_posix(): nodes_of(path.read_text(encoding="utf-8"))
         for package in ("kvd", "twisted")
@@ -136,12 +136,12 @@ def test_optimizations_fall_back_if_a_private_twisted_name_is_missing():
     assert not list(compat.awaiting_coroutines(other))
 
 
-def test_the_installed_pyopenssl_has_the_private_names():
+def test_installed_pyopenssl_has_the_private_attributes_that_kvd_uses():
     assert compat.openssl_bindings(SSL)
     assert compat.openssl_handles(SSL.Connection(SSL.Context(SSL.TLS_METHOD)))
 
 
-def test_unsent_data_is_seen_before_and_after_a_partial_write():
+def test_unsent_transport_data_is_detected_before_and_after_a_partial_write():
     transport = FileDescriptor(MemoryReactor())
     transport.connected = True
     transport.writeSomeData = lambda _: 1
@@ -152,7 +152,7 @@ def test_unsent_data_is_seen_before_and_after_a_partial_write():
     assert seen == [False, True, True, False]
 
 
-def test_the_coroutine_that_awaits_a_deferred_is_found():
+def test_coroutine_awaiting_a_deferred_can_be_found_from_that_deferred():
     deferred = Deferred()
 
     async def wait():
@@ -180,7 +180,9 @@ def test_tls_is_rejected_at_startup_if_twisted_lacks_a_required_private_name(
 
 
 @pytest.mark.parametrize("name", ["HTTP11ClientProtocol", "_HTTP11ClientFactory"])
-def test_http_client_is_rejected_if_twisted_lacks_a_private_name(monkeypatch, name):
+def test_http_client_fails_if_twisted_lacks_a_required_private_attribute(
+    monkeypatch, name
+):
     compat._guarded_http_client_factory.cache_clear()
     monkeypatch.setattr(client, name, None)
     with pytest.raises(ConfigError, match="not supported: the HTTP client needs"):

@@ -53,7 +53,7 @@ def test_cluster_screen_shows_summary_timelines_charts_and_member_table(visit, m
     assert not opened.accessibility()
 
 
-def test_time_range_is_selected_by_link_shortcut_or_drag(visit, members):
+def test_time_range_is_selected_by_link_keyboard_shortcut_or_mouse_drag(visit, members):
     page = visit(members[0].url, "#/cluster").page
     times = page.get_by_role("navigation", name="Time range")
     times.get_by_role("link", name="6 hours").click()
@@ -73,7 +73,9 @@ def test_time_range_is_selected_by_link_shortcut_or_drag(visit, members):
     expect(times.locator("[aria-current]")).to_have_text("10 min")
 
 
-def test_restarted_member_shows_its_earlier_timeline(visit, members):
+def test_restarted_member_shows_its_state_history_from_before_the_restart(
+    visit, members
+):
     """The history comes from the other members."""
     member = members[2]
     page = visit(members[0].url, "#/cluster").page

@@ -125,7 +125,9 @@ def test_missed_events_are_reported_in_the_log(visit, make_members):
     expect(page.locator("#events")).to_contain_text("changes were missed here")
 
 
-def test_tab_beyond_the_stream_limit_falls_back_to_polling(visit, make_members):
+def test_browser_tab_falls_back_to_polling_when_too_many_event_streams_are_open(
+    visit, make_members
+):
     (busy,) = make_members(1, **{"ui-streams-max": 1})
     # Use a plain connection, because a new tab briefly releases its stream to
     # reconnect.

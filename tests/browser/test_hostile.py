@@ -107,21 +107,23 @@ def test_every_hostile_name_is_listed_and_links_to_its_value(visit, member, root
 
 
 @pytest.mark.parametrize("name", ["markup", "json"])
-def test_markup_in_a_value_stays_text(visit, member, name):
+def test_html_in_a_value_is_displayed_as_plain_text(visit, member, name):
     page = visit(member.url, f"#/keys/values/{name}").page
     expect(page.locator("main#keys")).to_contain_text("<img src=x onerror=hacked=1>")
     assert page.locator("main img, main script").count() == 0
     assert page.evaluate("typeof hacked") == "undefined"
 
 
-def test_a_key_below_thousands_of_directories_opens(visit, member):
+def test_key_nested_thousands_of_directories_deep_can_be_opened(visit, member):
     key = "d/" * 100_000
     put_v3(member, {f"{key}x": "deep"})
     page = visit(member.url, f"#/v3/{key}x").page
     expect(page.locator("main#keys .lines")).to_have_text("deep")
 
 
-def test_json_of_thousands_of_levels_is_shown_and_compared(visit, member):
+def test_json_value_nested_thousands_of_levels_deep_is_displayed_and_diffed(
+    visit, member
+):
     put(member, "/values/deep", "[" * 50_000 + "]" * 50_000)
     page = visit(member.url, "#/keys/values/deep").page
     expect(page.locator("main#keys .sheet-head").first).to_contain_text("100 kB")
@@ -158,7 +160,7 @@ def test_copyable_shell_command_quotes_any_key_name_safely(visit, member, root):
             assert last_argument(command) == name.encode("utf-8", "surrogateescape")
 
 
-def test_markup_stays_text_on_every_screen(visit, member):
+def test_html_in_user_data_is_displayed_as_plain_text_on_every_screen(visit, member):
     page = visit(member.url, "#/events?root=v2").page
     put(member, f"/names/{NAMES['markup']}", MARKUP)
     expect(page.locator("main#events")).to_contain_text("onerror=hacked=1")

@@ -101,7 +101,7 @@ def test_read_with_quorum_button_makes_reads_linearizable(member, open_key):
     expect(page.locator("#keys .aside")).to_contain_text("Confirmed by a quorum")
 
 
-def test_open_key_updates_live(member, open_key):
+def test_displayed_key_updates_live_when_its_value_changes(member, open_key):
     put(member, "/live", '{"a":1,"b":2}')
     _, shown = open_key("/live")
     expect(shown).to_contain_text('"b": 2')
@@ -181,7 +181,9 @@ class TestChanges:
         for name in ("Edit", "Delete", "New key"):
             expect(opened.page.get_by_role("button", name=name)).to_have_count(0)
 
-    def test_edit_is_reviewed_keeps_the_ttl_and_can_be_reverted(self, member, open_key):
+    def test_key_edit_shows_a_review_step_keeps_the_ttl_and_can_be_reverted(
+        self, member, open_key
+    ):
         put(member, "/edited", "one\ntwo\n", ttl=500)
         opened, shown = open_key("/edited")
         opened.may_write = True

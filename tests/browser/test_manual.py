@@ -34,7 +34,9 @@ def manual(tmp_path_factory):
 
 
 @pytest.mark.parametrize("query", FIRST_RESULTS)
-def test_search_lists_the_guide_for_a_term_first(browser, manual, query):
+def test_documentation_search_ranks_the_expected_page_first_for_each_term(
+    browser, manual, query
+):
     with browser.new_page() as page:
         page.goto(f"{(manual / 'search.html').as_uri()}?q={query}")
         link = page.locator("ul.search li a").first.get_attribute("href")

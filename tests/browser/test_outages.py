@@ -61,7 +61,9 @@ def test_ui_shows_member_loss_quorum_loss_and_recovery(visit, members):
     expect(page.locator(".health")).to_have_text("3 of 3 healthy")
 
 
-def test_ui_reports_a_frozen_peer_and_the_loss_of_its_own_member(visit, members):
+def test_ui_reports_a_frozen_peer_and_the_loss_of_the_member_serving_the_ui(
+    visit, members
+):
     """The page keeps its content and links to the other members."""
     shown, second, third = members
     opened = visit(shown.url, "#/keys/")

@@ -76,7 +76,9 @@ def test_editing_works_when_a_proxy_rewrites_the_host_header(visit, behind):
 @pytest.mark.parametrize(
     "make", [Implementation.KVD, Implementation.ETCD], ids=["kvd", "etcd"]
 )
-def test_kvd_proxy_serves_the_web_ui_for_kvd_and_etcd(visit, tmp_path, make):
+def test_kvd_proxy_serves_the_web_ui_in_front_of_kvd_and_etcd_clusters(
+    visit, tmp_path, make
+):
     require(make is Implementation.KVD or not missing_tools("etcd"), "etcd 3.4")
     servers = cluster(make, tmp_path, 1)
     peer_url = f"http://127.0.0.1:{servers[0].location.peer_port}"

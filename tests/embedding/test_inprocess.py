@@ -294,7 +294,9 @@ def test_request_is_aborted_after_the_drain_timeout(embedded):
         result(write)
 
 
-def test_in_process_requests_are_queued_until_a_member_is_attached(embedded):
+def test_in_process_requests_are_queued_until_the_embedded_member_is_available(
+    embedded,
+):
     queue = CallQueue(waiting_max=2)
     client = embedded.client(calls=queue)
     first, second, third = (client.set(f"/{number}", "") for number in range(3))
@@ -324,7 +326,7 @@ def test_requests_to_a_closed_queue_fail_with_the_reason_it_was_closed(embedded)
     assert not embedded.member.proposals
 
 
-def test_in_flight_requests_are_limited_by_connections_max():
+def test_in_flight_requests_are_limited_by_the_maximum_connections_option():
     embedded = EmbeddedMember(connections_max=2)
     client = embedded.client()
     writes = [client.set(f"/{number}", "") for number in range(3)]
@@ -339,7 +341,7 @@ def test_host_whitelist_does_not_apply_in_process():
     assert embedded.settle(embedded.client().get("/")).node.dir
 
 
-def test_member_and_client_limits_apply_in_process():
+def test_request_limits_of_member_and_client_also_apply_to_in_process_requests():
     embedded = EmbeddedMember(request_bytes_max=100, watchers_max=1)
     client = embedded.client(limits=Limits(pending_max=1, body_bytes_max=300))
     with pytest.raises(KeysError, match="too large"):
@@ -358,7 +360,9 @@ def test_member_and_client_limits_apply_in_process():
     assert all(map(is_pending, watches)), "the second watch retries"
 
 
-def test_requests_to_other_endpoints_fail(embedded):
+def test_in_process_client_cannot_reach_endpoints_other_than_the_embedded_member(
+    embedded,
+):
     client = Client(
         embedded.clock, [ENDPOINT, "http://10.0.0.2:2379"], http=embedded.http()
     )
@@ -396,7 +400,9 @@ def test_unknown_user_is_a_guest(embedded, user):
         embedded.settle(client.set("/a", "2"))
 
 
-def test_password_overrides_the_user_argument(embedded):
+def test_explicit_password_credentials_override_the_user_argument_of_the_client(
+    embedded,
+):
     embedded.users("ann")
     wrong = embedded.client(auth=("root", "no"))
     with pytest.raises(Unauthorized):
@@ -465,7 +471,7 @@ def test_streaming_watch_delivers_chunks_with_flow_control(embedded):
     assert len(body.chunks) == 3
 
 
-def test_unread_stream_is_closed_at_the_backlog_limit():
+def test_unread_response_stream_is_closed_when_too_much_data_is_buffered():
     embedded = EmbeddedMember(stream_backlog_max=3)
     response, body = stream(embedded), BodyRecorder()
     for number in range(5):
@@ -515,7 +521,9 @@ def test_exception_while_delivering_one_response_does_not_affect_other_requests(
     logged_failures.clear()
 
 
-def test_call_is_dropped_if_its_body_protocol_raises(embedded, logged_failures):
+def test_watch_is_removed_if_the_protocol_receiving_its_body_raises(
+    embedded, logged_failures
+):
     class Broken(BodyRecorder):
         def dataReceived(self, data):
             raise ZeroDivisionError

@@ -115,7 +115,7 @@ def test_failed_startup_rejects_queued_requests(harness):
     assert harness.process.output == ["prepare", 1]
 
 
-def test_fatal_error_gives_a_pending_write_an_unknown_outcome(harness):
+def test_pending_write_fails_with_unknown_outcome_after_a_fatal_member_error(harness):
     service = harness.start()
     client = local_client(service)
     harness.run()

@@ -239,7 +239,9 @@ def test_unclean_path_redirect_includes_the_mount_point(method, place, target):
     assert method == "HEAD" or lengths[1] == lengths[0] + longer
 
 
-def test_handler_exception_keeps_the_site_connection_open(logged_failures, monkeypatch):
+def test_handler_exception_keeps_the_connection_to_the_host_site_open(
+    logged_failures, monkeypatch
+):
     outer = MountedMember()
     monkeypatch.setattr(outer.port.v2, "get", lambda *_, **__: 1 / 0)
     output = outer.request_site("GET", "/v2/keys/a")
@@ -317,7 +319,7 @@ def test_long_poll_gets_headers_immediately_and_the_event_later():
     assert transport.value().startswith(b"HTTP/1.1 200 OK\r\n")
 
 
-def test_stream_pauses_for_a_slow_client_and_is_bounded():
+def test_watch_stream_pauses_for_a_slow_client_and_buffers_a_limited_amount():
     outer = MountedMember(stream_backlog_max=3)
     _, transport = watch(outer, stream=True)
     outer.put("w", "1")
@@ -429,7 +431,7 @@ def test_client_certificates_authenticate_users_only_when_enabled(
     )
 
 
-def test_a_body_above_the_limit_is_not_read():
+def test_request_body_above_the_size_limit_is_not_read():
     outer = MountedMember(request_bytes_max=100)
     size = 300_000  # twisted.web buffers this in a file
     output = outer.fetch(

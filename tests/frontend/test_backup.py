@@ -42,7 +42,7 @@ def enable_v3_auth(member):
 @pytest.mark.parametrize(
     ("enable", "root"), [(enable_v2_auth, "root:v2"), (enable_v3_auth, "root:v3")]
 )
-def test_only_root_downloads_a_backup_if_either_api_has_auth(
+def test_only_root_may_download_a_backup_if_v2_or_v3_auth_is_enabled(
     member, what, enable, root
 ):
     assert download(member, what)[0] == 200
@@ -52,13 +52,15 @@ def test_only_root_downloads_a_backup_if_either_api_has_auth(
     assert download(member, what, root)[1].endswith(b"\nend\n")
 
 
-def test_finished_backup_streams_do_not_count_toward_the_limit(member, monkeypatch):
+def test_finished_backups_do_not_count_toward_the_concurrent_backup_limit(
+    member, monkeypatch
+):
     monkeypatch.setattr(backup, "STREAMS_MAX", 1)
     assert [download(member)[0] for _ in range(3)] == [200] * 3
     monkeypatch.setattr(backup, "STREAMS_MAX", 0)
     assert download(member)[0] == 429
 
 
-def test_backup_stream_that_times_out_lacks_its_last_line(member, monkeypatch):
+def test_backup_download_that_times_out_lacks_its_final_line(member, monkeypatch):
     monkeypatch.setattr(backup, "SECONDS_MAX", -1)
     assert not download(member)[1].endswith(b"end\n")

@@ -29,18 +29,18 @@ def fuzz(*arguments: object) -> subprocess.CompletedProcess:
     )
 
 
-def test_short_adversarial_search_finds_no_harmful_client(tmp_path):
+def test_short_fuzzing_run_finds_no_client_behavior_that_harms_the_server(tmp_path):
     result = fuzz("--seed", 1, "--cases", 15, "--output", tmp_path)
     assert result.returncode == 0, result.stdout + result.stderr
     assert "15 cases" in result.stdout
 
 
-def test_cases_that_the_fuzzer_has_found_are_harmless():
+def test_attacks_that_the_fuzzer_found_earlier_no_longer_harm_the_server():
     result = fuzz("--replay", *sorted(FOUND.glob("*.json")))
     assert result.returncode == 0, result.stdout + result.stderr
 
 
-def test_fuzzer_measurements_detect_each_planted_bug(tmp_path):
+def test_fuzzer_detects_each_deliberately_injected_bug(tmp_path):
     """``make fuzz-planted`` checks that the search finds such cases by itself."""
 
     def text(prefix, size=0):

@@ -64,7 +64,7 @@ KEPT = "/data/proxy/"
         ),
     ],
 )
-def test_existing_data_decides_member_or_proxy_role_regardless_of_the_proxy_option(
+def test_data_directory_contents_override_the_proxy_option_in_choosing_the_role(
     paths, config, role, note
 ):
     found, output = determine_role(disk_with(*paths), config)
@@ -149,7 +149,7 @@ def test_warning_is_issued_when_existing_proxy_data_overrides_the_configured_rol
     )
 
 
-def test_process_exits_if_the_directory_has_data_of_both_roles():
+def test_process_exits_if_the_data_directory_has_both_member_and_proxy_data():
     instance, process = daemon(CONFIG, disk_with(MEMBER, KEPT))
     instance.startService()
     assert process.output == ["prepare", 1]
@@ -196,7 +196,7 @@ def test_member_becomes_a_proxy_if_its_cluster_is_full():
     assert process.output == []
 
 
-def test_stop_during_proxy_fallback_waits_for_the_member():
+def test_stop_during_fallback_to_proxy_mode_waits_for_the_member_to_shut_down():
     instance, member, _ = start_proxy_fallback()
     stopped = []
     instance.stopService().addCallback(stopped.append)
@@ -207,7 +207,7 @@ def test_stop_during_proxy_fallback_waits_for_the_member():
     assert list(instance) == []
 
 
-def test_stop_after_fallback_stops_the_proxy():
+def test_stop_after_fallback_to_proxy_mode_stops_the_proxy():
     instance, member, _ = start_proxy_fallback()
     member.stopping.callback(None)
     stopped = []

@@ -297,7 +297,7 @@ PUT = (
 GET = b"GET /v2/keys/a HTTP/1.1\r\nHost: x\r\n\r\n"
 
 
-def test_process_is_notified_when_a_snapshot_compacts_the_log(harness):
+def test_process_hook_is_called_when_a_snapshot_compacts_the_raft_log(harness):
     harness.start(attrs.evolve(CONFIG, snapshot_count=20))
     harness.run()
     assert "freed" not in harness.process.output
@@ -342,7 +342,7 @@ def test_unset_system_clock_causes_a_warning(harness, monkeypatch):
     harness.stop()
 
 
-def test_client_connections_are_limited_by_process_capacity(harness):
+def test_client_connections_are_limited_by_the_file_descriptor_limit(harness):
     harness.start(capacity=ConnectionLimits(clients=1, handshakes=1))
     harness.run()
     assert b"HTTP/1.1 404" in harness.fetch(GET)  # this connection stays open
@@ -392,7 +392,9 @@ def test_unauthenticated_public_peer_port_causes_a_warning(harness):
     harness.stop()
 
 
-def test_failed_component_creation_releases_ports_and_locks(harness):
+def test_failure_to_build_a_member_component_at_startup_releases_ports_and_locks(
+    harness,
+):
     signing = TokenSigning(method="RS256", private_key="/missing")
     harness.start(attrs.evolve(CONFIG, auth_token=signing))
     harness.run()
@@ -617,7 +619,7 @@ def test_client_port_serves_probes_without_a_quorum(harness, monkeypatch, ui):
     assert harness.fetch(GET) == b""
 
 
-def test_member_that_waits_for_initial_members_is_live_but_not_ready(harness):
+def test_member_waiting_for_its_peers_to_bootstrap_is_live_but_not_ready(harness):
     harness.start(attrs.evolve(THREE, listen_metrics_urls=("http://127.0.0.1:9379",)))
     harness.run(0.5)
     assert harness.fetch(LIVE, 9379).startswith(b"HTTP/1.1 200 ")
@@ -626,7 +628,9 @@ def test_member_that_waits_for_initial_members_is_live_but_not_ready(harness):
     harness.stop()
 
 
-def test_probe_connection_opened_during_wal_recovery_is_closed_afterward(harness):
+def test_health_probe_connection_opened_during_wal_recovery_is_closed_afterward(
+    harness,
+):
     harness.start(attrs.evolve(CONFIG, listen_metrics_urls=("http://127.0.0.1:9379",)))
     protocol = harness.reactor.ports["127.0.0.1", 9379].factory.buildProtocol(None)
     transport = Transport(protocol, harness.reactor)
@@ -887,7 +891,7 @@ def test_member_that_lost_its_data_does_not_bootstrap_again(harness, monkeypatch
     assert not harness.disk.exists("/data/member/identity")
 
 
-def test_empty_data_directory_gets_a_new_directory_id_at_each_start(harness):
+def test_empty_data_directory_gets_a_new_random_id_at_each_start(harness):
     """The directory may come from an image of a machine on which kvd once ran."""
     ids = []
     for _ in range(2):
@@ -902,7 +906,7 @@ def test_empty_data_directory_gets_a_new_directory_id_at_each_start(harness):
     assert ids[0] != ids[1]
 
 
-def test_directory_keeps_its_id_if_peers_may_rely_on_it(harness):
+def test_data_directory_keeps_its_random_id_once_peers_may_have_recorded_it(harness):
     own = initial_member_records(THREE)[0].member_id
     known = DirectoryIdentity(
         0xF1, InitialMembers({own: 0xF1, 2: 0xF2, 3: 0xF3}, NEWEST)
@@ -928,7 +932,7 @@ def test_directory_keeps_its_id_if_peers_may_rely_on_it(harness):
         assert (decode_directory_identity(content) == directory) is is_kept
 
 
-def test_stop_cancels_bootstrap_and_creates_no_identity(harness):
+def test_stopping_the_member_cancels_bootstrap_and_stores_no_member_identity(harness):
     harness.start(THREE)
     harness.run(0.1)
     harness.line(level="info", text="checking with the other initial members")
@@ -1079,7 +1083,7 @@ def test_joining_member_keeps_its_term_across_a_restart(harness, monkeypatch):
 
 
 @pytest.mark.parametrize("received", [True, False])
-def test_joined_member_ignores_the_initial_options_on_restart(
+def test_joined_member_ignores_the_initial_cluster_options_on_restart(
     harness, monkeypatch, received
 ):
     """The data directory holds its identity even before the first snapshot arrives."""
@@ -1107,7 +1111,9 @@ def test_joined_member_ignores_the_initial_options_on_restart(
     harness.stop()
 
 
-def test_joining_member_that_was_not_added_creates_no_identity(harness, monkeypatch):
+def test_joining_member_that_was_never_added_to_the_cluster_stores_no_identity(
+    harness, monkeypatch
+):
     facts = attrs.evolve(FACTS, members=FACTS.members[1:])
     responses = succeed(facts), succeed(facts)
     monkeypatch.setattr(
@@ -1228,7 +1234,7 @@ def test_member_with_lost_entries_is_quarantined(harness):
 @pytest.mark.parametrize(
     ("snapshot_count", "begins"), [(3, "cannot start: "), (1000, "UpgradeRequired: ")]
 )
-def test_outdated_release_exits_and_leaves_the_data_intact(
+def test_kvd_version_too_old_for_the_data_directory_exits_and_leaves_it_intact(
     harness, monkeypatch, snapshot_count, begins
 ):
     config = attrs.evolve(CONFIG, snapshot_count=snapshot_count)
@@ -1332,7 +1338,7 @@ def test_exception_when_starting_to_serve_stops_the_member(harness, monkeypatch)
     harness.stop()
 
 
-def test_second_stop_waits_for_the_same_shutdown(harness):
+def test_second_stop_call_waits_for_the_shutdown_already_in_progress(harness):
     """An application may stop its member, and then the reactor with all services."""
     service = harness.start()
     harness.run()

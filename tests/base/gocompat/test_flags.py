@@ -44,6 +44,6 @@ def test_invalid_flag_is_rejected_with_go_error_message(words, problem):
 
 
 @pytest.mark.parametrize("word", ["a", "-", "--", ""])
-def test_argument_without_dash_and_name_is_not_a_flag(word):
+def test_argument_is_a_flag_only_if_it_has_a_dash_followed_by_a_name(word):
     with pytest.raises(NotAFlag):
         pop_flag([word], needs_text)

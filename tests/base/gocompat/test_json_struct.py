@@ -177,7 +177,7 @@ def test_invalid_unicode_becomes_replacement_character():
     ]
 
 
-def test_read_first_ignores_data_after_the_document():
+def test_reading_only_the_first_json_document_ignores_trailing_data():
     assert json_struct.read_first(b' {"a":1} trailing', depth_max=9) == [("a", 0)]
     with pytest.raises(BadDocumentError):
         json_struct.read(b'{"a":1} trailing', depth_max=9)

@@ -172,7 +172,7 @@ def test_content_length_beyond_63_bits_is_rejected(digits):
         )
 
 
-def test_complete_chunks_count_toward_the_body_limit():
+def test_already_received_http_chunks_count_toward_the_body_size_limit():
     body = ChunkedBody()
     for _ in range(4):
         assert body.feed(b"1\r\na\r\n2\r\nbc\r\n", limit=9) == b""
@@ -222,7 +222,7 @@ def quoted_end(text: bytes) -> int | None:
 
 @settings(max_examples=200, deadline=None)
 @given(st.text(alphabet='\\\\\\""(x\n', max_size=12))
-def test_quoted_media_type_parameter_ends_where_go_ends_it(text):
+def test_quoted_media_type_parameter_is_parsed_to_the_same_end_position_as_in_go(text):
     value = f'"{text}'.encode()
     _, problem = strings.media_type(b"a/b; a=" + value)
     end = quoted_end(value)

@@ -200,5 +200,7 @@ def test_equivalent_urls_have_equal_addresses(one, other, same):
     ("host", "address"),
     [("localhost", "127.0.0.1"), ("fd:0::1", "fd::1"), ("a.example", ""), ("", "")],
 )
-def test_normalize_ip_resolves_no_name_except_localhost(host, address):
+def test_normalizing_an_ip_address_resolves_no_host_name_except_localhost(
+    host, address
+):
     assert normalize_ip(host) == address

@@ -53,7 +53,7 @@ def retained_mib(how: str, program: str = LARGE) -> int:
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
-def test_large_block_is_released_despite_a_later_small_allocation():
+def test_large_freed_block_is_returned_to_the_os_despite_a_later_small_allocation():
     assert retained_mib("set") < 2
 
 
@@ -65,7 +65,7 @@ def test_default_malloc_settings_retain_freed_memory():
 
 
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="asks glibc")
-def test_heap_trim_is_skipped_only_in_large_process_after_slow_trim():
+def test_malloc_trim_is_skipped_only_if_process_is_large_and_last_trim_was_slow():
     assert retained_mib("256 0.1 1", GAPS) < 6
     assert retained_mib("20 0.001 1", GAPS) < 6
     assert retained_mib("20 0.1 100", GAPS) > 16

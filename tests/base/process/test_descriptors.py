@@ -86,7 +86,7 @@ def test_limits_default_to_the_real_rlimit_functions():
         (4, 10_000, 1000, (2, 1)),
     ],
 )
-def test_scarce_descriptors_are_divided_between_clients_and_handshakes(
+def test_low_descriptor_limit_is_split_between_client_connections_and_tls_handshakes(
     available, clients, handshakes, expected
 ):
     found = divide_descriptors(
@@ -95,7 +95,7 @@ def test_scarce_descriptors_are_divided_between_clients_and_handshakes(
     assert found == ConnectionLimits(clients=expected[0], handshakes=expected[1])
 
 
-def test_proxy_client_needs_two_descriptors():
+def test_each_client_of_a_proxy_needs_two_file_descriptors():
     expected = divide_descriptors(
         1024, clients=10_000, handshakes=0, sockets_per_client=2
     )

@@ -15,7 +15,7 @@ def _thresholds():
     gc.set_threshold(*before)
 
 
-def test_each_collection_is_measured_by_generation():
+def test_each_garbage_collection_pause_is_measured_per_generation():
     now = iter((1.0, 1.25, 2.0, 2.5))
     pauses = GcPauses(lambda: next(now))
     for generation in (2, 0):
@@ -55,7 +55,7 @@ def test_gc_threshold_drops_after_slow_collections_and_recovers():
     assert young[-1] == YOUNG_MAX
 
 
-def test_collection_is_forced_after_much_cpu_time_without_one(monkeypatch):
+def test_garbage_collection_is_forced_after_much_cpu_time_without_one(monkeypatch):
     worked, collected, counts = [0.0], [], [0, 0, 7]
     monkeypatch.setattr(gc, "collect", collected.append)
     monkeypatch.setattr(gc, "get_count", lambda: counts)

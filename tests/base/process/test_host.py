@@ -44,7 +44,7 @@ def test_watchdog_measures_reactor_stalls():
     assert clock.getDelayedCalls() == []
 
 
-def test_supervisor_is_notified_of_waiting_and_readiness():
+def test_process_supervisor_is_notified_when_startup_is_waiting_and_when_ready():
     output = []
     process = Standalone(FakeReactor(), notify=output.append)
     process.waiting("kvd2")
@@ -168,7 +168,7 @@ def test_sighup_reopens_logs_and_runs_registered_callbacks():
 
 
 @pytest.mark.usefixtures("restore_process")
-def test_preparing_the_process_again_as_a_proxy_only_raises_the_descriptor_limit():
+def test_second_process_setup_for_proxy_mode_only_raises_the_descriptor_limit():
     reactor = FakeReactor()
     soft = []
     limits = ResourceLimits(
@@ -186,7 +186,7 @@ def test_preparing_the_process_again_as_a_proxy_only_raises_the_descriptor_limit
 
 
 @pytest.mark.usefixtures("restore_process")
-def test_unwritable_log_is_reported_after_remaining_process_setup():
+def test_unwritable_log_file_is_reported_only_after_the_rest_of_process_setup():
     def refuse(path):
         raise PermissionError(13, "Permission denied", path)
 
@@ -203,7 +203,9 @@ def test_unwritable_log_is_reported_after_remaining_process_setup():
 
 
 @pytest.mark.usefixtures("restore_process")
-def test_exit_before_reactor_start_stops_it_once_running(monkeypatch):
+def test_exit_requested_before_the_reactor_starts_stops_it_once_it_is_running(
+    monkeypatch,
+):
     reactor = FakeReactor(running=False)
     process = Standalone(reactor)
     process.end(1)
@@ -219,7 +221,7 @@ def test_exit_before_reactor_start_stops_it_once_running(monkeypatch):
 
 
 @pytest.mark.parametrize(("supervisor", "status"), [(None, 1), (print, 78)])
-def test_no_restart_exit_status_is_used_only_with_a_supervisor(
+def test_exit_status_that_prevents_a_restart_is_used_only_under_a_supervisor(
     monkeypatch, supervisor, status
 ):
     left = []
@@ -230,7 +232,7 @@ def test_no_restart_exit_status_is_used_only_with_a_supervisor(
     assert left == [status]
 
 
-def test_clean_exit_does_not_override_the_exit_status(monkeypatch):
+def test_exit_with_status_zero_does_not_call_os_exit(monkeypatch):
     process = Standalone(FakeReactor())
     monkeypatch.setattr(os, "_exit", pytest.fail)
     process.end(0)
@@ -238,7 +240,7 @@ def test_clean_exit_does_not_override_the_exit_status(monkeypatch):
 
 
 @pytest.mark.usefixtures("restore_process")
-def test_recovered_data_is_frozen_out_of_garbage_collection():
+def test_data_loaded_at_startup_is_excluded_from_garbage_collection_by_gc_freeze():
     Standalone(FakeReactor()).on_recovered()
     assert gc.get_freeze_count() > 0
 
@@ -313,7 +315,7 @@ def test_embedded_member_changes_log_level_only_through_the_application_callback
 
 
 @pytest.mark.usefixtures("restore_process")
-def test_young_collections_scan_a_bounded_number_of_containers():
+def test_young_generation_gc_scans_a_bounded_number_of_objects():
     Standalone(FakeReactor()).prepare()
     gc.freeze()
     looked_at = []

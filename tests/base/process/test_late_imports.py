@@ -42,7 +42,7 @@ def test_startup_imports_no_heavy_library():
     assert loaded_after(START) == []
 
 
-def test_deferred_imports_include_every_module_that_request_handlers_need():
+def test_background_imports_include_every_module_that_request_handlers_need():
     served = (
         "import kvd.net.http.bridge, kvd.server.http_api, "
         "kvd.frontend.metrics.collector"
@@ -67,7 +67,7 @@ def call_now(do):
     do()
 
 
-def test_late_modules_are_imported_once_and_in_order():
+def test_background_imports_load_each_module_once_and_in_order():
     loaded, jobs = [], []
     imports = LateImports(call_now, ["a", "b"], loaded.append, jobs.append)
     imports.start()
@@ -81,7 +81,7 @@ def test_late_modules_are_imported_once_and_in_order():
 @pytest.mark.parametrize(
     ("begin", "expected"), [("start", ["a"]), ("wait", ["a", "b"])]
 )
-def test_stop_skips_the_remaining_deferred_imports_unless_a_request_waits_for_them(
+def test_shutdown_skips_remaining_background_imports_unless_a_request_needs_them(
     begin, expected
 ):
     loaded = []
@@ -95,14 +95,14 @@ def test_stop_skips_the_remaining_deferred_imports_unless_a_request_waits_for_th
     assert loaded == expected
 
 
-def test_waiters_resume_if_import_thread_cannot_start():
+def test_callers_waiting_for_imports_resume_if_the_import_thread_cannot_start():
     def refuse(_job):
         raise RuntimeError("can't start new thread")
 
     assert LateImports(call_now, run=refuse).wait().called
 
 
-def test_many_waiters_resume_over_several_reactor_iterations():
+def test_many_callers_waiting_for_imports_resume_over_several_reactor_iterations():
     jobs, iterations = [], []
     imports = LateImports(iterations.append, ["sys"], run=jobs.append)
     waiting = [imports.wait() for _ in range(RELEASED_MAX + 1)]
@@ -114,13 +114,13 @@ def test_many_waiters_resume_over_several_reactor_iterations():
     assert iterations == []
 
 
-def test_no_import_thread_starts_without_modules():
+def test_no_import_thread_starts_if_there_are_no_modules_to_import():
     imports = LateImports(call_now, (), run=pytest.fail)
     imports.start()
     assert imports.wait().called
 
 
-def test_waiters_resume_on_reactor_thread_after_an_import_error():
+def test_waiting_callers_resume_on_the_reactor_thread_after_an_import_error():
     jobs, calls = [], []
     imports = LateImports(calls.append, ["no such module"], run=jobs.append)
     waiting = imports.wait()
@@ -131,7 +131,7 @@ def test_waiters_resume_on_reactor_thread_after_an_import_error():
     assert waiting.called
 
 
-def test_waiter_can_be_canceled_while_others_are_resuming():
+def test_one_wait_for_imports_can_be_canceled_while_other_callers_are_resuming():
     imports = FakeImports()
     gone, first, second, last = (imports.late_imports.wait() for _ in range(4))
     notified = []

@@ -39,13 +39,13 @@ def debug_lines(option: str, form: str = "capnslog") -> list[str]:
 
 
 @pytest.mark.parametrize("package", COMPONENTS)
-def test_each_component_is_an_existing_package(package):
+def test_each_log_component_name_maps_to_an_existing_package(package):
     assert find_spec(package).origin
 
 
 @each_name
 @pytest.mark.parametrize("spelling", ["{}", "kvd.{}", "kvd.{}.module"])
-def test_log_component_name_from_kvd_1_0_enables_debug_logs_for_that_component_only(
+def test_component_name_from_release_1_0_enables_debug_logs_for_only_that_component(
     name, spelling
 ):
     (line,) = debug_lines(spelling.format(name))
@@ -53,7 +53,7 @@ def test_log_component_name_from_kvd_1_0_enables_debug_logs_for_that_component_o
 
 
 @each_name
-def test_a_module_path_selects_only_its_component(name):
+def test_log_level_set_by_module_path_applies_only_to_that_component(name):
     (line,) = debug_lines(f"{PACKAGES[name]}.module")
     assert line.endswith(f" debug {name}: message")
 

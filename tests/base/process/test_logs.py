@@ -118,7 +118,7 @@ def test_package_level_overrides_the_global_log_level(
     assert harness.seen() == ["told"]
 
 
-def test_star_package_level_applies_to_all_packages(harness):
+def test_log_level_for_the_asterisk_wildcard_applies_to_all_packages(harness):
     harness.begin(level="error", package_levels=[("*", "debug"), ("peer", "error")])
     harness.emit("told", LogLevel.debug)
     harness.emit("not told", LogLevel.warn, "kvd.replica.transport.peer")
@@ -135,7 +135,7 @@ def test_log_lines_go_only_to_the_configured_outputs(harness):
     assert harness.streams["stdout"].getvalue() == ""
 
 
-def test_systemd_journal_output_is_standard_error():
+def test_systemd_journal_log_output_writes_to_standard_error():
     streams = Outputs().streams
     assert streams["systemd/journal"] is streams["stderr"] is sys.__stderr__
 

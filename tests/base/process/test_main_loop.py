@@ -114,7 +114,7 @@ def test_other_readers_run_after_a_disconnect_handler_raises(reactor, logged_fai
     os.close(broken.descriptor)
 
 
-def test_direct_dispatch_leaves_unsupported_reactors_unchanged():
+def test_optimized_epoll_loop_is_not_installed_on_unsupported_reactors():
     other, strange = SelectReactor(), EPollReactor()
     poller = strange.__dict__.pop("_poller")
     for reactor in (other, strange):
@@ -127,7 +127,7 @@ def test_direct_dispatch_leaves_unsupported_reactors_unchanged():
     poller.close()
 
 
-def test_iteration_time_is_measured_between_polls():
+def test_reactor_iteration_time_is_measured_between_polls():
     polled = []
     reactor = SimpleNamespace(doIteration=polled.append)
     now = iter((5.0, 5.001, 5.2))

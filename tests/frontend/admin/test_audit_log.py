@@ -62,7 +62,7 @@ def test_audit_line_stays_within_the_maximum_size(lines):
     assert len(json.loads(line)["put"]) == 2
 
 
-def test_truncated_key_list_sets_the_more_flag():
+def test_audit_line_with_a_truncated_key_list_says_that_there_are_more_keys():
     shown = json.loads(f"{{{key_list_field('put', [b'key'] * 10_000)[1:]}}}")
     assert 1000 < len(shown["put"]) < 10_000
     assert shown["more"] is True
@@ -184,7 +184,7 @@ def test_close_flushes_lines_but_gives_up_on_a_hanging_disk(lines):
     assert not lines.clock.getDelayedCalls()
 
 
-def test_writers_of_recent_revisions_are_remembered(lines):
+def test_audit_log_remembers_which_client_wrote_each_recent_revision(lines):
     log = lines.log
     for revision in range(1, 2 * CLIENTS_MIN + 2):
         log.record_client(revision, "ann", "::1")
@@ -226,7 +226,9 @@ def test_flood_of_failed_requests_is_summarized_and_drops_no_write_records(
     assert written(lines) == ["x" * 900]
 
 
-def test_audit_records_for_failed_requests_from_many_addresses_share_one_limit(lines):
+def test_audit_records_of_failed_requests_from_all_addresses_share_one_rate_limit(
+    lines,
+):
     for number in range(5000):
         reject(lines, 1, f"::{number}")
     lines.clock.advance(SUMMARY_SECONDS)
@@ -296,7 +298,9 @@ def test_large_audit_records_take_bounded_memory_while_the_disk_hangs(lines, log
     assert len(log_lines) == 1
 
 
-def test_close_writes_pending_error_summaries_and_the_rest_of_large_records(lines):
+def test_closing_the_audit_log_writes_pending_error_summaries_and_partial_records(
+    lines,
+):
     reject(lines, 100)
     write_large_change(lines, 50)
     Deferred.fromCoroutine(lines.log.close())

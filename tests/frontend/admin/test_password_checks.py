@@ -45,7 +45,7 @@ class CheckHarness:
             done.callback(call())
 
 
-def test_checks_beyond_the_concurrency_limit_wait():
+def test_password_checks_beyond_the_concurrency_limit_are_queued():
     harness = CheckHarness(running_max=2)
     responses = [harness.submit(str(number), "a", "u") for number in range(5)]
     assert len(harness.running) == 2
@@ -58,7 +58,7 @@ def test_checks_beyond_the_concurrency_limit_wait():
     assert len(harness.checks) == 0
 
 
-def test_client_queues_are_served_round_robin():
+def test_password_checks_of_different_clients_are_served_round_robin():
     harness = CheckHarness()
     harness.submit("first", "z", "z")
     for number in range(3):
@@ -91,7 +91,7 @@ def test_clients_with_a_failed_login_are_served_last(lane):
     assert harness.order[3:] == ["suspect0", "suspect1", "suspect2"]
 
 
-def test_successful_login_restores_normal_priority():
+def test_successful_login_restores_the_normal_queue_priority_of_a_client():
     harness = CheckHarness()
     harness.checks.record_result(QueueKey("a", "ann"), right=False)
     harness.checks.record_result(QueueKey("a", "ann"), right=True)
@@ -111,7 +111,7 @@ def test_number_of_tracked_failed_logins_is_limited():
     assert harness.checks._had_recent_failure(QueueKey("a4999", "u4999"))
 
 
-def test_full_queue_evicts_a_check_of_a_client_with_a_failed_login():
+def test_full_queue_drops_a_password_check_of_a_client_with_a_failed_login():
     harness = CheckHarness(waiting_max=3)
     harness.checks.record_result(QueueKey("bad", "x"), right=False)
     harness.submit("running", "z", "z")
@@ -124,7 +124,7 @@ def test_full_queue_evicts_a_check_of_a_client_with_a_failed_login():
     assert harness.order[:2] == ["running", "good"]
 
 
-def test_full_queue_evicts_a_check_of_the_busiest_address():
+def test_full_queue_drops_a_password_check_of_the_address_with_the_most_queued():
     """A client that invents user names has many queues but only one address."""
     harness = CheckHarness(waiting_max=3)
     harness.submit("running", "z", "z")
@@ -137,7 +137,7 @@ def test_full_queue_evicts_a_check_of_the_busiest_address():
     assert "flood3" in harness.refused
 
 
-def test_full_queue_rejects_a_new_check_of_equal_rank():
+def test_full_queue_rejects_a_new_password_check_if_all_clients_have_equal_priority():
     harness = CheckHarness(waiting_max=1)
     for name in ("running", "first", "second"):
         harness.submit(name, name, name)
@@ -191,7 +191,7 @@ def test_failed_login_flood_is_rejected_without_scanning_the_queue():
     assert looks.asked <= 2
 
 
-def test_immediate_retry_of_an_evicted_check_cannot_exceed_the_limit():
+def test_retrying_a_dropped_password_check_at_once_cannot_overfill_the_queue():
     harness = CheckHarness(waiting_max=3)
     waiting = []
 

@@ -122,7 +122,7 @@ def test_health_check_results_are_counted(port):
     "query",
     ["exclude=x&exclude=NOSPACE", "exclude=NOSPACE&exclude=", "a;b&exclude=NOSPACE"],
 )
-def test_health_accepts_several_exclude_parameters(port, query):
+def test_health_endpoint_accepts_several_exclude_parameters(port, query):
     port.member.out_of_space = True
     assert port.request("GET", f"/health?{query}").status == 200
     assert port.request("GET", "/health?exclude=nospace").status == 503
@@ -179,7 +179,7 @@ def test_member_without_a_leader_passes_livez_but_fails_readyz(port):
     assert port.request("GET", f"/readyz?{excluded}").body == b"ok\n"
 
 
-def test_each_probe_check_has_its_own_url(port):
+def test_each_livez_and_readyz_check_has_its_own_url(port):
     port.member.leader = 0
     assert port.request("GET", "/livez/serializable_read").body == b"ok\n"
     assert port.request("GET", "/readyz/non_learner").status == 200
@@ -338,7 +338,7 @@ def put(port, body: str):
 
 
 @pytest.mark.parametrize(("body", "level"), LEVELS)
-def test_put_changes_the_log_level(port, body, level):
+def test_put_to_the_log_config_endpoint_changes_the_log_level(port, body, level):
     output, end = put(port, body)
     assert output.startswith(b"HTTP/1.1 204 No Content\r\n")
     assert b"Content-" not in output

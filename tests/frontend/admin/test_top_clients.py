@@ -28,7 +28,7 @@ class Ranking:
                 return end.value
 
 
-def test_client_rates_cover_only_the_time_since_an_earlier_report():
+def test_per_client_rates_are_computed_over_the_time_since_an_earlier_report():
     ranking = Ranking()
     flow = ranking.admission.open_flow("10.0.0.1")
     flow.cpu_seconds, flow.requests = 100.0, 1000
@@ -59,7 +59,7 @@ def test_largest_user_of_each_resource_is_listed_among_many_clients():
     assert names == [f"address host{number}" for number in expected]
 
 
-def test_concurrent_client_reports_share_one_sample_even_if_it_is_abandoned():
+def test_client_usage_report_is_empty_while_another_is_still_being_built():
     ranking = Ranking()
     for number in range(500):
         ranking.admission.open_flow(f"host{number}").watchers = 1
@@ -73,7 +73,7 @@ def test_concurrent_client_reports_share_one_sample_even_if_it_is_abandoned():
 @pytest.mark.parametrize(
     ("enable", "root"), [(enable_v2_auth, "root:v2"), (enable_v3_auth, "root:v3")]
 )
-def test_only_root_lists_clients_if_either_api_has_auth(enable, root):
+def test_only_root_may_list_clients_if_v2_or_v3_auth_is_enabled(enable, root):
     def status(user):
         auth = user and tuple(user.split(":"))
         request = member.http.get(f"{member.url}/debug/clients", auth=auth)

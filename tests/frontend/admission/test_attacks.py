@@ -31,7 +31,7 @@ def test_memory_of_a_large_request_is_released_while_its_small_response_is_unrea
 
 @pytest.mark.parametrize("serializable", [False, True])
 @pytest.mark.parametrize("method", ["Range", "Txn"])
-def test_burst_of_requests_cannot_buffer_responses_beyond_the_backlog_limit(
+def test_burst_of_requests_cannot_make_the_server_buffer_unlimited_responses(
     start_member, method, serializable
 ):
     """A6: the backlog is checked when a request runs, not when its headers arrive."""
@@ -48,7 +48,9 @@ def test_burst_of_requests_cannot_buffer_responses_beyond_the_backlog_limit(
     assert member.call("Range", pb.RangeRequest(key=b"a")).count == 1
 
 
-def test_unread_responses_on_many_connections_stay_within_the_budget(start_member):
+def test_unread_responses_on_many_connections_stay_within_the_memory_budget(
+    start_member,
+):
     member = start_member(client_memory_bytes=16 * MIB)
     member.call("Put", pb.PutRequest(key=b"a", value=bytes(200 * KIB)))
     victim = member.connect("victim", window=0)

@@ -49,7 +49,7 @@ def names_with_flows(port):
         (True, 100, rpc_errors.DUPLICATE_KEY),
     ],
 )
-def test_a_large_transaction_is_not_validated_for_an_anonymous_client(
+def test_large_transaction_of_an_anonymous_client_is_denied_before_validation(
     audited, has_token, operations, rejection
 ):
     put = pb.RequestOp(request_put=pb.PutRequest(key=bytes(30)))
@@ -80,7 +80,9 @@ def test_large_gateway_request_is_denied_and_audited_without_being_parsed(audite
     assert (line["what"], line["result"]) == ("KV/Put", "refused")
 
 
-def test_large_request_is_served_once_if_its_token_reaches_this_member_late(audited):
+def test_large_request_is_served_once_if_this_member_learns_of_its_auth_token_late(
+    audited,
+):
     """The token was issued by another member, and this one is behind."""
     tokens, member = audited.api.tokens, audited.port.member
     find = tokens.find
@@ -96,7 +98,7 @@ def test_large_request_is_served_once_if_its_token_reaches_this_member_late(audi
     assert (line["user"], line["result"]) == ("root", "ok")
 
 
-def test_memory_of_a_grpc_connection_is_charged_to_its_user_after_authentication(
+def test_memory_of_a_grpc_connection_counts_against_its_user_after_authentication(
     audited,
 ):
     port = audited.port
@@ -111,7 +113,9 @@ def test_memory_of_a_grpc_connection_is_charged_to_its_user_after_authentication
     assert root.reserved_bytes == port.admission.ledger.used_bytes >= 30_000
 
 
-def test_gateway_connection_is_accounted_to_its_user_after_authentication(audited):
+def test_gateway_connection_counts_against_its_users_limits_after_authentication(
+    audited,
+):
     audited.fetch("kv/range", {"key": "YQ=="})
     assert "user root" in names_with_flows(audited.port)
 
@@ -119,7 +123,7 @@ def test_gateway_connection_is_accounted_to_its_user_after_authentication(audite
 @pytest.mark.parametrize(
     ("password", "principal"), [("pw", "user ann"), ("no", "unauthenticated 10.0.0.1")]
 )
-def test_v2_connection_is_accounted_to_its_user_only_with_the_right_password(
+def test_v2_connection_counts_against_a_users_limits_only_with_the_right_password(
     password, principal
 ):
     port = Port()

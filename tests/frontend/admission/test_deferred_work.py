@@ -69,7 +69,7 @@ def sign_in_together(port, count):
     return clients
 
 
-def test_requests_sharing_a_password_check_are_each_scheduled_for_their_own_client():
+def test_requests_awaiting_one_password_check_each_use_their_own_clients_cpu_share():
     port = Port()
     enable_auth(port)
     scheduler, flows = port.admission.scheduler, []
@@ -88,7 +88,7 @@ def test_requests_sharing_a_password_check_are_each_scheduled_for_their_own_clie
     assert flows == [True] * 5
 
 
-def test_password_that_changes_while_its_request_is_queued_is_rejected():
+def test_queued_request_is_rejected_if_its_users_password_changes_meanwhile():
     port = Port()
     enable_auth(port)
     (client,) = sign_in_together(port, 1)

@@ -73,7 +73,7 @@ def test_largest_memory_consumer_gets_resource_exhausted_and_a_new_client_is_ser
 
 
 @pytest.mark.parametrize("method", ["Range", "RangeStream", "Txn"])
-def test_shed_grpc_read_gets_resource_exhausted(member, method):
+def test_grpc_read_dropped_to_free_memory_gets_resource_exhausted(member, method):
     pause_long_responses(member)
     txn = pb.TxnRequest(success=[READ_ALL])
     request = txn if method == "Txn" else READ_ALL.request_range
@@ -82,7 +82,7 @@ def test_shed_grpc_read_gets_resource_exhausted(member, method):
     assert_exhausted(call)
 
 
-def test_shed_watch_gets_resource_exhausted(member):
+def test_watch_dropped_to_free_memory_gets_resource_exhausted(member):
     create = pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"a"))
     call = member.connect("client").start("Watch", create)
     shed_now(member)
@@ -90,7 +90,7 @@ def test_shed_watch_gets_resource_exhausted(member):
     assert member.components.v3_api.watches.watcher_count == 0
 
 
-def test_shed_response_resets_with_enhance_your_calm_for_reads_but_not_for_writes(
+def test_response_dropped_for_memory_resets_with_enhance_your_calm_only_for_reads(
     member,
 ):
     member.call("Put", LARGE_PUT)
@@ -104,7 +104,9 @@ def test_shed_response_resets_with_enhance_your_calm_for_reads_but_not_for_write
     )
 
 
-def test_applied_transaction_whose_response_is_shed_says_that_it_was_applied(member):
+def test_error_for_a_response_dropped_for_memory_says_the_transaction_was_applied(
+    member,
+):
     pause_long_responses(member)
     write = pb.RequestOp(request_put=pb.PutRequest(key=b"a"))
     call = member.connect("client").start(
@@ -161,7 +163,7 @@ def begin_http2(member, api):
 
 
 @pytest.mark.parametrize("api", BODIES)
-def test_shed_http1_request_gets_429_and_is_not_applied(member, api):
+def test_http1_request_dropped_to_free_memory_gets_429_and_is_not_applied(member, api):
     before = written(member)
     client, rest = begin_http1(member, api)
     shed_now(member)
@@ -174,7 +176,7 @@ def test_shed_http1_request_gets_429_and_is_not_applied(member, api):
 
 
 @pytest.mark.parametrize("api", BODIES)
-def test_shed_http2_request_gets_429_and_is_not_applied(member, api):
+def test_http2_request_dropped_to_free_memory_gets_429_and_is_not_applied(member, api):
     before = written(member)
     client, stream_id, rest = begin_http2(member, api)
     shed_now(member)
@@ -188,7 +190,7 @@ def test_shed_http2_request_gets_429_and_is_not_applied(member, api):
 
 @pytest.mark.parametrize("api", BODIES)
 @pytest.mark.parametrize("version", [1, 2])
-def test_http_write_in_the_raft_log_is_reset_instead_of_getting_429(
+def test_http_write_already_in_the_raft_log_is_reset_instead_of_getting_429(
     member, api, version
 ):
     before = written(member)
@@ -210,7 +212,7 @@ def test_http_write_in_the_raft_log_is_reset_instead_of_getting_429(
     assert written(member) != before
 
 
-def test_shed_gateway_read_gets_429_with_retry_after(member):
+def test_gateway_read_dropped_to_free_memory_gets_429_with_retry_after(member):
     pause_long_responses(member)
     client = member.post("client", "kv/range", JSON_ALL)
     shed_now(member)
@@ -219,7 +221,7 @@ def test_shed_gateway_read_gets_429_with_retry_after(member):
     assert SHED in response.body.decode()
 
 
-def test_applied_gateway_transaction_whose_response_is_shed_gets_no_429(member):
+def test_applied_gateway_transaction_gets_no_429_if_its_response_is_dropped(member):
     pause_long_responses(member)
     success = [{"request_put": {"key": "YQ=="}}, {"request_range": JSON_ALL}]
     client = member.post("client", "kv/txn", {"success": success})
@@ -229,7 +231,7 @@ def test_applied_gateway_transaction_whose_response_is_shed_gets_no_429(member):
     assert "was applied" in json.loads(response.body)["message"]
 
 
-def test_shed_embedded_call_gets_429_with_retry_after(member):
+def test_in_process_request_dropped_to_free_memory_gets_429_with_retry_after(member):
     pause_long_responses(member)
     agent = InProcess(member.service.calls, clock=member.clock)
     data = json.dumps(JSON_ALL).encode()

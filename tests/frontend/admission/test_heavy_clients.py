@@ -27,7 +27,9 @@ def assert_served(member, calls):
 
 
 @pytest.mark.parametrize(("connections", "has_auth"), [(1, True), (20, False)])
-def test_concurrent_large_puts_are_not_shed(start_member, connections, has_auth):
+def test_concurrent_large_puts_are_not_rejected_for_lack_of_memory(
+    start_member, connections, has_auth
+):
     member = start_member(client_memory_bytes=BUDGET)
     token = member.enable_auth() if has_auth else ""
     clients = [member.connect("heavy", token=token) for _ in range(connections)]
@@ -38,7 +40,9 @@ def test_concurrent_large_puts_are_not_shed(start_member, connections, has_auth)
 
 
 @pytest.mark.parametrize("method", ["Range", "RangeStream"])
-def test_concurrent_huge_lists_are_not_shed(start_member, method):
+def test_concurrent_huge_list_requests_are_not_rejected_for_lack_of_memory(
+    start_member, method
+):
     """Each list takes a fifth of the budget, as three million keys would."""
     member = start_member(client_memory_bytes=2 * MIB)
     member.fill(3000)
@@ -50,7 +54,9 @@ def test_concurrent_huge_lists_are_not_shed(start_member, method):
 
 
 @pytest.mark.parametrize("connections", [1, 20])
-def test_concurrent_large_gets_are_not_shed(start_member, connections):
+def test_concurrent_large_gets_are_not_rejected_for_lack_of_memory(
+    start_member, connections
+):
     member = start_member(client_memory_bytes=BUDGET)
     member.call("Put", pb.PutRequest(key=b"a", value=bytes(200 * KIB)))
     clients = [member.connect("heavy", keeps_data=False) for _ in range(connections)]
@@ -61,7 +67,7 @@ def test_concurrent_large_gets_are_not_shed(start_member, connections):
 
 @pytest.mark.parametrize("size", [200 * KIB, MIB])
 @pytest.mark.parametrize("method", ["Range", "Txn"])
-def test_many_clients_that_get_a_large_value_at_once_are_not_shed(
+def test_many_clients_can_get_a_large_value_at_once_within_the_memory_budget(
     start_member, method, size
 ):
     """Fair scheduling starts all of their responses before it completes any."""

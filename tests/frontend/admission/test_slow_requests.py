@@ -125,7 +125,9 @@ def test_slow_apply_is_logged_as_executing(start_member, slow, monkeypatch):
     assert [phases(event) for event in slow] == [[0, 100, 300]]
 
 
-def test_write_that_its_client_abandons_is_logged_as_replicating(start_member, slow):
+def test_slow_write_abandoned_by_its_client_is_logged_in_the_replicating_phase(
+    start_member, slow
+):
     member = start_member()
     grpc("Put", PUT)(member)
     member.clock.rightNow += 0.4
@@ -144,7 +146,9 @@ def test_slow_request_line_names_the_user_and_escapes_a_long_key(start_member, s
     assert len(line) < 400
 
 
-def test_slow_requests_are_logged_once_per_client_and_second(start_member, slow):
+def test_slow_requests_are_logged_at_most_once_per_second_for_each_client(
+    start_member, slow
+):
     member = start_member()
     for address in ["flood"] * 20 + [f"host{number}" for number in range(10)]:
         Client(member, address).send(V2_PUT)
@@ -175,7 +179,7 @@ def test_waiting_for_a_lock_is_not_a_slow_request(start_member, slow):
 
 
 @pytest.mark.parametrize("send", [send for send, _, _ in THROUGH_RAFT[:6]])
-def test_abandoned_request_is_not_retained_while_raft_holds_its_timing(
+def test_pending_raft_operation_keeps_no_reference_to_a_disconnected_request(
     start_member, send
 ):
     member = start_member()

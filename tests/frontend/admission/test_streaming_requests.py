@@ -49,7 +49,7 @@ def test_large_gateway_stream_request_of_an_anonymous_client_is_not_parsed(
 
 
 @pytest.mark.parametrize("path", ["election/observe", "maintenance/snapshot"])
-def test_large_gateway_stream_request_is_not_parsed_in_one_step(start_member, path):
+def test_large_gateway_stream_request_is_parsed_incrementally(start_member, path):
     member = start_member()
     client = member.post("attacker", path, {"unknown": [[]] * 200_000})
     member.settle()
@@ -58,7 +58,7 @@ def test_large_gateway_stream_request_is_not_parsed_in_one_step(start_member, pa
     assert b"too many values" in response.body
 
 
-def test_request_of_an_unread_range_stream_counts_against_the_memory_budget(
+def test_range_stream_request_counts_against_memory_budget_while_response_is_unread(
     start_member,
 ):
     member = start_member(client_memory_bytes=8 * MIB)
@@ -94,7 +94,7 @@ def test_watch_request_counts_against_the_memory_budget_while_the_service_is_bus
     assert member.ledger.used_bytes < 64 * KIB
 
 
-def test_gateway_stream_request_counts_against_the_memory_budget_until_it_is_shed(
+def test_gateway_stream_request_counts_against_the_memory_budget_until_dropped(
     start_member,
 ):
     member = start_member()

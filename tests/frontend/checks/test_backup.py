@@ -26,7 +26,7 @@ def observed(state, lag):
         (None, 0, [Level.WARNING]),
     ],
 )
-def test_backup_check_grades_archive_lag_and_missing_backup_configuration(
+def test_backup_check_reports_a_lagging_backup_or_missing_backup_configuration(
     leader, follower, levels
 ):
     members = [observed("leader", leader), observed("follower", follower)]

@@ -40,12 +40,12 @@ def test_more_clock_samples_narrow_the_estimated_offset_range():
     assert often.most - often.least < 0.4
 
 
-def test_contradictory_samples_give_no_offset():
+def test_contradictory_clock_samples_give_no_offset_estimate():
     assert clock_offset([DateSample(0, 0, 0), DateSample(1, 1, 60)]) is None
     assert clock_offset([]) is None
 
 
-def test_offset_ranges_subtract_and_give_a_minimum_skew():
+def test_clock_offset_ranges_can_be_subtracted_and_give_a_lower_bound_on_skew():
     assert OffsetRange(1, 2).minus(OffsetRange(-1, 0.5)) == OffsetRange(0.5, 3)
     assert OffsetRange(-1, 2).minimum_skew == 0
     assert OffsetRange(-4, -3).minimum_skew == 3
@@ -76,7 +76,7 @@ def test_clock_of_a_single_member_is_compared_with_the_local_clock():
     assert levels(m1=samples(0.0)) == [Level.OK]
 
 
-def test_member_without_samples_produces_no_finding():
+def test_member_without_clock_samples_is_left_out_of_the_clock_check():
     assert levels(m1=[]) == []
 
 

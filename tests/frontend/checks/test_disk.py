@@ -83,7 +83,7 @@ def test_fsync_latency_is_rated_by_its_p99(slowest, level):
     assert check_fsync_latency("/srv", [0.001] * 99 + [slowest]).level is Level.OK
 
 
-def test_few_fsync_samples_are_rated_by_the_slowest():
+def test_fsync_latency_is_rated_by_the_slowest_sample_if_there_are_few_samples():
     assert check_fsync_latency("/srv", [0.3]).level is Level.PROBLEM
     assert check_fsync_latency("/srv", [0.3, 0.1]).level is Level.PROBLEM
 
@@ -113,7 +113,9 @@ def test_file_system_type_is_found_from_the_mount_table(directory, kind):
         ("/var/lib/kvd", 1 << 20, [Level.WARNING]),
     ],
 )
-def test_tmpfs_is_a_problem_and_nfs_or_low_space_is_a_warning(directory, free, levels):
+def test_data_directory_on_tmpfs_is_an_error_and_on_nfs_or_low_space_a_warning(
+    directory, free, levels
+):
     assert [item.level for item in check_data_dir(directory, MOUNTS, free)] == levels
 
 
@@ -149,7 +151,7 @@ def test_too_few_fsync_samples_raise_no_warning():
     assert "too few WAL fsyncs" in finding.message
 
 
-def test_member_without_fsyncs_produces_no_finding():
+def test_member_without_fsync_samples_gets_no_latency_rating():
     assert list(check_members_disks([healthy_observation("m1")])) == []
     assert (
         list(

@@ -49,7 +49,7 @@ def test_an_unknown_host_name_is_reported_once():
     ]
 
 
-def test_advertised_wildcard_address_is_a_problem():
+def test_advertising_a_wildcard_address_fails_the_host_name_check():
     assert len(bad("0.0.0.0")) == 2
     assert "m1 advertises http://0.0.0.0:2" in bad("0.0.0.0")[0]
 
@@ -63,7 +63,7 @@ def test_loopback_addresses_on_all_members_are_a_warning():
     assert levels == {Level.OK, Level.WARNING}
 
 
-def test_loopback_address_on_only_some_members_is_a_problem():
+def test_loopback_address_on_only_some_members_fails_the_host_name_check():
     (notified,) = bad("localhost", "a.example")
     assert notified.startswith("m1: the advertised peer URL is a loopback address")
 

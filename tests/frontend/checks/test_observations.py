@@ -58,7 +58,7 @@ def observed(changes=None, without=()):
     return seen
 
 
-def test_observation_includes_everything_that_a_member_reports():
+def test_probing_a_member_collects_all_the_status_that_it_reports():
     seen = observed()
     assert (seen.healthy, seen.state, seen.leader) == (True, "leader", "a1")
     assert (seen.term, seen.commit, seen.applied) == (2, 12, 11)
@@ -122,7 +122,7 @@ def test_nospace_alarm_is_reported_separately_from_health(otherwise):
     assert not observed().store_is_full
 
 
-def test_unreported_fields_are_none():
+def test_status_fields_that_a_member_does_not_report_are_none():
     seen = observed(
         {"/debug/vars": json_response({}), "/health": json_response(b"", 404)}
     )
@@ -168,7 +168,7 @@ def test_member_id_is_fetched_from_debug_vars():
         ),
     ],
 )
-def test_unreachable_observation_states_the_reason(who, problem):
+def test_probe_result_for_an_unreachable_member_states_the_reason(who, problem):
     seen = unreachable_observation(who, ["refused", "timed out"], at_seconds=1.0)
     assert (seen.problem, seen.is_reachable) == (problem, False)
     assert (

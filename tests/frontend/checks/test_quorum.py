@@ -163,7 +163,7 @@ def test_unreachable_learner_does_not_count_toward_the_quorum():
     }
 
 
-def test_quorum_warning_is_qualified_if_a_member_might_be_a_learner():
+def test_quorum_warning_states_its_assumption_that_no_member_is_a_learner():
     three = (LEADER, healthy_observation("m2"), healthy_observation("m3"))
     unstarted = unreachable_observation(
         member=make_member("", member_id="beef", learner=None)
@@ -189,7 +189,7 @@ def test_single_member_and_even_cluster_sizes_are_warnings(size, about):
     assert not problem_topics(*observations)
 
 
-def test_missing_leader_is_a_problem():
+def test_missing_leader_fails_the_cluster_check():
     lost = [
         healthy_observation(f"m{number}", leader="", healthy=True)
         for number in (1, 2, 3)
@@ -209,7 +209,7 @@ def test_disagreement_about_the_leader_is_a_warning():
     )
 
 
-def test_unlisted_leader_is_shown_by_its_id():
+def test_leader_missing_from_the_member_list_is_shown_by_its_id():
     found = list(
         check_quorum(
             [
@@ -221,7 +221,7 @@ def test_unlisted_leader_is_shown_by_its_id():
     assert "ff is the leader in term 3" in {item.message for item in found}
 
 
-def test_endpoints_of_two_clusters_are_a_problem():
+def test_endpoints_from_two_different_clusters_fail_the_cluster_check():
     assert "cluster" in problem_topics(
         LEADER, healthy_observation("m2"), healthy_observation("m3", cluster_id="other")
     )

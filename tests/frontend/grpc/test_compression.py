@@ -56,7 +56,9 @@ def test_corrupt_gzip_message_is_rejected(port, client, data):
     assert not port.requests
 
 
-def test_gzip_request_is_charged_at_its_decompressed_size(port, client):
+def test_gzip_request_counts_against_the_memory_budget_at_its_decompressed_size(
+    port, client
+):
     port.put_result = Deferred()
     put(client, compressed(pb.PutRequest(key=b"a", value=bytes(1 << 20))))
     assert port.admission.ledger.used_bytes >= 1 << 20

@@ -50,7 +50,7 @@ def test_each_call_expires_at_its_deadline_unless_the_deadline_is_removed(calls)
         assert deadline <= call.expired_at <= deadline + TICK_SECONDS + 0.001
 
 
-def test_completed_calls_do_not_keep_waking_the_process():
+def test_deadlines_of_completed_calls_do_not_keep_waking_the_reactor():
     clock = Clock()
     deadlines = Deadlines(clock)
     for seconds in range(1, 10):

@@ -69,7 +69,7 @@ def requests_per_iteration(port):
 
 
 @pytest.mark.parametrize("completion", COMPLETIONS)
-def test_requests_count_toward_the_per_iteration_budget_once_fully_received(completion):
+def test_request_uses_the_reactor_time_slice_only_once_it_is_fully_received(completion):
     port = GrpcPort()
     port.cost_seconds = lambda: len(port.requests) * QUANTUM_SECONDS / 63.5
     prepare_requests(port, completion)()
@@ -78,7 +78,7 @@ def test_requests_count_toward_the_per_iteration_budget_once_fully_received(comp
     assert sum(counts) == len(STREAM_IDS)
 
 
-def test_cheap_requests_in_one_write_are_served_at_once():
+def test_cheap_requests_that_arrive_together_are_served_immediately():
     port = GrpcPort()
     _, complete = COMPLETIONS["whole body"]
     # Repeated headers are short, because they come from the HPACK table.
@@ -104,7 +104,7 @@ def test_connection_with_expensive_requests_yields_when_its_time_slice_is_used_u
     assert sum(counts) == len(STREAM_IDS)
 
 
-def test_connections_that_yielded_share_one_time_slice_per_reactor_iteration():
+def test_connections_with_postponed_requests_share_one_time_slice_per_iteration():
     port = SlowPort()
     for complete in [
         prepare_requests(port, "empty data", range(1, 21, 2)) for _ in range(20)
@@ -131,7 +131,7 @@ def test_streaming_messages_yield_to_the_reactor_when_the_time_slice_is_used_up(
     assert len(watch.requests) == 100
 
 
-def test_requests_held_back_by_a_response_backlog_resume_within_the_time_slice():
+def test_requests_delayed_by_unsent_responses_still_respect_the_reactor_time_slice():
     port = SlowPort()
     port.range_result = bytes(40 << 20)
     client = RawClient(port)

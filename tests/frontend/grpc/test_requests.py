@@ -83,7 +83,7 @@ def count(message) -> int:
 
 @settings(max_examples=100, deadline=None)
 @given(TREES)
-def test_fields_are_counted_at_all_depths(txn):
+def test_protobuf_fields_are_counted_at_all_nesting_depths(txn):
     shape = build_message_shape(pb.TxnRequest.DESCRIPTOR)
     body, fields = txn.SerializeToString(), count(txn)
     assert not exceeds_field_limit(shape, body, fields)

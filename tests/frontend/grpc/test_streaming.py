@@ -45,7 +45,9 @@ def test_requests_and_responses_flow_independently(client, port):
     assert grpc_status(client.answers[stream]) == (0, "")
 
 
-def test_responses_from_one_iteration_are_sent_in_one_write(client, port, monkeypatch):
+def test_responses_from_one_reactor_iteration_are_sent_in_one_socket_write(
+    client, port, monkeypatch
+):
     """One call may have thousands of watchers that receive the same event."""
     stream = client.open(WATCH)
     (watch,) = port.watches
@@ -59,7 +61,7 @@ def test_responses_from_one_iteration_are_sent_in_one_write(client, port, monkey
     assert len(written) == 1
 
 
-def test_messages_from_one_iteration_share_data_frames(client, port):
+def test_messages_from_one_reactor_iteration_share_http2_data_frames(client, port):
     """
     Frames respect the client's size limit, and messages of two calls stay in order.
     """
@@ -125,7 +127,9 @@ def test_canceling_a_streaming_call_stops_its_handler(client, port):
     watch.outlet.end()
 
 
-def test_streaming_call_can_fail_on_open_or_later(client, port):
+def test_streaming_call_reports_an_error_raised_at_its_start_or_after_a_response(
+    client, port
+):
     def refuse(_outlet):
         raise RequestRejected(NO_LEADER)
 
@@ -158,7 +162,7 @@ def test_slow_reading_client_applies_backpressure_to_the_streaming_service(port)
     assert len(messages(client.answers[stream])) == sent
 
 
-def test_draining_port_ends_streams_and_sends_goaway(client, port):
+def test_graceful_shutdown_ends_streams_and_sends_goaway(client, port):
     stream = client.open(WATCH)
     client.open(PUT)  # its request has not arrived yet
     port.site.drain(5)
@@ -202,7 +206,7 @@ def test_service_exception_ends_only_its_own_call(client, port, logged_failures)
     assert grpc_status(client.call(PUT, b"")) == (0, "")
 
 
-def test_failure_of_a_busy_service_ends_the_call(client, port):
+def test_asynchronous_failure_of_a_streaming_handler_ends_the_call(client, port):
     stream = client.open(WATCH)
     port.watches[0].busy = busy = Deferred()
     client.send(stream, REQUEST)
@@ -263,7 +267,7 @@ def test_incomplete_message_times_out():
     assert not client.answers[whole].ended
 
 
-def test_reaching_the_stream_limit_is_counted_and_logged_once():
+def test_reaching_the_concurrent_stream_limit_is_counted_and_logged_once():
     port = GrpcPort(max_concurrent_streams=2)
     with capturedLogs() as events:
         for count in (0, 1):

@@ -124,7 +124,9 @@ def test_asynchronous_error_is_sent_as_grpc_status(client, port):
 
 
 @pytest.mark.parametrize("end", ["response", "error", "reset", "deadline"])
-def test_pending_response_behaves_like_a_deferred(client, port, end):
+def test_pending_response_handles_result_error_reset_and_deadline_like_a_deferred(
+    client, port, end
+):
     pending = port.put_result = PendingResponse()
     response = client.call(PUT, pb.PutRequest(), ("grpc-timeout", "1S"))
     responded, failed = pending.listener
@@ -194,7 +196,9 @@ def test_calls_with_otherwise_equal_headers_keep_their_own_deadlines(client, por
     client.client.lose()
 
 
-def test_cached_header_block_keeps_its_deadline(client, port, monkeypatch):
+def test_grpc_timeout_still_applies_when_the_header_block_comes_from_the_cache(
+    client, port, monkeypatch
+):
     """
     Once all fields are in the HPACK table, a repeated header block is not decoded
     again.
@@ -262,7 +266,7 @@ def test_metadata_is_passed_to_the_handler(client, port):
     assert grpc_status(client.call(PUT, b"", ("a-bin", "?")))[0] == 13
 
 
-def test_port_without_services_rejects_all_calls():
+def test_server_without_registered_grpc_services_rejects_all_calls():
     client = GrpcClient(Port())
     assert grpc_status(client.call(PUT, b"")) == (12, "unknown service etcdserverpb.KV")
 
@@ -294,7 +298,9 @@ def test_error_while_sending_a_response_is_logged_instead_of_propagated(
     logged_failures.clear()
 
 
-def test_invalid_response_value_resets_the_stream(client, port, logged_failures):
+def test_handler_that_returns_an_invalid_response_resets_the_stream(
+    client, port, logged_failures
+):
     port.put_result = Deferred()
     response = client.call(PUT, b"")
     port.put_result.callback("no bytes")

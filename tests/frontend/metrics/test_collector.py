@@ -113,7 +113,7 @@ def call(house, method, **fields):
     assert response.startswith(b"HTTP/1.1 200 "), response
 
 
-def test_every_member_wide_limit_is_exported_with_its_current_usage():
+def test_each_resource_limit_of_a_member_is_exported_with_its_current_usage():
     house = MemberHarness()
     house.start()
     house.run()
@@ -188,7 +188,7 @@ def test_grpc_calls_are_counted_by_method_and_status():
     assert names <= {item.name for item in ETCD}
 
 
-def test_admission_control_counters_are_exported_before_their_first_event():
+def test_admission_control_counters_are_exported_before_their_first_increment():
     house = MemberHarness()
     house.start()
     house.run()

@@ -44,7 +44,7 @@ def page(*samples):
     return exposition.page().decode()
 
 
-def test_metrics_follow_the_table_order_and_empty_ones_are_omitted():
+def test_metrics_are_listed_in_definition_order_and_omitted_if_without_samples():
     assert page(
         Sample("b_total", True),
         Sample("a_total", 2, ('p"', "q\n")),
@@ -113,7 +113,7 @@ def test_process_metrics_are_also_exported_under_etcd_names():
     assert found["os_fd_limit"] == found["process_max_fds"] > 0
 
 
-def test_metric_table_has_unique_and_well_formed_names():
+def test_defined_metrics_have_unique_and_well_formed_names():
     every = (*ETCD, *OWN, *PROCESS)
     names = [item.name for item in every]
     assert len(set(names)) == len(names)
@@ -126,7 +126,7 @@ def test_metric_table_has_unique_and_well_formed_names():
     assert all(item.name.startswith("kvd_") for item in OWN)
 
 
-def test_values_returns_selected_metrics_by_name_and_labels():
+def test_metric_values_can_be_looked_up_by_name_and_labels():
     exposition = MetricsPage(Clock())
     exposition.add(
         FakeCollector(Sample("a_total", 2, ("p", "q")), Sample("b_total", 1))

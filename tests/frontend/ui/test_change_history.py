@@ -126,7 +126,7 @@ def test_changes_are_counted_per_directory_up_to_two_levels_deep(stores):
     assert dict(counted) == {"/queue": 1, "/a/b": 2, "/a": 1, "/": 2}
 
 
-def test_number_of_counted_directories_is_limited(stores):
+def test_changes_are_counted_for_only_a_limited_number_of_directories(stores):
     for number in range(DIRECTORIES_MAX + 10):
         stores.set(f"/{number}/a")
     rates = stores.memory.store_history("v2").rates
@@ -237,7 +237,7 @@ def test_history_of_many_small_directories_stays_within_the_byte_limit():
     assert memory.since("v2", "/1/a") is not None
 
 
-def test_recorded_history_does_not_depend_on_when_pending_changes_are_processed():
+def test_history_is_the_same_whether_changes_are_recorded_at_once_or_later():
     def run(take):
         stores = Stores(bytes_max=50_000)
         for number in range(500):
@@ -305,7 +305,7 @@ def test_history_starts_at_the_oldest_event_in_the_snapshot():
     assert stores.memory.since("v2", "/b") == before.time_ms - 999
 
 
-def test_huge_revision_is_recorded_partly_and_the_rest_counted_as_missed(
+def test_only_some_changes_of_a_huge_revision_are_recorded_and_the_rest_counted(
     stores, monkeypatch
 ):
     for key in (b"a", b"b", b"c"):

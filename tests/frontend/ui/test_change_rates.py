@@ -35,7 +35,7 @@ def test_changes_without_a_timestamp_are_not_counted():
     assert rates.by_second(NOW) == [(NOW, 1), (NOW + 1, 2)]
 
 
-def test_busiest_directories_cover_only_the_last_minute():
+def test_busiest_directories_are_ranked_by_changes_in_the_last_minute_only():
     rates = ChangeRates()
     add(rates, NOW, "/old")
     add(rates, NOW + 50, "/queue", "/a/b", "/a/b", "/a", "/")

@@ -8,15 +8,15 @@ def statuses(page, *names):
     return [page.request_api("clients", root="v3", **one).status for one in logins]
 
 
-def test_web_ui_lists_clients_to_anyone_without_authentication(page):
+def test_web_ui_lists_clients_to_anyone_while_auth_is_disabled(page):
     page.admission.open_flow("10.0.0.7").watchers = 3
     (row,) = page.api("clients", root="v3")["clients"]
     assert (row["name"], row["watchers"]) == ("address 10.0.0.7", 3)
 
 
-def test_web_ui_lists_clients_only_to_the_v2_root(guarded):  # noqa: F811
+def test_with_v2_auth_the_web_ui_lists_clients_only_to_root(guarded):  # noqa: F811
     assert statuses(guarded, "ann", "root") == [401, 403, 200]
 
 
-def test_web_ui_lists_clients_only_to_the_v3_root(users):  # noqa: F811
+def test_with_v3_auth_the_web_ui_lists_clients_only_to_root(users):  # noqa: F811
     assert statuses(users, "bob", "root") == [401, 403, 200]

@@ -25,7 +25,7 @@ def texts(*reports, notes=()):
     return [item.text for item in found]
 
 
-def test_election_events_name_the_leader_term_and_leaderless_gap():
+def test_election_event_states_the_leader_the_term_and_the_time_without_a_leader():
     seen = report(
         (LEADS, 1, 6, 900, 60), (LEADS, 2, 7, 58.6, 30), (LEADS, 9, 8, 30, None)
     )

@@ -123,7 +123,7 @@ def test_single_member_cluster_is_healthy_with_a_size_warning():
     assert timeline_states(result, "m1")[-1] == "leads"
 
 
-def test_member_of_an_older_release_has_an_unknown_timeline():
+def test_member_running_an_older_release_is_shown_with_unknown_state_history():
     pages = UiCluster(older={3})
     result = pages.get_cluster_page(1)
     assert result["verdict"]["state"] == "well"
@@ -172,7 +172,7 @@ def test_peer_timestamps_are_corrected_for_clock_skew():
 @pytest.mark.parametrize(
     ("minutes", "step"), [(10, 1), (60, 10), (360, 60), (1440, 60), (14400, 60)]
 )
-def test_wider_time_ranges_use_coarser_samples(minutes, step):
+def test_wider_time_ranges_use_coarser_metric_samples(minutes, step):
     pages = UiCluster(1)
     end = pages.now_ns() // 1_000_000
     result = pages.get_cluster_page(1, from_=end - minutes * 60_000, to=end)
@@ -205,7 +205,7 @@ def test_status_summary_polls_peers_only_every_five_seconds():
     }
 
 
-def test_events_after_returns_only_newer_cluster_events():
+def test_cluster_events_can_be_limited_to_those_after_a_given_time():
     pages = UiCluster()
     leader = pages.world.leader
     one = pages.world.followers[0].member_id
@@ -262,7 +262,7 @@ def overview(*rows, leader=1, **known):
     )
 
 
-def test_member_table_shows_restoring_learner_and_lagging_states():
+def test_member_table_shows_whether_a_member_is_restoring_a_learner_or_lagging():
     lag = {("kvd_follower_lag_entries", (("To", "2"),)): 3.0}
     seen = overview(
         report(applied=900_000, metrics=lag),

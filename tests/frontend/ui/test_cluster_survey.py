@@ -47,7 +47,7 @@ def test_long_ranges_of_metric_samples_are_fetched_from_peers_in_chunks():
         assert list(syncs) == [member_id] * (CHUNK_SAMPLES_MAX + 50)
 
 
-def test_status_report_for_a_peer_waits_for_the_deferred_metrics_imports():
+def test_status_report_for_a_peer_waits_until_the_metrics_modules_are_imported():
     imports = FakeImports()
     surveys = Surveys(imports)
     looking = Deferred.fromCoroutine(surveys.surveys[1].poll_members(SampleWindow()))
@@ -72,7 +72,7 @@ def test_concurrent_polls_share_one_round_of_peer_queries():
     assert surveys.poll_members(SampleWindow(1, 5, 10)) is not responses
 
 
-def test_canceled_poll_releases_the_survey_lock():
+def test_canceled_poll_of_the_members_does_not_block_the_next_poll():
     surveys = Surveys()
     going = Deferred.fromCoroutine(
         surveys.surveys[1].poll_members(SampleWindow(1, 0, 10))
@@ -102,7 +102,7 @@ def test_invalid_request_for_metric_samples_fails_with_peer_error(request_body):
     assert isinstance(surveys.world.result(response), PeerError)
 
 
-def test_malformed_peer_status_report_is_treated_as_a_declined_request():
+def test_malformed_status_report_is_treated_as_if_the_peer_declined_to_report():
     surveys = Surveys()
     surveys.world[2].node.register_peer_rpc(REPORT, lambda _: succeed(b"?"))
     responses = surveys.poll_members(SampleWindow())

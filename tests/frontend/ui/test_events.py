@@ -65,7 +65,7 @@ def test_events_can_be_filtered_by_kind_and_path(page):
     assert page.api("events", below="/b")["busiest"] == [{"path": "/b", "count": 1}]
 
 
-def test_burst_of_events_is_folded_and_can_be_expanded_by_index_range(page):
+def test_burst_of_events_is_collapsed_into_a_summary_expandable_by_index_range(page):
     page.put_now("/config/a", "x")
     for number in range(300):
         page.put_now(f"/queue/{number}", "x")
@@ -80,7 +80,7 @@ def test_burst_of_events_is_folded_and_can_be_expanded_by_index_range(page):
     assert (len(rest["changes"]), rest["more"]) == (200, False)
 
 
-def test_event_pages_end_on_a_second_boundary(page):
+def test_page_of_events_never_ends_partway_through_one_seconds_events(page):
     for number in range(30):
         for key in range(4):
             page.put_now(f"/a/{number}-{key}", "x")

@@ -41,12 +41,12 @@ def seen(lines):
     ]
 
 
-def test_changes_within_the_line_limit_are_not_folded():
+def test_changes_are_listed_individually_if_they_fit_the_maximum_line_count():
     few = changes("/a", "/b")
     assert fold_changes("v2", few, lines_max=2) == few
 
 
-def test_only_the_busiest_directory_is_folded():
+def test_only_changes_in_the_busiest_directory_are_collapsed_into_a_summary():
     many = changes("/config/a", *[f"/queue/{n}" for n in range(50)], "/b/1", "/b/2")
     lines = fold_changes("v2", many, lines_max=4)
     assert seen(lines) == ["/b/2", "/b/1", ("/queue", 50), "/config/a"]
@@ -62,14 +62,14 @@ def test_only_the_busiest_directory_is_folded():
     }
 
 
-def test_many_directories_are_folded_into_their_parent():
+def test_changes_in_many_directories_are_summarized_under_their_parent():
     many = changes("/c/a", *[f"/a/{n % 20}/{n}" for n in range(100)], "/x")
     assert seen(fold_changes("v2", many, lines_max=3)) == ["/x", ("/a", 100), "/c/a"]
     assert seen(fold_changes("v2", many, lines_max=1)) == [("/", 102)]
 
 
 @pytest.mark.parametrize("root", ["v2", "v3"])
-def test_line_limit_holds_for_deeply_nested_paths(root):
+def test_summary_of_deeply_nested_changes_stays_within_the_maximum_line_count(root):
     many = changes(*[f"/{n}/{'a/' * n}b" for n in range(99)])
     lines = fold_changes(root, many, lines_max=2)
     assert len(lines) <= 2
@@ -83,7 +83,7 @@ def test_v3_parent_directory_keeps_its_trailing_slash():
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_no_change_is_lost_in_folding(seed):
+def test_collapsing_changes_into_summary_lines_accounts_for_every_change(seed):
     random = Random(seed)
     root = random.choice(["v2", "v3"])
     paths = [

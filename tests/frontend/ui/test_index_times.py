@@ -7,7 +7,7 @@ from kvd.frontend.ui.index_times import PAIRS_MAX, IndexTimes
 MINUTE = 60_000
 
 
-def test_estimated_time_of_an_index_is_accurate_to_a_minute_or_3_percent_of_its_age():
+def test_time_estimate_for_an_index_is_within_a_minute_or_3_percent_of_its_age():
     table = IndexTimes()
     minutes = 400 * 24 * 60
     for minute in range(minutes):

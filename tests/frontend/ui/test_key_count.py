@@ -22,7 +22,7 @@ def key_counter(v2, clock):
     return KeyCounter(SimpleNamespace(v2=v2, v3=V3(), clock=clock, admission=admission))
 
 
-def test_small_store_is_recounted_on_every_call():
+def test_keys_of_a_small_store_are_recounted_on_every_call():
     v2 = V2()
     keys = key_counter(v2, Clock())
     assert keys.count() == 0
@@ -30,7 +30,7 @@ def test_small_store_is_recounted_on_every_call():
     assert keys.count() == 2
 
 
-def test_large_store_is_counted_in_steps_once_a_minute(monkeypatch):
+def test_keys_of_a_large_store_are_counted_incrementally_once_a_minute(monkeypatch):
     monkeypatch.setattr("kvd.net.admission.scheduler._STEPS_AT_ONCE", 1)
     clock, v2 = Clock(), V2()
     keys = key_counter(v2, clock)

@@ -28,7 +28,7 @@ def walk(page, **params):
     return names, pages
 
 
-def test_long_names_shorten_directory_listing_pages(page):
+def test_long_key_names_reduce_the_number_of_entries_per_listing_page(page):
     names = [f"{number:03}{LONG}" for number in range(50)]
     for name in names:
         page.put_now(f"/d/{name}", "v")
@@ -37,7 +37,7 @@ def test_long_names_shorten_directory_listing_pages(page):
     assert walk(page, root="v3", of="d/") == (names, 10)
 
 
-def test_long_names_shorten_event_pages(page):
+def test_long_key_names_reduce_the_number_of_events_per_page(page):
     for number in range(50):
         page.clock.advance(1)
         page.put_now(f"/{number:03}{LONG}", "v")
@@ -50,7 +50,7 @@ def test_long_names_shorten_event_pages(page):
     assert seen == list(range(50, 0, -1))
 
 
-def test_long_name_shortens_the_history_of_its_key(page):
+def test_long_key_name_reduces_the_number_of_history_entries_returned(page):
     for _ in range(50):
         page.put_v3(LONG, "v")
     assert len(rows_of(page, "key", root="v3", path=LONG)["changes"]) == 5

@@ -21,7 +21,7 @@ def observe(history, now, *, leader=0, term=1, connected=()):
     )
 
 
-def test_recorded_peer_state_interval_ends_when_the_state_changes():
+def test_period_recorded_for_a_peers_state_ends_when_that_state_changes():
     history = MemberHistory(100)
     observe(history, 100, leader=2, term=7, connected={2, 3})
     observe(history, 200, leader=2, term=7, connected={2, 3})
@@ -34,7 +34,7 @@ def test_recorded_peer_state_interval_ends_when_the_state_changes():
     }
 
 
-def test_recorded_state_intervals_and_incidents_are_limited_in_number():
+def test_member_history_keeps_a_limited_number_of_state_periods_and_incidents():
     history = MemberHistory(0)
     for now in range(SPANS_MAX + 10):
         observe(history, now, leader=2, term=now, connected={2, 3})

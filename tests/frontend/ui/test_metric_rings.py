@@ -36,7 +36,7 @@ def test_seconds_without_a_sample_read_as_unknown():
     assert found == [None, 0.5, 1.5, None, 3.5, None]
 
 
-def test_low_resolution_buffer_averages_writes_and_keeps_the_max_of_other_metrics():
+def test_downsampling_averages_the_write_rate_and_keeps_the_max_of_other_metrics():
     rings = MetricRings()
     for second in range(15):
         rings.add(NOON + second, sample(writes=second, sync_ms=15 - second))
@@ -46,7 +46,7 @@ def test_low_resolution_buffer_averages_writes_and_keeps_the_max_of_other_metric
     assert syncs == [15, 5]
 
 
-def test_low_resolution_buffer_keeps_the_id_of_the_slowest_follower():
+def test_downsampling_keeps_the_id_of_the_slowest_follower():
     rings = MetricRings()
     for behind, member in ((5, 1), (9, 2), (3, 3)):
         rings.add(NOON + behind, sample(behind=behind, behind_member=member))
@@ -69,7 +69,7 @@ def test_full_ring_overwrites_the_oldest_sample():
     ]
 
 
-def test_long_gap_clears_all_old_samples():
+def test_long_pause_in_sampling_clears_all_old_samples():
     rings = MetricRings()
     for second in range(RINGS[1]):
         rings.add(NOON + second, sample(writes=1))
@@ -111,7 +111,7 @@ def test_decoded_sample_chunks_concatenate_in_order():
 
 
 @pytest.mark.parametrize("figures", [2, len(SampledMetric) + 2])
-def test_samples_with_more_or_fewer_metrics_can_be_decoded(figures):
+def test_samples_from_a_peer_with_more_or_fewer_metrics_can_be_decoded(figures):
     data = Samples(1, NOON, ((1.0, 2.0),) * figures).encode()
     read = decode_samples(data, SampleWindow(1, NOON, 2))
     assert len(read.columns) == len(SampledMetric)

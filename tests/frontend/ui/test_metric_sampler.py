@@ -94,7 +94,7 @@ def sampled():
     return FakeSampledMember()
 
 
-def test_sample_contains_writes_fsync_loop_lag_and_follower_lag(sampled):
+def test_sample_contains_write_rate_fsync_time_reactor_lag_and_follower_lag(sampled):
     sampled.run()
     assert isnan(sampled.sample(SampledMetric.WRITES))  # no baseline yet
     assert isnan(sampled.sample(SampledMetric.SYNC_MS))
@@ -161,7 +161,7 @@ def test_disconnected_follower_is_not_counted_as_the_slowest(sampled):
     assert sampled.sample(SampledMetric.BEHIND) == 3
 
 
-def test_member_removal_is_recorded_unless_it_is_replayed(sampled):
+def test_member_removal_is_recorded_as_an_event_except_during_log_replay(sampled):
     sampled.run()
     sampled.learners = frozenset()
     sampled.run(2)
@@ -173,7 +173,7 @@ def test_member_removal_is_recorded_unless_it_is_replayed(sampled):
     assert len(sampled.notes()) == 1
 
 
-def test_membership_changes_are_recorded_with_autopilot(sampled):
+def test_membership_changes_are_recorded_as_events_when_autopilot_is_enabled(sampled):
     sampled.config.autopilot = True
     sampled.run()
     sampled.voters, sampled.learners = frozenset({1, 3}), frozenset({2, 4})

@@ -77,7 +77,9 @@ def test_listing_shows_readable_keys_and_their_ancestors(guarded):
     assert names(guarded.api("children", **as_user("root")))[:2] == ["beg", "beginning"]
 
 
-def test_value_of_a_key_above_a_readable_path_is_not_revealed(guarded):
+def test_permission_to_read_a_path_does_not_reveal_the_value_of_an_ancestor_key(
+    guarded,
+):
     apply_auth_change(
         guarded, PutRole("reader", grant=Permissions(("/no/below",), None))
     )
@@ -88,7 +90,9 @@ def test_value_of_a_key_above_a_readable_path_is_not_revealed(guarded):
         assert guarded.request_api(name, path="/no", **ann).status == 403
 
 
-def test_ancestor_directory_does_not_reveal_its_history_as_a_key(guarded):
+def test_directory_does_not_reveal_the_history_of_an_unreadable_key_at_its_path(
+    guarded,
+):
     apply_auth_change(guarded, SetAuthEnabled(False))
     guarded.put_now("/was", "secret")
     guarded.delete_now("/was")
@@ -101,7 +105,7 @@ def test_ancestor_directory_does_not_reveal_its_history_as_a_key(guarded):
     assert guarded.api("key", path="/was", **as_user("root"))["changes"] != []
 
 
-def test_busiest_directories_include_only_fully_readable_ones(guarded):
+def test_busiest_directories_list_has_only_those_the_user_may_fully_read(guarded):
     def busiest(user):
         reported = guarded.api("events", **as_user(user))["busiest"]
         return {item["path"] for item in reported}
@@ -155,7 +159,7 @@ def test_password_is_ignored_when_authentication_is_disabled(guarded):
     assert (who["user"], who["root"], who["authentication"]) == ("", True, False)
 
 
-def test_me_endpoint_reports_the_user_and_permissions(guarded):
+def test_current_user_endpoint_reports_the_user_and_permissions(guarded):
     ann = guarded.api("me", **as_user("ann"))
     assert (ann["user"], ann["by"], ann["root"]) == ("ann", "password", False)
     assert ann["authentication"] is True
@@ -270,7 +274,7 @@ def test_only_root_sees_which_client_made_a_change(users):
     assert reported() == "ann from ::1"
 
 
-def test_guest_stream_closes_when_v3_authentication_is_enabled(users):
+def test_anonymous_event_stream_closes_when_v3_authentication_is_enabled(users):
     def do(**request):
         root = Principal("root", users.v3.accounts.revision).encode_requester()
         body = Request(**request).SerializeToString() + root
@@ -291,7 +295,7 @@ def test_guest_stream_closes_when_v3_authentication_is_enabled(users):
     assert guest.output == b"0\r\n\r\n"
 
 
-def test_me_endpoint_explains_why_v3_keys_are_hidden(users):
+def test_current_user_endpoint_explains_why_v3_keys_are_hidden(users):
     def reported(**more):
         me = users.api("me", **more)
         return me["user"], me["roots"], me["writes"], me["hidden"].partition(": ")[2]
@@ -328,7 +332,9 @@ def test_one_login_authenticates_against_both_v2_and_v3_users(users):
     assert users.request_api("key", path="/v2", **as_user("bob")).status == 403
 
 
-def test_hidden_v3_keys_notice_names_v2_root_if_only_v2_auth_is_enabled(guarded):
+def test_notice_about_hidden_v3_keys_refers_to_v2_root_if_only_v2_auth_is_enabled(
+    guarded,
+):
     hidden = guarded.api("me", **as_user("ann"))["hidden"]
     assert hidden.endswith(
         "only the v2 root user can see them until v3 authentication is enabled."
@@ -394,7 +400,7 @@ def test_client_certificate_authenticates_the_viewer(guarded):
     assert (reported["user"], reported["by"]) == ("ann", "certificate")
 
 
-def test_password_change_revokes_an_authenticated_viewer(guarded):
+def test_password_change_invalidates_the_login_of_a_web_ui_user(guarded):
     seen = []
 
     def response(query):

@@ -93,7 +93,7 @@ def test_searching_a_large_store_does_not_block_the_reactor(v2, v3, wanted):
     assert longest(in_v3) < TURN_MAX_MS
 
 
-def test_folding_a_burst_of_changes_does_not_block_the_reactor():
+def test_summarizing_a_burst_of_changes_does_not_block_the_reactor():
     page = UiPort()
     for number in range(20_000):
         page.put_now(f"/{number % 300}/{number}/x", "v")

@@ -52,7 +52,7 @@ def test_search_can_be_restricted_to_a_subtree(tree):
     assert search(tree, for_="web", below="/x/y")[0] == []
 
 
-def test_unread_search_response_counts_its_tree_snapshot_against_the_memory_budget(
+def test_tree_copy_held_by_an_unread_search_response_counts_against_memory_budget(
     page,
 ):
     for number in range(3000):
@@ -88,7 +88,9 @@ def test_long_search_reports_progress(page):
     assert 50_000 <= progress["searched"] < 60_000
 
 
-def test_depth_first_fallback_finds_every_match_once(page, monkeypatch):
+def test_search_finds_every_match_once_after_falling_back_to_depth_first_order(
+    page, monkeypatch
+):
     monkeypatch.setattr("kvd.frontend.ui.search._BREADTH_MAX", 3)
     for first in range(5):
         for second in range(5):

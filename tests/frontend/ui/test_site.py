@@ -213,7 +213,7 @@ def test_unexpected_exception_is_logged_and_returns_500(page, logged_failures):
     assert logged_failures.pop().check(ZeroDivisionError)
 
 
-def test_me_endpoint_reports_the_address_of_a_reverse_proxy(page):
+def test_current_user_endpoint_reports_the_address_of_a_reverse_proxy(page):
     assert page.api("me")["through"] is None
     client = page.connect("192.0.2.7")
     client.send(

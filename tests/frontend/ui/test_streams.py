@@ -136,7 +136,7 @@ def test_stream_delivers_changes_below_its_path_within_100_ms(live):
     assert [item["new"] for item in v3.changes()[0]["changes"]] == ["z"]
 
 
-def test_high_change_rate_is_folded_into_few_messages(live):
+def test_rapid_key_changes_are_summarized_in_few_stream_messages(live):
     tab = Tab(live, "below=/")
     tab.read()
     tab.bytes = count = 0
@@ -163,7 +163,7 @@ def test_high_change_rate_is_folded_into_few_messages(live):
     assert len(last) - len(folds) == 5
 
 
-def test_changes_in_many_directories_are_folded_into_one_growing_summary(live):
+def test_changes_in_many_directories_are_merged_into_one_growing_summary_line(live):
     tab = Tab(live, "below=/")
     tab.read()
     for tick in range(3):
@@ -203,7 +203,7 @@ def test_streams_beyond_the_limit_are_rejected_with_429():
     assert open_page(page)[1] == b"200"
 
 
-def test_one_address_cannot_occupy_all_stream_slots():
+def test_one_client_address_cannot_use_up_the_limit_on_open_streams():
     page = UiPort(ui_streams_max=3)
     greedy = [open_page(page, "10.0.0.1")[0] for _ in range(3)]
     assert open_page(page, "10.0.0.1")[1] == b"429"
@@ -229,7 +229,7 @@ def test_streams_on_unchanged_paths_cost_little_cpu():
     assert iteration_ms(tick) < ITERATION_MAX_MS
 
 
-def test_streams_with_the_same_scope_share_one_message(live):
+def test_streams_that_watch_the_same_path_share_one_rendered_message(live):
     tabs = [Tab(live, "below=/a") for _ in range(5)]
     ((_, pages),) = live.streams._groups.values()
     assert len(pages) == 5
@@ -289,7 +289,7 @@ def test_key_stream_reports_ttl_refreshes(live):
     assert (value["refresh"], value["ttl"]) == (True, 9)
 
 
-def test_disconnect_during_catch_up_leaves_no_subscription(live):
+def test_disconnect_while_past_changes_are_being_sent_leaves_no_subscription(live):
     for number in range(5000):
         live.put_now(f"/a/{number}", "x")
     client = live.connect()
@@ -313,7 +313,7 @@ def test_reconnecting_stream_resumes_after_its_last_index(live):
     assert Tab(live, "below=/a&after=31").changes() == []
 
 
-def test_catch_up_is_limited_and_reports_the_missed_count(live):
+def test_resumed_stream_replays_limited_changes_and_reports_how_many_it_skipped(live):
     for number in range(300):
         live.put_now(f"/a/{number}", "x")
         live.clock.advance(1)
@@ -322,7 +322,7 @@ def test_catch_up_is_limited_and_reports_the_missed_count(live):
     assert value["missed"] == 99
 
 
-def test_long_names_reduce_the_number_of_catch_up_lines(live):
+def test_long_key_names_reduce_how_many_past_changes_a_resumed_stream_replays(live):
     for _ in range(50):
         live.put_now("/" + "\x01" * 60_000, "x")
         live.clock.advance(1)

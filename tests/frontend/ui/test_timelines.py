@@ -22,7 +22,7 @@ def shown(members, reports):
     }
 
 
-def test_restarted_member_gets_its_earlier_timeline_from_peers():
+def test_restarted_member_gets_its_earlier_state_history_from_peers():
     reports = {
         1: report((LEADS, 1, 7, 60, None), began=60),
         2: report(
@@ -35,7 +35,7 @@ def test_restarted_member_gets_its_earlier_timeline_from_peers():
     }
 
 
-def test_leadership_ends_when_the_next_term_has_a_leader():
+def test_leadership_period_in_a_timeline_ends_when_the_next_term_has_a_leader():
     slow = report((LEADS, 1, 6, 100, 40), (LEADS, 2, 7, 40, None))
     quick = report((LEADS, 1, 6, 100, 52), (LEADS, 2, 7, 50, None))
     first, second = merge_leaderships([slow, quick])
@@ -59,7 +59,7 @@ def test_peers_are_not_marked_unreachable_right_after_startup():
     assert shown({2: False}, {1: starting})[2] == [("follows", 3599, 0)]
 
 
-def test_member_of_an_older_release_is_unknown_unless_it_is_leader():
+def test_state_of_a_member_on_an_older_release_is_unknown_unless_it_is_leader():
     seen = report((HEARD, 2, 0, 3600, None), (LEADS, 2, 7, 600, 60))
     lane = shown({2: True}, {1: seen})[2]
     assert lane == [("unknown", 3600, 600), ("leads", 600, 60), ("unknown", 60, 0)]

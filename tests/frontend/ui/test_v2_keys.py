@@ -50,7 +50,7 @@ def test_hidden_names_are_not_listed_but_can_be_opened(tree):
     assert tree.api("key", path="/a/_hidden")["value"] == "h"
 
 
-def test_listing_is_paginated_by_after_and_limit(page):
+def test_listing_is_paginated_by_the_after_and_limit_parameters(page):
     for number in range(25):
         page.put(f"/d/{number:02}", "v")
     first = page.api("children", of="/d", limit=10)
@@ -240,7 +240,7 @@ def test_deeply_nested_v2_keys_can_be_browsed(page):
     ]
 
 
-def test_me_endpoint_reports_the_title_and_ui_mode():
+def test_current_user_endpoint_reports_the_title_and_ui_mode():
     page = UiPort(ui_title="orders, <production>", ui="edit")
     result = page.api("me")
     assert (result["title"], result["ui"]) == ("orders, <production>", "edit")

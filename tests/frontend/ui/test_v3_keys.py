@@ -70,7 +70,7 @@ def test_v3_listing_filter_is_case_insensitive(tree):
     assert (rows(found), found["count"]) == (["a-b", "b/"], 2)
 
 
-def test_key_ending_in_a_slash_is_a_key_until_it_has_children(tree):
+def test_key_ending_in_a_slash_is_shown_as_a_directory_only_once_it_has_children(tree):
     assert get_v3(tree, "key", path="b/")["value"] == "value of b/"
     assert rows(get_v3(tree, "children", of="b/")) == [""]
     tree.put_v3("b/c", "1")
@@ -180,7 +180,7 @@ def test_missing_v3_path_reports_the_nearest_existing_directory(tree, path, near
     st.lists(st.text("a/", max_size=8), max_size=3),
     st.text("a/", min_size=1, max_size=10),
 )
-def test_nearest_directory_is_the_longest_existing_prefix(keys, path):
+def test_nearest_directory_of_a_missing_key_is_its_longest_existing_prefix(keys, path):
     page = UiPort()
     for key in filter(None, keys):
         page.put_v3(key, "v")

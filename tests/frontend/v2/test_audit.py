@@ -51,7 +51,9 @@ def test_each_write_is_audited_with_its_key_index_and_result(port, lines):
     assert "other" not in lines.text
 
 
-def test_audit_distinguishes_authenticated_users_from_claimed_names(port, lines):
+def test_audit_log_distinguishes_authenticated_users_from_unverified_user_names(
+    port, lines
+):
     apply_auth_change(port, PutUser("cat", HASH, roles=(ROOT,)))
     enable_auth(port)
     for user in ("ann", "ann:wrong", ""):
@@ -79,7 +81,9 @@ def test_credentials_are_not_audited_while_auth_is_disabled(port, lines):
 
 
 @pytest.mark.parametrize("has_users", [False, True])
-def test_write_is_audited_as_unknown_when_client_disconnects(port, lines, has_users):
+def test_write_is_audited_with_unknown_outcome_when_its_client_disconnects(
+    port, lines, has_users
+):
     if has_users:
         enable_auth(port)
         request_as(port, "GET", "/v2/keys/a", "ann")  # caches the password

@@ -54,7 +54,7 @@ def test_password_is_stored_as_a_hash_and_never_shown(port):
         assert b"$2a$" not in request_as(port, "GET", target).body
 
 
-def test_missing_role_is_omitted_from_user_list_but_fails_user_get(port):
+def test_nonexistent_role_is_omitted_from_user_list_but_makes_get_user_fail(port):
     apply_auth_change(port, PutRole("r", Permissions(("/a",), None)))
     apply_auth_change(port, PutUser("ann", HASH, roles=("r", "gone")))
     role = '{"role":"r","permissions":{"kv":{"read":["/a"],"write":null}}}'
@@ -175,7 +175,9 @@ def test_auth_api_returns_500_until_the_cluster_has_a_version(port):
 
 
 @pytest.mark.parametrize("rest", ["", "x", "usersx", "enable/", "enable/x"])
-def test_unknown_auth_path_is_not_found_without_a_cluster_version(port, rest):
+def test_unknown_auth_path_returns_404_even_before_the_cluster_has_a_version(
+    port, rest
+):
     port.cluster.version = ""
     assert request_as(port, "GET", f"/v2/auth/{rest}").status == 404
 
@@ -270,7 +272,7 @@ def test_password_appears_in_no_log_entry_repr_or_snapshot(port, monkeypatch):
 # -- Permissions -----------------------------------------------------------------------
 
 
-def test_guest_user_and_root_are_limited_to_their_roles(port):
+def test_anonymous_normal_and_root_users_get_only_the_access_their_roles_grant(port):
     enable_auth(port)
     for user, method, target, status in (
         ("", "GET", "/open", 404),
@@ -427,7 +429,7 @@ def test_no_password_is_checked_while_auth_is_disabled(port):
     assert not port.threads.ran
 
 
-def test_auth_can_be_disabled_during_a_password_check(port):
+def test_request_completes_if_auth_is_disabled_during_its_password_check(port):
     enable_auth(port)
     for user, status in (("ann", b"404"), ("ann:no", b"401")):
         name, _, password = user.partition(":")
@@ -520,7 +522,9 @@ def test_cached_credentials_are_dropped_when_their_user_changes(port):
     ],
     ids=["password", "user", "role"],
 )
-def test_authenticated_connection_is_rechecked_after_every_auth_change(port, what):
+def test_credentials_of_a_connection_are_verified_again_after_every_auth_change(
+    port, what
+):
     enable_auth(port)
     get = f"GET /v2/keys/a HTTP/1.1\r\nHost: k\r\n{basic_auth_header('ann')}\r\n\r\n"
     client = port.connect()
@@ -698,7 +702,7 @@ def test_header_cache_never_stores_credentials(port):
     assert judged.authorization == b""
 
 
-def test_authorization_header_counts_toward_the_header_limit(make_port):
+def test_authorization_header_counts_toward_the_header_size_limit(make_port):
     port = make_port(header_count_max=8)
     fields = "".join(f"X{number}: 1\r\n" for number in range(7))
     head = f"GET /version HTTP/1.1\r\nHost: k\r\n{fields}%s\r\n"

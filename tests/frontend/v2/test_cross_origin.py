@@ -76,7 +76,7 @@ def test_origin_listed_in_cors_may_write(make_port):
     assert port.request("PUT", "/v2/keys/a", "value=1", EVIL).status == 201
 
 
-def test_origin_is_compared_with_the_host_of_an_absolute_target(port):
+def test_origin_is_compared_with_the_host_of_an_absolute_request_url(port):
     form = "Content-Type: application/x-www-form-urlencoded\r\nContent-Length: 7\r\n"
     for host, status in (("kvd", 201), ("other", 403)):
         head = f"PUT http://{host}/v2/keys/a HTTP/1.1\r\nHost: kvd\r\n{OWN}{form}\r\n"
@@ -99,7 +99,7 @@ class TestWithAuthentication:
         assert port.request("PUT", "/v2/keys/a", "value=1").status == 201
         assert port.request("PUT", "/v2/keys/a", "value=1", EVIL).status == 403
 
-    def test_unchecked_password_does_not_authorize_a_cross_origin_write(self, port):
+    def test_unverified_password_does_not_authorize_a_cross_origin_write(self, port):
         headers = f"{EVIL}{basic_auth_header('any')}\r\n"
         assert port.request("PUT", "/v2/keys/a", "value=1", headers).status == 403
         enable_auth(port)

@@ -74,7 +74,7 @@ def test_invalid_cluster_size_is_rejected(port, text, shown):
     )  # nothing was written
 
 
-def test_maximum_token_size_matches_what_discovery_accepts():
+def test_largest_cluster_size_for_a_token_matches_what_discovery_accepts():
     assert SIZE_MAX == ACCEPTED_MAX
 
 
@@ -100,7 +100,7 @@ def test_creating_a_token_fails_without_a_quorum(port):
     assert json.loads(response.body)["errorCode"] == 300
 
 
-def test_paths_similar_to_new_are_not_found(port):
+def test_paths_that_only_resemble_the_new_token_endpoint_return_404(port):
     for path in ("/new/", "/news", "/new/1"):
         assert port.request("GET", path).status == 404
 

@@ -209,7 +209,7 @@ def test_reported_ttl_is_rounded_up_and_capped(left_ns, ttl):
     assert key_json.ttl_seconds(NOW + left_ns, now_ns=NOW) == ttl
 
 
-def test_replayed_change_shows_the_ttl_from_when_it_happened():
+def test_event_from_history_shows_the_ttl_as_of_the_time_of_the_change():
     """
     Observed in etcd 3.4.23: a set with ttl=100, replayed after 3 s, still shows 100.
     """
@@ -225,7 +225,7 @@ def test_replayed_change_shows_the_ttl_from_when_it_happened():
     ("overdue_ns", "shown"),
     [(0, b""), (SECOND - 1, b""), (SECOND, b'"ttl":-1,'), (3 * SECOND, b'"ttl":-3,')],
 )
-def test_overdue_expiry_event_shows_a_negative_ttl(overdue_ns, shown):
+def test_event_for_a_key_that_expired_late_shows_a_negative_ttl(overdue_ns, shown):
     """etcd 3.4.23 does this if all members were down when the key expired."""
     node = NodeView("/k", None, False, None, None, 5, 4)
     prev = NodeView("/k", b"v", False, NOW, None, 4, 4)

@@ -97,7 +97,7 @@ def test_numbers_are_parsed_as_strictly_as_in_go(port):
         assert validation_error(port, "PUT", "", f"ttl={text}") is None, text
 
 
-def test_suite_detects_a_lenient_number_parser(port, monkeypatch):
+def test_number_parsing_tests_catch_a_deliberately_lenient_parser(port, monkeypatch):
     """A mutation test: Python's ``int`` accepts numbers that Go rejects."""
     from kvd.frontend.v2 import key_params
 
@@ -177,7 +177,9 @@ BAD_FORMS = [
 
 
 @pytest.mark.parametrize(("query", "form", "text"), BAD_FORMS)
-def test_malformed_form_is_rejected_with_gos_error_text(port, query, form, text):
+def test_malformed_form_is_rejected_with_the_same_error_text_as_in_go(
+    port, query, form, text
+):
     assert validation_error(port, "PUT", query, form) == (210, text)
     assert b'"nodes"' not in port.request("GET", "/v2/keys").body
 

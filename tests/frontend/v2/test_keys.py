@@ -52,7 +52,9 @@ DISPATCH = [
 
 
 @pytest.mark.parametrize(("method", "query", "op"), DISPATCH)
-def test_method_and_parameters_choose_the_operation(port, method, query, op):
+def test_http_method_and_parameters_determine_the_store_operation(
+    port, method, query, op
+):
     assert proposed_command(port, method, f"/v2/keys/a?{query}").op is op
 
 
@@ -129,7 +131,7 @@ def test_status_is_201_only_when_a_key_is_created(port):
     assert port.request("DELETE", "/v2/keys/c").status == 200
 
 
-def test_no_value_on_success_applies_only_to_writes_that_set_a_value(port):
+def test_novalueonsuccess_option_applies_only_to_writes_that_set_a_value(port):
     brief = "noValueOnSuccess=true"
     rows = [
         ("PUT", "a?value=1", "set"),
@@ -146,7 +148,7 @@ def test_no_value_on_success_applies_only_to_writes_that_set_a_value(port):
     assert port.request("PUT", f"/v2/keys/a?prevExist=true&{brief}").status == 404
 
 
-def test_head_request_is_a_local_get_without_a_body(port):
+def test_head_request_is_served_like_a_non_quorum_get_without_a_body(port):
     port.request("PUT", "/v2/keys/a", "value=1")
     get = port.request("GET", "/v2/keys/a")
     head = port.request("HEAD", "/v2/keys/a?quorum=true")
@@ -242,7 +244,9 @@ def test_request_with_unknown_outcome_returns_500(port, read, reason, target):
     assert client.end == "open"
 
 
-def test_suite_detects_a_4xx_status_for_a_lost_proposal(port, monkeypatch):
+def test_status_code_tests_catch_a_deliberate_4xx_for_a_lost_proposal(
+    port, monkeypatch
+):
     """A mutation test: the frontend reports a lost proposal as the client's mistake."""
     from kvd.frontend.v2 import key_responses
 

@@ -124,7 +124,9 @@ def test_new_member_joins_as_learner_unless_join_as_voter_is_set(
     assert decode_record(change.context) == record
 
 
-def test_update_proposes_the_peer_urls_and_removal_only_the_id(make_port):
+def test_member_update_proposes_peer_urls_and_member_removal_proposes_only_the_id(
+    make_port,
+):
     _, _, change = start_change(make_port(), "PUT", "/v2/members/1F", BODY)
     assert change.kind is ChangeKind.UPDATE
     assert change.member_id == 0x1F
@@ -142,7 +144,9 @@ def test_new_member_id_depends_on_the_current_time(port, send_json):
     assert result["id"] == id_of("http://c:1", seconds="1700000001")
 
 
-def test_disconnect_cancels_the_wait_without_proposing_again(make_port):
+def test_client_disconnect_stops_waiting_for_a_member_change_without_resubmitting(
+    make_port,
+):
     port = make_port()
     client, _, _ = start_change(port, "POST", "/v2/members", BODY)
     client.lose()
@@ -256,7 +260,7 @@ FAILURES = [
 
 @pytest.mark.parametrize(("error", "why"), FAILURES, ids=str)
 @pytest.mark.parametrize("method", ["POST", "PUT", "DELETE"])
-def test_reason_for_a_failed_membership_change_is_only_logged(
+def test_reason_for_a_failed_membership_change_is_logged_but_not_sent_to_client(
     port, read, warnings, method, error, why
 ):
     target = "/v2/members" if method == "POST" else "/v2/members/a1"

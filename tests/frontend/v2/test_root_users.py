@@ -39,7 +39,9 @@ def v3_auth_port(port):
 
 @pytest.mark.parametrize(("method", "target"), WRITES)
 @pytest.mark.parametrize("user", ["", "ann", "eve", "root:wrong"])
-def test_v2_writes_by_anyone_but_v3_root_are_denied(v3_auth_port, method, target, user):
+def test_with_only_v3_auth_v2_writes_by_anyone_but_root_are_denied(
+    v3_auth_port, method, target, user
+):
     rejected = request_as(v3_auth_port, method, target, user)
     assert rejected.status == 401
     assert b"only v3 root users can write through the v2 API" in rejected.body

@@ -122,7 +122,7 @@ def test_unsupported_methods_return_405_with_an_allow_header(
         assert response.body == (b"" if method == "HEAD" else b"Method Not Allowed\n")
 
 
-def test_members_leader_returns_503_without_a_leader(port):
+def test_leader_endpoint_returns_503_without_a_leader(port):
     port.member.leader = 0
     response = port.request("GET", "/v2/members/leader")
     assert (response.status, response.body) == (503, b'{"message":"During election"}')
@@ -220,7 +220,7 @@ def test_unexpected_exception_in_the_health_endpoint_is_logged(
     assert read(client.output)[0].status == 503
 
 
-def test_cluster_version_follows_the_feature_level(port):
+def test_reported_cluster_version_is_derived_from_the_cluster_feature_level(port):
     port.cluster.feature_level = 2
     minor = SERVER_VERSION.rpartition(".")[0]
     assert f'"etcdcluster":"{minor}.0"'.encode() in port.request("GET", "/version").body
@@ -338,7 +338,7 @@ def test_klein_routes_accept_any_host_header(port, read):
         assert read(output)[0].status == 200, host
 
 
-def test_concurrent_large_bodies_are_parsed_one_per_iteration(port):
+def test_concurrent_large_bodies_are_parsed_one_per_reactor_iteration(port):
     port.cost_seconds = lambda: len(port.member.proposals) * QUANTUM_SECONDS
     clients = [port.connect() for _ in range(4)]
     for number, client in enumerate(clients):

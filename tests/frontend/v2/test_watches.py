@@ -89,7 +89,7 @@ def test_event_in_the_history_is_returned_immediately(port, read):
     assert port.site._keys._watches.watcher_count == 0
 
 
-def test_stream_from_a_past_index_sends_one_event_and_stays_open(port):
+def test_streaming_watch_from_a_past_index_sends_one_event_and_stays_open(port):
     """As in etcd, no further events follow the one from the history."""
     port.request("PUT", "/v2/keys/a", "value=1")
     client = port.connect().send(watch("stream=true&waitIndex=1"))
@@ -188,7 +188,9 @@ def test_slow_watcher_is_closed_without_blocking_others(make_port):
     assert slow.output == b""
 
 
-def test_slow_watcher_backlog_would_grow_if_the_limit_were_removed(make_port):
+def test_slow_watcher_would_buffer_ever_more_events_without_the_backlog_limit(
+    make_port,
+):
     """
     A mutation test: with no limit, all events are kept for a client that never reads.
     """
@@ -201,7 +203,9 @@ def test_slow_watcher_backlog_would_grow_if_the_limit_were_removed(make_port):
     assert port.v2.stats.watchers == 1
 
 
-def test_slow_client_within_the_limit_receives_its_backlog(make_port):
+def test_slow_client_receives_all_buffered_events_if_within_the_backlog_limit(
+    make_port,
+):
     port = make_port(stream_backlog_max=5)
     client = port.connect().send(watch("stream=true"))
     assert client.output
@@ -215,7 +219,7 @@ def test_slow_client_within_the_limit_receives_its_backlog(make_port):
     assert values(client.output) == ["6"]
 
 
-def test_backlog_is_sent_in_batches_as_the_client_reads(make_port):
+def test_buffered_watch_events_are_sent_in_batches_as_the_client_reads(make_port):
     port = make_port(stream_backlog_max=5)
     client = port.connect().send(watch("stream=true"))
     assert client.output
@@ -243,7 +247,7 @@ def test_reading_client_receives_all_events_of_a_write_burst(port, size):
     assert not ended
 
 
-def test_watch_backlog_queues_only_one_write_task(port):
+def test_many_buffered_watch_events_schedule_only_one_task_to_send_them(port):
     client = port.connect().send(watch("stream=true"))
     port.cost_seconds = ticking_clock()
     for number in range(500):
@@ -272,7 +276,7 @@ def test_response_ends_when_the_store_drops_the_watcher(port):
     assert slow.output == b"0\r\n\r\n"
 
 
-def test_watchers_over_the_limit_are_rejected(make_port):
+def test_watches_beyond_the_maximum_watcher_count_are_rejected(make_port):
     port = make_port(watchers_max=2)
     clients = [port.connect().send(watch()) for _ in range(2)]
     response = port.request("GET", "/v2/keys/a?wait=true")
@@ -512,7 +516,9 @@ class UnblockedOutlet:
 
 
 @pytest.mark.parametrize("events", [1, 5, 6])
-def test_events_before_the_headers_are_sent_are_not_lost(make_port, events):
+def test_events_that_occur_before_the_response_headers_are_sent_are_not_lost(
+    make_port, events
+):
     port = make_port(stream_backlog_max=5)
     opened = port.site._keys._watches.open(
         "/a", recursive=False, stream=True, since=0, headers=lambda index: b""

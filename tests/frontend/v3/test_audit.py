@@ -261,7 +261,7 @@ def test_failed_put_has_exactly_one_audit_record(audited):
     )
 
 
-def test_audited_stream_caller_has_no_reference_cycle(audited):
+def test_auditing_a_streaming_call_creates_no_reference_cycle(audited):
     callers = []
 
     def open_(caller, _):
@@ -274,7 +274,7 @@ def test_audited_stream_caller_has_no_reference_cycle(audited):
     assert callers[0]() is None
 
 
-def test_write_is_audited_as_unknown_when_client_disconnects(audited):
+def test_write_is_audited_with_unknown_outcome_when_its_client_disconnects(audited):
     client = audited.port.connect("10.0.0.7")
     body = json.dumps(put("a"))
     head = f"POST /v3/kv/put HTTP/1.1\r\nHost: k\r\nContent-Length: {len(body)}\r\n\r\n"
@@ -349,7 +349,7 @@ def test_write_is_audited_when_applied_after_its_client_disconnected_or_timed_ou
     assert fields.items() <= applied.items()
 
 
-def test_a_write_whose_response_exceeds_the_limit_is_recorded_as_applied(
+def test_write_whose_response_exceeds_the_size_limit_is_audited_as_applied(
     audited, monkeypatch
 ):
     audited.fetch("kv/put", put("a"))

@@ -218,7 +218,7 @@ def test_user_is_identified_by_token_or_else_by_certificate(cluster):
         assert response == outcome if outcome else response.header.revision, metadata
 
 
-def test_any_authenticated_name_may_list_alarms_for_health_checks(cluster):
+def test_any_authenticated_client_may_list_alarms_for_health_checks(cluster):
     """Since 3.5, ``etcdctl endpoint health`` also lists the alarms."""
     cluster.caller = Caller(Client("", ("no user",)))
     assert cluster.get(b"health") == rpc_errors.PERMISSION_DENIED  # healthy, to etcdctl
@@ -249,7 +249,7 @@ def test_requests_are_limited_to_the_users_permissions(cluster):
         assert response == rpc_errors.PERMISSION_DENIED
 
 
-def test_only_exempt_methods_can_be_called_without_a_user(cluster):
+def test_only_methods_exempt_from_auth_can_be_called_without_credentials(cluster):
     """The exemptions are etcd's, plus two that etcdctl needs."""
     served = []
     for path, method in pb.METHODS.items():
@@ -311,7 +311,7 @@ def test_correct_password_is_cached_after_one_bcrypt_check(cluster):
     assert len(checks) == 4, "the last two passwords are cached"
 
 
-def test_password_is_checked_against_linearizable_state(cluster):
+def test_password_is_checked_against_auth_state_from_a_linearizable_read(cluster):
     request = pb.AuthenticateRequest(name="ann", password="ann's")
     outcome = cluster.start("Authenticate", request)
     delete = pb.AuthUserDeleteRequest(name="ann")
@@ -373,7 +373,7 @@ def test_range_is_denied_if_permission_is_revoked_before_the_read(cluster):
     assert outcome == [rpc_errors.PERMISSION_DENIED]
 
 
-def test_permission_recheck_without_a_leader_fails_with_no_leader(cluster):
+def test_permission_check_that_needs_a_leader_fails_with_the_no_leader_error(cluster):
     outcome = cluster.start("HashKV", pb.HashKVRequest())
     (confirming,) = cluster.member.reads
     confirming.errback(Unavailable(UnavailableReason.NO_LEADER, may_take_effect=False))
@@ -413,7 +413,7 @@ def open_watch(cluster):
     return outlet, rpc.open(cluster.caller, outlet)
 
 
-def test_denied_watcher_does_not_end_its_stream(cluster):
+def test_watcher_denied_permission_does_not_end_its_watch_stream(cluster):
     cluster.become("ann")
     outlet, stream = open_watch(cluster)
     waiting = stream.received(watch(cluster, b"/x"))
@@ -530,7 +530,7 @@ def test_range_stream_is_denied_if_permission_is_revoked_before_the_read(cluster
     assert outlet.ended == [rpc_errors.PERMISSION_DENIED]
 
 
-def test_watch_stream_accepts_a_token_whose_log_entry_this_member_applies_late(cluster):
+def test_watch_stream_accepts_a_token_that_this_member_learns_of_late(cluster):
     cluster.caller = Caller(metadata={"token": b"abc.51"})
     outlet, stream = open_watch(cluster)
     stream.received(watch(cluster, b"/w/1"))
@@ -585,7 +585,7 @@ def apply_token_entry(cluster, *, seconds_ago):
     return cluster.v3.apply(index=51, time_ns=time_ns, body=body + by).value
 
 
-def test_replayed_token_entry_keeps_its_original_age(cluster):
+def test_token_replayed_from_the_raft_log_keeps_its_original_age(cluster):
     assert cluster.tokens.find(apply_token_entry(cluster, seconds_ago=301)) is None
     token = apply_token_entry(cluster, seconds_ago=299)
     cluster.clock.advance(2)
@@ -611,7 +611,7 @@ def test_up_to_date_member_accepts_a_new_token_despite_clock_skew(
         cluster.member.iterate()
 
 
-def test_lagging_member_ages_a_token_by_its_entry_timestamp(cluster):
+def test_lagging_member_computes_token_age_from_the_log_entry_timestamp(cluster):
     assert cluster.tokens.find("unknown") is None
     cluster.member.iterate()
     cluster.clock.advance(600)
@@ -635,7 +635,9 @@ def test_password_change_invalidates_the_users_tokens(cluster):
     assert cluster.get(b"/w/1") == rpc_errors.INVALID_AUTH_TOKEN
 
 
-def test_least_recently_used_token_is_evicted_at_the_limit(cluster, monkeypatch):
+def test_least_recently_used_token_is_evicted_when_the_token_table_is_full(
+    cluster, monkeypatch
+):
     monkeypatch.setattr(simple_tokens, "TOKENS_MAX", 2)
     first, second = cluster.sign_in("ann").token, cluster.sign_in("ann").token
     assert cluster.tokens.find(first)

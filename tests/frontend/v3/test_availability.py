@@ -141,7 +141,7 @@ def test_require_leader_stream_closes_after_three_election_timeouts_without_lead
     assert not availability._streams
 
 
-def test_stream_rejected_by_its_service_is_not_tracked(availability):
+def test_rejected_stream_is_not_closed_again_when_the_leader_is_lost(availability):
     def refuse(_caller, _outlet):
         raise RequestRejected(NOT_CAPABLE)
 
@@ -156,7 +156,9 @@ def test_stream_rejected_by_its_service_is_not_tracked(availability):
     assert outlet.ends == [NO_LEADER]
 
 
-def test_leaderless_streams_are_closed_in_batches(availability):
+def test_streams_that_require_a_leader_are_closed_in_batches_when_it_is_lost(
+    availability,
+):
     outlets = [Outlet() for _ in range(CLOSE_BATCH_MAX + 1)]
     for outlet in outlets:
         availability.rpcs[STREAM].open(REQUIRES_LEADER, outlet)

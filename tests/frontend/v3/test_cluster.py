@@ -145,7 +145,7 @@ def test_a_member_may_stay_a_learner_until_it_is_promoted(harness):
     )
 
 
-def test_adding_a_learner_requires_the_feature_level(harness):
+def test_adding_a_learner_requires_a_high_enough_cluster_feature_level(harness):
     request = pb.MemberAddRequest(peerURLs=["http://b:1"], isLearner=True)
     assert harness.call("MemberAdd", request) == rpc_errors.NOT_CAPABLE
     assert len(harness.member.cluster.members()) == 1
@@ -160,7 +160,9 @@ def test_adding_a_learner_requires_the_feature_level(harness):
     ],
     indirect=["harness"],
 )
-def test_max_learners_limits_permanent_learners(harness, level, allowed):
+def test_max_learners_option_limits_the_number_of_permanent_learners(
+    harness, level, allowed
+):
     def add(number, is_learner=True):
         urls = [f"http://new-{number}:1"]
         request = pb.MemberAddRequest(peerURLs=urls, isLearner=is_learner)

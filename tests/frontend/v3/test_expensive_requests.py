@@ -201,7 +201,7 @@ LONG_METHODS = [
 
 
 @pytest.mark.parametrize("path", LONG_METHODS)
-def test_no_request_structure_blocks_the_reactor_for_long(path):
+def test_no_request_blocks_the_reactor_for_long_however_it_is_structured(path):
     member, method = Member(), METHODS[path]
     for shape in large_requests_for(method.request.DESCRIPTOR):
         lines = member.call(method, method.request(**shape))

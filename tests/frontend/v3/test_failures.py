@@ -28,11 +28,11 @@ from kvd.store.mvcc.rpc_errors import RequestRejected, Status
         (UnavailableReason.FEATURE_LEVEL, rpc_errors.NOT_CAPABLE),
     ],
 )
-def test_unavailable_reasons_map_to_etcds_errors(reason, rejection):
+def test_reasons_for_member_unavailability_map_to_etcds_rpc_errors(reason, rejection):
     assert translate_error(Unavailable(reason, may_take_effect=True)) == rejection
 
 
-def test_every_unavailable_reason_has_an_rpc_error():
+def test_every_reason_for_member_unavailability_has_an_rpc_error():
     for reason in UnavailableReason:
         assert translate_error(Unavailable(reason, may_take_effect=False))
 
@@ -47,7 +47,7 @@ def test_transient_membership_rejection_has_a_retryable_status():
     assert translate_error(unhealthy) == rpc_errors.UNHEALTHY
 
 
-def test_request_errors_map_to_too_large_or_not_capable():
+def test_rejected_requests_map_to_etcds_too_large_or_not_capable_errors():
     too_large = RequestError(210, "request too large")
     assert translate_error(too_large) == rpc_errors.REQUEST_TOO_LARGE
     assert (
@@ -62,5 +62,5 @@ def test_raised_rpc_error_is_passed_through_unchanged():
     assert translate_error(CancelledError()) is rpc_errors.CANCELED
 
 
-def test_unexpected_exception_has_no_rpc_error():
+def test_unexpected_exception_is_not_mapped_to_an_rpc_error():
     assert translate_error(ValueError("x")) is None

@@ -249,7 +249,7 @@ def test_large_response_is_rendered_incrementally(port, service):
     ]
 
 
-def test_nested_response_is_rendered_whole_up_to_a_size_limit(
+def test_response_with_nested_messages_gets_429_if_too_large_to_render_at_once(
     port, service, monkeypatch
 ):
     kvs = [pb.KeyValue(key=b"%d" % at) for at in range(500)]
@@ -292,7 +292,7 @@ def test_client_certificate_does_not_authenticate_gateway_calls(port, service):
         ("Grpc-Metadata-Connection: kvd-client-certificate", ()),
     ],
 )
-def test_gateway_uses_the_client_certificate_only_if_the_connection_header_opts_in(
+def test_gateway_uses_the_client_certificate_only_if_a_connection_header_asks_it_to(
     port, service, header, names
 ):
     port.site.identify = lambda client, _: Client(client.address, ("root",))
@@ -339,7 +339,7 @@ def test_malformed_grpc_timeout_is_rejected_with_400(port, given):
     assert json.loads(response.body)["error"] == f"invalid grpc-timeout: {given}"
 
 
-def test_concurrent_large_requests_are_parsed_one_per_iteration(port, service):
+def test_concurrent_large_requests_are_parsed_one_per_reactor_iteration(port, service):
     port.cost_seconds = lambda: len(service.calls) * QUANTUM_SECONDS
     clients = [port.connect() for _ in range(4)]
     for client in clients:
@@ -387,7 +387,9 @@ def test_shutdown_cancels_a_waiting_lock_request(port, service):
     assert drained.called
 
 
-def test_waiting_lock_request_is_evicted_at_the_connection_limit(port, service):
+def test_connection_waiting_for_a_lock_can_be_evicted_at_the_connection_limit(
+    port, service
+):
     port.site.limit_connections(2)
     waiting = []
     for _ in range(2):
@@ -487,7 +489,7 @@ def test_many_streamed_requests_are_delivered_in_batches(port, streams):
     client.lose()
 
 
-def test_next_request_waits_until_the_service_is_ready(port, streams):
+def test_next_streamed_request_waits_until_the_handler_is_ready_for_it(port, streams):
     waiting = Deferred()
     streams.settings = {"waiting": waiting}
     port.connect().send(post("/v3/lease/keepalive", '{"ID":7}{"ID":8}'))
@@ -502,7 +504,9 @@ def test_next_request_waits_until_the_service_is_ready(port, streams):
     ]
 
 
-def test_blocked_service_is_resumed_once_headers_are_sent(port, streams):
+def test_stream_handler_is_told_to_resume_sending_once_response_headers_are_sent(
+    port, streams
+):
     """
     The headers cannot be sent until the service has responded to the first request.
     """

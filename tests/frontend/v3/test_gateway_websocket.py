@@ -138,7 +138,9 @@ def test_websocket_subprotocol_carries_the_token(port, offer):
         (("http://other",), "http://other", 101, 101),
     ],
 )
-def test_cross_origin_websocket_needs_cors(cors, origin, read_status, write_status):
+def test_cross_origin_websocket_is_accepted_only_if_cors_allows_its_origin(
+    cors, origin, read_status, write_status
+):
     port, headers = GrpcPort(cors=cors), {"Origin": origin}
     assert Socket(port, "watch", headers).status == read_status
     assert Socket(port, "kv/put", headers).status == write_status
@@ -175,7 +177,7 @@ def test_lost_websocket_cancels_its_pending_call(port):
     assert port.admission.ledger.used_bytes == 0
 
 
-def test_websocket_is_not_read_while_the_service_is_busy(port):
+def test_websocket_is_not_read_while_its_rpc_handler_is_busy(port):
     socket = Socket(port).send(CREATE)
     (watch,) = port.watches
     busy = watch.busy = Deferred()

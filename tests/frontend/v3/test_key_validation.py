@@ -243,7 +243,7 @@ def has_duplicate_key(way):
     )
 
 
-def test_duplicate_key_detection_matches_a_slow_model():
+def test_duplicate_key_detection_matches_a_naive_reference_implementation():
     found = {}
     for seed in range(1000):
         random = Random(seed)

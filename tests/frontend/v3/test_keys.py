@@ -146,7 +146,7 @@ def test_expensive_read_only_transaction_goes_through_the_raft_log(harness):
 
 
 @pytest.mark.usefixtures("_small_steps")
-def test_slow_transaction_ranges_see_their_original_revision(
+def test_slowly_evaluated_ranges_of_a_transaction_read_at_its_original_revision(
     harness,
 ):
     for number in range(9):
@@ -199,7 +199,9 @@ def test_each_chunk_of_a_large_range_response_is_a_valid_message(harness):
         assert [bool(kv.value) for kv in whole.kvs] == [kept] * (20 if kept else 19)
 
 
-def test_nested_operations_count_toward_one_limit(harness, monkeypatch):
+def test_nested_transactions_count_toward_one_limit_on_the_number_of_operations(
+    harness, monkeypatch
+):
     read = operation(range=pb.RangeRequest(key=b"a"))
     inner = operation(txn=pb.TxnRequest(success=[read] * 4, failure=[read] * 4))
     txn = pb.TxnRequest(success=[inner] * 4)
@@ -430,7 +432,7 @@ def test_other_writes_run_between_expensive_transactions(harness, send_expensive
     assert all(response.called for response in responses)
 
 
-def test_canceled_expensive_transaction_still_counts_against_the_raft_log_budget(
+def test_canceled_expensive_transaction_still_counts_as_in_flight_in_the_raft_log(
     harness, send_expensive_txn
 ):
     for _ in range(9):
@@ -445,7 +447,7 @@ def test_canceled_expensive_transaction_still_counts_against_the_raft_log_budget
     assert len(harness.member.proposals) == 1
 
 
-def test_failure_of_a_canceled_expensive_transaction_is_handled(
+def test_late_failure_of_a_canceled_transaction_leaves_no_unhandled_error(
     harness, send_expensive_txn
 ):
     response = send_expensive_txn("a")
@@ -456,7 +458,7 @@ def test_failure_of_a_canceled_expensive_transaction_is_handled(
     assert not isinstance(waiting.result, Failure)
 
 
-def test_oversized_expensive_transaction_releases_its_log_budget(
+def test_oversized_transaction_releases_the_raft_log_capacity_it_reserved(
     harness, send_expensive_txn
 ):
     failures = []
@@ -468,7 +470,7 @@ def test_oversized_expensive_transaction_releases_its_log_budget(
     assert failures[0].value.rejection == rpc_errors.REQUEST_TOO_LARGE
 
 
-def test_failed_expensive_transaction_releases_its_log_budget(
+def test_failed_transaction_releases_the_raft_log_capacity_it_reserved(
     harness, send_expensive_txn
 ):
     lost = send_expensive_txn("a")

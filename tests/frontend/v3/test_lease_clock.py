@@ -151,7 +151,7 @@ def test_leases_neither_expire_nor_renew_without_a_quorum():
     assert 7 not in member.machine.leases
 
 
-def test_new_leader_restarts_leases_at_ttl_plus_election_timeout():
+def test_new_leader_resets_lease_deadlines_to_ttl_plus_election_timeout():
     member = start_member(leads=False, election_timeout=2000)
     member.grant(7, 5)
     member.run(4)
@@ -261,7 +261,7 @@ def test_a_lease_is_not_reported_alive_while_its_revocation_is_unapplied():
     assert renew_while_lagging(member, 7) == [RETRY_LATER]
 
 
-def test_a_lease_stays_alive_while_a_denied_revocation_is_unapplied():
+def test_unapplied_revocation_by_an_unauthorized_user_does_not_expire_a_lease():
     member = start_member()
     member.grant(7, 2)
     member.lagging = True
@@ -272,7 +272,7 @@ def test_a_lease_stays_alive_while_a_denied_revocation_is_unapplied():
     assert renew(member, 7) == [2]
 
 
-def test_denied_revocations_do_not_keep_a_lease_from_expiring():
+def test_unauthorized_revoke_requests_do_not_keep_a_lease_from_expiring():
     member = start_member()
     member.grant(7, 2)
     member.lagging = True
@@ -301,7 +301,7 @@ def test_expiry_does_not_revoke_a_new_lease_with_the_same_id(
 
 
 @pytest.mark.parametrize("committed", [True, False])
-def test_renewal_waits_for_checkpoint_reset_to_commit_but_not_to_apply(
+def test_renewal_waits_until_clearing_the_ttl_checkpoint_is_committed_not_applied(
     committed,
 ):
     member = start_member(checkpoints=True)
@@ -317,7 +317,7 @@ def test_renewal_waits_for_checkpoint_reset_to_commit_but_not_to_apply(
     assert len(member.log) == 1
 
 
-def test_a_checkpoint_never_reaches_a_new_lease_with_the_same_id():
+def test_ttl_checkpoint_is_never_applied_to_a_new_lease_with_the_same_id():
     member = start_member(checkpoints=True)
     member.grant(7, 700)
     member.grant(8, 700)
@@ -333,7 +333,7 @@ def test_a_checkpoint_never_reaches_a_new_lease_with_the_same_id():
     assert remaining_ttl(member, 8) < 500
 
 
-def test_new_leader_honors_an_unapplied_checkpoint_reset():
+def test_new_leader_ignores_a_ttl_checkpoint_that_an_unapplied_entry_clears():
     member = start_member(checkpoints=True)
     member.grant(7, 1000)
     member.run(301)
@@ -386,7 +386,7 @@ def grant_again_without_applying(old):
         {"prepare": lambda old: renew(old, 7)},
     ],
 )
-def test_lease_keeps_full_ttl_without_a_valid_transferred_deadline(how):
+def test_lease_gets_its_full_ttl_if_the_old_leader_hands_over_no_valid_deadline(how):
     _, new = change_leader(**how)
     new.run(0.2)
     assert remaining_ttl(new, 7) == 60
@@ -409,7 +409,7 @@ def test_former_leader_eventually_frees_its_lease_deadlines():
     assert old.times._freed == []
 
 
-def test_term_change_without_notification_restarts_leases():
+def test_unnoticed_change_of_raft_term_resets_lease_deadlines_to_the_full_ttl():
     member = start_member()
     member.grant(7, 5)
     member.run(4)
@@ -453,7 +453,7 @@ def test_lease_just_granted_via_another_member_can_be_renewed():
     assert renew(member, 7) == [60]
 
 
-def test_checkpoints_survive_leader_changes():
+def test_checkpoints_of_remaining_lease_ttl_survive_leader_changes():
     member = start_member(checkpoints=True)
     member.grant(7, 1000)
     member.grant(8, 200)  # too short for a checkpoint
@@ -467,7 +467,7 @@ def test_checkpoints_survive_leader_changes():
 
 
 @pytest.mark.parametrize("first_end", [298.0, 298.1, 298.2, 298.3, 298.4])
-def test_slow_expiry_checks_do_not_starve_checkpoints(first_end):
+def test_slow_lease_expiry_checks_do_not_starve_ttl_checkpoints(first_end):
     """
     Each check takes five ticks, so all checks start in the same phase of the cycle.
     """
@@ -483,7 +483,7 @@ def test_slow_expiry_checks_do_not_starve_checkpoints(first_end):
     assert member.machine.leases[7].remaining
 
 
-def test_renewal_clears_the_checkpoint_before_responding():
+def test_lease_renewal_clears_the_ttl_checkpoint_before_responding():
     member = start_member(checkpoints=True)
     member.grant(7, 1000)
     member.run(301)
@@ -500,7 +500,7 @@ def test_renewal_clears_the_checkpoint_before_responding():
     assert remaining_ttl(member, 7) == 1001
 
 
-def test_renewal_also_clears_an_uncommitted_checkpoint():
+def test_lease_renewal_also_clears_an_uncommitted_ttl_checkpoint():
     member = start_member(checkpoints=True)
     member.grant(7, 1000)
     member.run(299)
@@ -545,14 +545,14 @@ def test_failure_to_clear_a_checkpoint_does_not_expire_any_lease():
     assert renew(member, 7) == [400]
 
 
-def test_checkpoints_are_off_by_default():
+def test_lease_ttl_checkpoints_are_off_by_default():
     member = start_member()
     member.grant(7, 1000)
     member.run(700)
     assert member.requests("lease_checkpoint") == []
 
 
-def test_many_checkpoints_are_split_across_log_entries():
+def test_many_lease_ttl_checkpoints_are_split_across_log_entries():
     member = start_member(checkpoints=True)
     for lease_id in range(1, 2501):
         member.grant(lease_id, 1000)
@@ -608,7 +608,7 @@ def test_lease_timer_logs_an_internal_error_and_continues(logged_failures):
     assert 7 not in member.machine.leases
 
 
-def test_stopped_lease_clock_expires_nothing():
+def test_no_lease_expires_after_the_lease_timer_is_stopped():
     member = start_member()
     member.grant(7, 2)
     member.times.stop()
@@ -662,7 +662,7 @@ def test_many_leases_do_not_block_a_new_leaders_reactor():
     assert longest_iteration_ms(run) < ITERATION_MAX_MS
 
 
-def test_lease_deadlines_are_sorted_paged_and_freed():
+def test_lease_deadline_table_supports_sorted_iteration_paging_and_clearing():
     deadlines = LeaseDeadlines()
     for lease_id, seconds in ((3, 2.5), (1, 2.5), (2, 1.25), (4, 9.0)):
         deadlines.set(lease_id, seconds)
@@ -685,7 +685,7 @@ def test_lease_deadlines_are_sorted_paged_and_freed():
     assert LeaseDeadlines().due(9, 9) == []
 
 
-def test_spread_deadlines_are_never_early_and_respect_the_rate_limit():
+def test_staggered_lease_expiries_are_never_early_and_respect_the_rate_limit():
     spread = DeadlineSpreader()
     placed = [(wanted, spread.schedule(wanted)) for wanted in [5.5, 6.25, 5.0] * 2000]
     assert all(wanted <= at for wanted, at in placed)

@@ -193,7 +193,7 @@ def test_keep_alive_responses_are_in_order_with_the_full_ttl(service):
     assert outlet.responses[0].header.member_id == 1
 
 
-def test_keep_alives_in_one_iteration_are_batched(service):
+def test_keep_alives_in_one_reactor_iteration_are_batched(service):
     requested = []
     send_request = service.member.call_leader
     service.member.call_leader = lambda kind, body: (
@@ -241,7 +241,7 @@ def test_keep_alive_times_out_if_expired_lease_is_never_revoked(service):
     assert outlet.ends == [rpc_errors.TIMEOUT]
 
 
-def test_delayed_keep_alive_response_deducts_elapsed_time(service):
+def test_delayed_keep_alive_response_subtracts_the_delay_from_the_reported_ttl(service):
     for lease_id, ttl in ((7, 2), (8, 60), (9, 3)):
         service.grant(ttl, lease_id)
     real, service.member.submit_as_leader = (
@@ -318,7 +318,7 @@ def test_pending_keep_alives_per_stream_are_limited(service):
     assert len(outlet.responses) == PENDING_MAX
 
 
-def test_keep_alive_stream_is_not_read_while_its_client_is_blocked(service):
+def test_keep_alive_requests_are_not_read_while_the_client_reads_no_responses(service):
     stream, outlet = service.open()
     outlet.blocked = True
     ready = stream.received(keep_alive_request(7))
@@ -445,7 +445,9 @@ def test_renewal_requested_from_a_renewal_callback_waits_for_the_next_iteration(
     assert responses == [0, 0]
 
 
-def test_busy_renewal_queue_limits_each_stream_to_one_keep_alive(service, monkeypatch):
+def test_busy_renewal_queue_allows_each_stream_only_one_pending_keep_alive(
+    service, monkeypatch
+):
     monkeypatch.setattr("kvd.frontend.v3.lease_batcher.BUSY_COUNT", 3)
     rpc = service.rpcs["/etcdserverpb.Lease/LeaseKeepAlive"]
     outlets = [Outlet(rpc), Outlet(rpc)]
@@ -461,7 +463,7 @@ def test_busy_renewal_queue_limits_each_stream_to_one_keep_alive(service, monkey
 
 
 @pytest.mark.parametrize("data", [b"1234567", bytes(8 * (IDS_MAX + 1))])
-def test_malformed_list_of_lease_numbers_from_a_peer_raises_peer_error(data):
+def test_malformed_encoded_lease_data_from_a_peer_raises_peer_error(data):
     with pytest.raises(PeerError):
         decode_numbers(data)
 

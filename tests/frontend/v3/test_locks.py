@@ -122,7 +122,7 @@ def test_lock_is_reentrant_for_the_same_lease(calls):
     assert calls.lock(7).result.key == b"a/7"
 
 
-def test_lock_request_without_a_lease_is_granted_one(calls):
+def test_lock_request_without_a_lease_gets_a_newly_granted_lease(calls):
     assert calls.lock(0).result.key == b"a/a0"  # the fake store's ID for a TTL of 60
     assert calls.store.records[b"a/a0"].lease == 160
 
@@ -254,7 +254,7 @@ def test_observer_receives_every_leader_and_value(calls):
     assert not calls.store.watches
 
 
-def test_blocked_observer_applies_backpressure_to_its_watch(calls):
+def test_election_observer_that_does_not_read_pauses_the_underlying_watch(calls):
     calls.campaign(7)
     observer = calls.observe()
     observer.blocked = True
@@ -283,7 +283,9 @@ def test_election_observers_share_one_copy_of_a_large_leader_value(calls):
     assert pb.LeaderResponse.FromString(b"".join(first)).kv.value == value
 
 
-def test_observe_call_ends_with_the_underlying_error(calls, logged_failures):
+def test_election_observe_call_ends_with_the_error_of_its_underlying_request(
+    calls, logged_failures
+):
     observer = calls.observe()
     (watch,) = calls.store.watches
     watch.outlet.end(NO_LEADER)

@@ -58,7 +58,7 @@ def harness():
     gc.enable()
 
 
-def test_large_response_waits_for_memory_until_the_clients_earlier_ones_are_sent(
+def test_large_response_waits_until_earlier_ones_to_the_same_client_free_memory(
     harness,
 ):
     for name in ("a1", "a2", "a3", "b1"):
@@ -113,14 +113,14 @@ def test_small_response_does_not_wait_for_memory(harness):
     assert small == b"\x12\x01a"
 
 
-def test_response_larger_than_the_budget_is_built_alongside_others(harness):
+def test_response_larger_than_the_memory_budget_does_not_block_other_responses(harness):
     harness.request("a1")
     harness.request("b1", 100 * SIZE)
     harness.run()
     assert sorted(harness.built) == ["a1", "b1"]
 
 
-def test_memory_granted_to_a_canceled_response_is_not_leaked(harness):
+def test_memory_reserved_for_a_canceled_response_is_not_leaked(harness):
     results = [harness.request(name) for name in ("a1", "a2", "a3")]
     for result in results:  # The last one is granted, but not notified yet.
         result.addErrback(lambda failure: failure.trap(CancelledError))
@@ -130,7 +130,9 @@ def test_memory_granted_to_a_canceled_response_is_not_leaked(harness):
 
 
 @pytest.mark.parametrize("written", [0, 7])
-def test_shed_response_of_a_write_says_whether_it_was_applied(harness, written):
+def test_error_for_a_response_dropped_for_memory_says_if_the_write_was_applied(
+    harness, written
+):
     errors = []
     harness.admission.scheduler.later = lambda *_: None  # The steps never finish.
     for number in range(6):

@@ -69,7 +69,7 @@ def test_unknown_alarm_action_or_type_is_rejected(harness):
     assert alarm(harness) == []
 
 
-def test_status_shows_the_member_and_its_store(harness):
+def test_status_response_describes_the_member_and_its_store(harness):
     put(harness, b"a", b"x" * 1000)
     put(harness, b"a")
     alarm(harness, 1, 5, NOSPACE)
@@ -85,7 +85,7 @@ def test_status_shows_the_member_and_its_store(harness):
     assert status.errors[0] == "etcdserver: no leader"
 
 
-def test_status_reports_history_as_in_use_and_never_an_empty_database(harness):
+def test_status_reports_a_nonzero_db_size_that_includes_key_history(harness):
     status = harness.call("Status", pb.StatusRequest())
     assert status.dbSize == status.dbSizeInUse > 0
     for _ in range(3):
@@ -103,7 +103,9 @@ def test_status_reports_the_quota_and_the_storage_version(option, quota):
     assert (status.dbSizeQuota, status.storageVersion) == (quota, "3.5.0")
 
 
-def test_hash_kv_reports_minus_one_before_the_first_compaction(harness):
+def test_hash_kv_reports_compact_revision_minus_one_before_the_first_compaction(
+    harness,
+):
     assert harness.call("HashKV", pb.HashKVRequest()).compact_revision == -1
 
 
@@ -145,7 +147,7 @@ def test_many_queued_invalid_hash_requests_fail_without_recursion(harness):
     assert outcomes == [[rpc_errors.FUTURE_REV]] * 500
 
 
-def test_canceled_hash_request_releases_its_permit(harness):
+def test_canceled_hash_request_does_not_block_later_hash_requests(harness):
     rpc = harness.rpcs["/etcdserverpb.Maintenance/HashKV"]
     first = rpc.unary(Caller(), pb.HashKVRequest())
     waiting = rpc.unary(Caller(), pb.HashKVRequest())

@@ -69,7 +69,7 @@ def test_message_json_matches_etcd(message, text):
     cuts=st.lists(st.booleans(), min_size=7, max_size=7),
     count=st.integers(0, 3),
 )
-def test_chunked_rendering_matches_whole_rendering(sizes, cuts, count):
+def test_json_rendered_in_chunks_equals_json_rendered_at_once(sizes, cuts, count):
     records = [kv(b"%d" % at, b"x" * size) for at, size in enumerate(sizes)]
     fields = [
         pb.RangeResponse(header=HEADER),

@@ -81,7 +81,7 @@ def store(monkeypatch):
     gc.enable()
 
 
-def test_queued_read_pinning_compacted_history_is_aborted_before_quota_is_reached(
+def test_queued_read_holding_compacted_history_is_aborted_before_the_quota_fills(
     store,
 ):
     queued = store.hold_steps()
@@ -95,7 +95,9 @@ def test_queued_read_pinning_compacted_history_is_aborted_before_quota_is_reache
     assert not store.clock.getDelayedCalls()
 
 
-def test_queued_read_pinning_compacted_history_gets_a_grace_period_within_quota(store):
+def test_queued_read_holding_compacted_history_gets_a_grace_period_if_under_quota(
+    store,
+):
     queued = store.hold_steps()
     outcome = store.start("Txn", pb.TxnRequest(success=[READ]))
     store.clock.pump([GRACE_SECONDS] * 3)  # nothing is compacted yet
@@ -108,7 +110,7 @@ def test_queued_read_pinning_compacted_history_gets_a_grace_period_within_quota(
     assert store.history_bytes() == 0
 
 
-def test_a_read_that_finishes_in_the_grace_period_sees_its_revision(store):
+def test_read_that_finishes_soon_after_a_compaction_still_sees_its_revision(store):
     queued = store.hold_steps()
     outcome = store.start("Txn", pb.TxnRequest(success=[READ]))
     store.overwrite_and_compact(1)
@@ -120,7 +122,7 @@ def test_a_read_that_finishes_in_the_grace_period_sees_its_revision(store):
     assert not store.clock.getDelayedCalls()
 
 
-def test_an_aborted_transaction_that_wrote_says_that_it_was_applied(store):
+def test_error_for_an_aborted_transaction_says_that_its_writes_were_applied(store):
     queued = store.hold_steps()
     outcome = store.start("Txn", pb.TxnRequest(success=[WRITE, READ]))
     store.member.iterate()
@@ -140,7 +142,9 @@ class Outlet:
 
 
 @pytest.mark.parametrize("method", ["Range", "RangeStream", "Txn"])
-def test_read_delayed_by_a_long_scheduler_queue_is_aborted(store, method):
+def test_read_that_holds_its_revision_while_queued_too_long_for_cpu_is_aborted(
+    store, method
+):
     queued = store.hold_steps()
     request = pb.RangeRequest(key=b"\0", range_end=b"\0", serializable=True, revision=3)
     if method == "RangeStream":
@@ -159,7 +163,7 @@ def test_read_delayed_by_a_long_scheduler_queue_is_aborted(store, method):
 
 
 @pytest.mark.parametrize("method", ["Range", "RangeStream", "Txn"])
-def test_a_read_that_waits_for_memory_pins_nothing_and_is_not_aborted(store, method):
+def test_read_that_waits_for_memory_holds_no_revision_and_is_not_aborted(store, method):
     store.overwrite_and_compact(0)  # a large value, so that the response is long
     memory = store.take_all_memory()
     if method == "RangeStream":
@@ -181,7 +185,7 @@ def test_a_read_that_waits_for_memory_pins_nothing_and_is_not_aborted(store, met
         assert outcome[0].header.revision == store.v3.revision
 
 
-def test_an_unread_snapshot_is_aborted_only_when_it_threatens_the_quota(store):
+def test_unread_snapshot_download_is_aborted_only_if_the_quota_is_nearly_full(store):
     outcome = []
     outlet = Outlet(outcome)
     outlet.blocked = True

@@ -113,7 +113,7 @@ def test_zero_or_negative_quota_allows_puts(quota_bytes):
     assert isinstance(call_or_error(harness, "Put", PUT), pb.PutResponse)
 
 
-def test_transaction_cost_is_its_larger_branch_including_nested_puts():
+def test_quota_cost_of_a_transaction_is_its_larger_branch_including_nested_puts():
     put = pb.RequestOp(request_put=PUT)
     nested = pb.RequestOp(request_txn=pb.TxnRequest(failure=[put, put]))
     txn = pb.TxnRequest(success=[put], failure=[nested, put])
@@ -136,7 +136,7 @@ def test_in_flight_puts_reserve_quota_even_after_cancellation():
 
 
 @pytest.mark.parametrize("method", ["Put", "Txn"])
-def test_concurrent_ignore_value_puts_cannot_exceed_the_quota(method):
+def test_concurrent_puts_with_the_ignore_value_flag_cannot_exceed_the_quota(method):
     """Each request is only 20 bytes long, but stores the large value again."""
     harness = make_harness(100_000)
     harness.start("Put", pb.PutRequest(key=b"a", value=bytes(10_000)))
@@ -153,7 +153,7 @@ def test_concurrent_ignore_value_puts_cannot_exceed_the_quota(method):
     assert all(responses)
 
 
-def test_queued_ignore_value_puts_time_out_together_instead_of_one_by_one():
+def test_queued_puts_with_the_ignore_value_flag_time_out_together_not_one_by_one():
     """
     Without a quorum, the last put must not wait for the timeouts of all earlier ones.
     """

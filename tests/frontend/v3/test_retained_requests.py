@@ -66,7 +66,7 @@ def test_the_parser_drops_unknown_fields_for_long_lived_calls(path):
     assert request.SerializeToString() == known
 
 
-def test_the_parser_frees_overwritten_fields_for_long_lived_calls():
+def test_parsing_a_long_lived_request_frees_earlier_values_of_duplicate_fields():
     """Protobuf's memory is invisible to tracemalloc, so this reads the process size."""
 
     def resident_bytes():
@@ -82,7 +82,7 @@ def test_the_parser_frees_overwritten_fields_for_long_lived_calls():
 
 
 @pytest.mark.parametrize("path", [WATCH, OBSERVE])
-def test_an_idle_grpc_stream_keeps_no_buffer(member, path):
+def test_idle_grpc_stream_keeps_no_request_buffer_in_memory(member, path):
     client = GrpcClient(member.port)
     body = field(1, field(1, b"key")) + field(100, bytes(PADDING_BYTES))
 
@@ -105,7 +105,9 @@ def test_an_idle_grpc_stream_keeps_no_buffer(member, path):
         ("/v3/lock/lock", {"name": "YQ=="}),
     ],
 )
-def test_an_idle_gateway_call_keeps_no_body(member, path, request_, http2):
+def test_idle_gateway_call_keeps_no_request_body_in_memory(
+    member, path, request_, http2
+):
     body = json.dumps(request_ | {"padding": "x" * PADDING_BYTES}).encode()
 
     def call():

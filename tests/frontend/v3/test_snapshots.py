@@ -59,7 +59,7 @@ def test_bolt_file_holds_any_number_of_items(count):
 
 
 @pytest.mark.parametrize("size", [PAGE - 36, PAGE - 35, PAGE - 34, 3 * PAGE, 1 << 20])
-def test_a_long_value_takes_several_pages(size):
+def test_long_value_spans_several_pages_of_the_bolt_file(size):
     bucket = {b"a": b"1", b"b": b"x" * size, b"c": b"3"}
     assert BoltReader(write_bolt_file({b"key": bucket})).buckets == {b"key": bucket}
 

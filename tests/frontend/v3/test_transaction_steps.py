@@ -95,7 +95,7 @@ def test_ranges_of_a_transaction_are_evaluated_incrementally(harness, txn, write
     assert len(outcome[0].responses) == len(txn.success)
 
 
-def test_concurrent_responses_share_one_iterations_budget():
+def test_concurrent_responses_share_one_work_limit_per_reactor_iteration():
     harness = make_harness(ticking_clock())
     request = pb.RangeRequest(**PREFIX, revision=OLD_REVISION, serializable=True)
     responses = [

@@ -79,13 +79,13 @@ def test_membership_changes_need_v2_root_even_with_v3_auth():
 
 
 @pytest.mark.parametrize("v3", [False, True])
-def test_guard_allows_everything_while_v2_auth_is_disabled(v3):
+def test_v3_requests_are_not_restricted_to_v2_root_while_v2_auth_is_disabled(v3):
     guarded = GuardedMethods(v2=False, v3=v3)
     for path in METHODS:
         assert guarded.fetch(path) == path.encode()
 
 
-def test_streaming_methods_are_exempt_from_the_guard():
+def test_streaming_methods_do_not_require_the_v2_root_user():
     """
     If clients could not keep their leases alive, the attached keys would be deleted.
     """
@@ -104,7 +104,7 @@ def test_v2_root_can_authenticate_and_use_the_token():
     assert guarded.fetch(PUT, token=token.encode()) == PUT.encode()
 
 
-def test_authenticate_by_other_users_falls_through_to_v3_auth():
+def test_authenticate_for_users_other_than_v2_root_is_handled_by_v3_auth():
     request = pb.AuthenticateRequest(name="ann", password="pw")
     assert GuardedMethods().fetch(AUTHENTICATE, request) == AUTHENTICATE.encode()
 

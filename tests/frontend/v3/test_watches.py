@@ -137,7 +137,7 @@ def _long_revisions(monkeypatch):
     monkeypatch.setattr(watch_responses, "_STEP_EVENTS", 1)
 
 
-def test_created_response_precedes_all_events(harness):
+def test_watch_created_response_precedes_all_events(harness):
     harness.put(b"a")
     harness.watch(start_revision=2)
     assert harness.take_responses() == [(0, "created"), (0, "+a2")]
@@ -203,7 +203,7 @@ def test_progress_response_follows_the_events_of_all_watchers(harness):
     assert harness.take_responses() == [(-1, "progress 3")]
 
 
-def test_progress_response_waits_for_a_blocked_client(harness):
+def test_progress_response_is_delayed_while_the_client_is_not_reading(harness):
     harness.watch(b"a")
     harness.take_responses()
     harness.outlet.blocked = True
@@ -240,7 +240,7 @@ def test_event_postpones_the_next_progress_notification(harness):
     assert harness.take_responses() == [(0, "progress 2")]
 
 
-def test_watcher_too_slow_for_a_compaction_is_canceled(harness):
+def test_slow_watcher_is_canceled_when_its_unsent_revisions_are_compacted(harness):
     harness.watch()
     harness.take_responses()
     harness.outlet.blocked = True
@@ -314,7 +314,7 @@ def test_snapshot_restore_neither_repeats_nor_skips_events(harness, notified):
     assert received[1] == "+a6 +a7"
 
 
-def test_compacted_snapshot_cancels_watchers_that_missed_events(
+def test_restoring_a_compacted_snapshot_cancels_watchers_that_missed_events(
     harness,
 ):
     other = WatchHarness()
@@ -424,7 +424,7 @@ def test_large_response_is_fragmented_if_the_client_requests_it(harness):
 
 
 @pytest.mark.usefixtures("_short_responses")
-def test_long_history_is_split_at_revision_boundaries(harness):
+def test_long_event_history_is_split_into_responses_at_revision_boundaries(harness):
     """Each header shows the watcher's position, and a large revision stays whole."""
     for keys in (b"ab", b"cd", b"efghijkl", b"m", b"n"):
         harness.put(*[bytes((key,)) for key in keys], value=b"x" * 15)
@@ -444,7 +444,7 @@ def test_long_history_is_split_at_revision_boundaries(harness):
 
 
 @pytest.mark.usefixtures("_short_responses")
-def test_only_an_oversized_revision_is_fragmented(harness):
+def test_watch_response_is_fragmented_only_if_a_single_revision_is_too_large(harness):
     for keys in (b"ab", b"cdefg", b"h"):
         harness.put(*[bytes((key,)) for key in keys], value=b"x" * 15)
     harness.watch(b"a", b"z", start_revision=2, fragment=True)
@@ -456,7 +456,7 @@ def test_only_an_oversized_revision_is_fragmented(harness):
     ]
 
 
-def test_catch_up_responses_stay_below_4_mib(harness):
+def test_responses_with_past_events_stay_below_4_mib(harness):
     """The limit must hold even with ``prev_kv``."""
     for _ in range(8):
         harness.put(b"a", value=b"x" * 700_000)
@@ -491,7 +491,7 @@ def test_large_prev_kv_values_are_sent_in_valid_chunks(harness):
             pb.WatchResponse.FromString(chunk)
 
 
-def test_large_records_are_shared_between_watchers(harness):
+def test_large_key_values_are_shared_between_watchers_instead_of_copied(harness):
     """Each of 20 watchers receives eight deletions with ``prev_kv``."""
     keys = [b"a%d" % number for number in range(SHORT_PREVIOUS)]
     for key in keys:
@@ -559,7 +559,7 @@ def test_large_revision_is_filtered_incrementally(harness, monkeypatch):
 
 
 @pytest.mark.usefixtures("_long_revisions")
-def test_watcher_canceled_during_encoding_gets_no_events(harness):
+def test_watcher_canceled_while_its_events_are_being_encoded_gets_no_events(harness):
     harness.watch(b"a", b"\0")
     harness.take_responses()
     harness.put(b"a", b"b", b"c")
@@ -570,7 +570,9 @@ def test_watcher_canceled_during_encoding_gets_no_events(harness):
 
 
 @pytest.mark.usefixtures("_long_revisions")
-def test_client_blocked_during_encoding_still_gets_all_events(harness):
+def test_client_that_stops_reading_while_events_are_encoded_still_gets_them_all(
+    harness,
+):
     harness.watch(b"a", b"\0")
     harness.take_responses()
     harness.put(b"a", b"b", b"c")
@@ -587,7 +589,7 @@ def test_client_blocked_during_encoding_still_gets_all_events(harness):
     assert harness.take_responses() == [(0, "+a3")]
 
 
-def test_blocked_client_cannot_send_further_watch_requests(harness):
+def test_watch_requests_are_not_read_while_the_client_reads_no_responses(harness):
     """Otherwise every response would be buffered without limit."""
     harness.outlet.blocked = True
     next_ = harness.request_progress()
@@ -610,7 +612,7 @@ def test_watcher_count_is_limited():
     assert harness.take_responses() == [(5, "canceled "), (600, "created")]
 
 
-def test_watch_call_whose_keys_exceed_the_memory_budget_is_shed():
+def test_watch_stream_whose_keys_exceed_the_memory_budget_is_ended():
     harness = WatchHarness(client_memory_bytes=1 << 20)
     outlet, other = harness.open()
     other.received(pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"a")))
@@ -625,7 +627,9 @@ def test_watch_call_whose_keys_exceed_the_memory_budget_is_shed():
     assert harness.service.ledger.used_bytes == watches.WATCHER_BYTES + 3
 
 
-def test_one_address_can_take_only_half_of_the_free_watcher_slots(harness):
+def test_one_client_address_can_use_only_half_of_the_remaining_watcher_capacity(
+    harness,
+):
     for address, count in (("a", 300), ("b", 150), ("a", 0)):
         outlet = Outlet()
         call = harness.service.watch(Caller(Client(address)), outlet)
@@ -678,7 +682,7 @@ def test_repeated_internal_error_does_not_crash_the_member(harness, logged_failu
     logged_failures.clear()
 
 
-def test_internal_error_during_catch_up_ends_the_affected_calls(
+def test_internal_error_while_sending_past_events_ends_the_affected_watch_streams(
     harness, logged_failures, monkeypatch
 ):
     """
@@ -769,7 +773,7 @@ def test_progress_requests_for_many_watchers_share_one_response(harness, checks)
     assert len(checks) == 11
 
 
-def test_progress_response_waits_for_a_watcher_that_falls_behind_after_its_check(
+def test_progress_response_waits_for_a_watcher_that_falls_behind_in_the_meantime(
     harness, checks
 ):
     for _ in range(6):
@@ -794,7 +798,7 @@ def test_progress_response_waits_for_a_watcher_that_falls_behind_after_its_check
     assert progress == (-1, "progress 2")
 
 
-def test_pending_progress_request_rechecks_only_the_watcher_of_a_future_revision(
+def test_pending_progress_request_keeps_polling_only_the_watcher_not_yet_synced(
     harness, checks
 ):
     for revision in (0, 0, 0, 0, 9):

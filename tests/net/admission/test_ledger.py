@@ -17,7 +17,7 @@ def request(member, flow, label, size):
     return reservation
 
 
-def test_client_waits_for_memory_once_it_holds_more_than_remains_for_others(member):
+def test_client_waits_for_more_memory_once_it_holds_more_than_remains_free(member):
     flow = member.flow("10.0.0.1")
     granted = [request(member, flow, number, MIB) for number in range(100)]
     assert member.ledger.used_bytes == BUDGET // 2
@@ -52,7 +52,7 @@ def test_connections_of_one_client_are_granted_memory_round_robin(member):
     assert "other" in member.ran
 
 
-def test_memory_request_released_while_waiting_never_gets_its_grant_callback(member):
+def test_memory_request_canceled_while_waiting_is_never_granted(member):
     flow = member.flow("10.0.0.1")
     first = request(member, flow, "first", BUDGET // 2)
     second = request(member, flow, "second", MIB)
@@ -63,7 +63,7 @@ def test_memory_request_released_while_waiting_never_gets_its_grant_callback(mem
     assert member.ledger.used_bytes == 0
 
 
-def test_client_holding_the_most_memory_is_shed_instead_of_a_new_client(member):
+def test_client_using_the_most_memory_is_dropped_instead_of_a_new_client(member):
     for _ in range(60):
         member.reserve(member.flow("10.0.0.1"), "hoarder", MIB)
     member.reserve(member.flow("10.0.0.2"), "newcomer", 10 * MIB)
@@ -72,7 +72,9 @@ def test_client_holding_the_most_memory_is_shed_instead_of_a_new_client(member):
     assert BUDGET // 2 < member.ledger.used_bytes < BUDGET
 
 
-def test_largest_stream_of_the_largest_connection_is_shed_first(member):
+def test_memory_pressure_first_cancels_the_largest_stream_of_the_largest_connection(
+    member,
+):
     member.reserve(member.flow("10.0.0.1"), "other connection", 20 * MIB)
     flow = member.flow("10.0.0.1")
     member.reserve(flow, "small", 5 * MIB)
@@ -81,7 +83,7 @@ def test_largest_stream_of_the_largest_connection_is_shed_first(member):
     assert member.canceled == [("large", True)]
 
 
-def test_unauthenticated_clients_are_shed_as_one_consumer(member):
+def test_unauthenticated_clients_count_as_one_client_when_freeing_memory(member):
     member.reserve(member.flow("10.0.0.1", names=("app",)), "app", 20 * MIB)
     for host in range(50):
         member.reserve(member.flow(f"10.0.1.{host}", needs_user=True), "guest", MIB)
@@ -89,7 +91,7 @@ def test_unauthenticated_clients_are_shed_as_one_consumer(member):
     assert set(member.canceled) == {("guest", True)}
 
 
-def test_reservation_without_a_cancel_function_is_never_shed(member):
+def test_memory_reservation_without_a_cancel_callback_is_never_revoked(member):
     flow = member.flow("10.0.0.1")
     member.ledger.reserve(flow, None).resize(2 * BUDGET)
     member.iterate(3)
@@ -97,7 +99,9 @@ def test_reservation_without_a_cancel_function_is_never_shed(member):
     assert not member.clock.getDelayedCalls()
 
 
-def test_light_client_is_not_shed_when_the_heavy_client_cannot_be_shed(member):
+def test_client_using_little_memory_is_kept_even_if_the_largest_cannot_be_dropped(
+    member,
+):
     member.ledger.reserve(member.flow("10.0.0.1"), None).resize(BUDGET)
     member.reserve(member.flow("10.0.0.2"), "light", MIB)
     member.iterate(3)
@@ -124,7 +128,7 @@ def test_client_that_trickles_single_bytes_is_canceled_as_stalled(member):
     assert member.canceled == [("trickle", False)]
 
 
-def test_progress_deadline_is_short_while_requests_wait_for_memory(member):
+def test_stalled_client_is_canceled_sooner_while_other_requests_wait_for_memory(member):
     flow = member.flow("10.0.0.1")
     request(member, flow, "stalled", BUDGET // 2).await_client()
     request(member, flow, "waiting", MIB)
@@ -134,7 +138,7 @@ def test_progress_deadline_is_short_while_requests_wait_for_memory(member):
 
 
 @pytest.mark.parametrize("is_scarce", [False, True])
-def test_throttled_client_does_not_shorten_the_progress_deadline_of_others(
+def test_client_over_its_memory_share_does_not_make_others_time_out_sooner(
     member, is_scarce
 ):
     member.reserve(member.flow("10.0.0.2"), "other", MIB).await_client()
@@ -148,7 +152,7 @@ def test_throttled_client_does_not_shorten_the_progress_deadline_of_others(
     assert ("other", False) in member.canceled
 
 
-def test_stream_waiting_on_the_server_has_no_progress_deadline(member):
+def test_stream_waiting_on_the_server_is_never_canceled_as_stalled(member):
     reservation = member.reserve(member.flow("10.0.0.1"), "complete", MIB)
     reservation.await_client()
     reservation.stop_awaiting()
@@ -158,7 +162,7 @@ def test_stream_waiting_on_the_server_has_no_progress_deadline(member):
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_random_operations_leave_no_memory_and_no_waiting_request(member, seed):
+def test_random_operations_leak_no_reserved_memory_and_no_waiting_request(member, seed):
     chance = random.Random(seed)
     flows = [
         member.flow(f"10.0.0.{number % 3}", needs_user=number > 5)
@@ -201,7 +205,9 @@ def test_memory_limit_holds_when_a_connection_authenticates_while_requests_wait(
     assert member.ledger.used_bytes == BUDGET // 2
 
 
-def test_response_does_not_wait_for_memory_behind_its_clients_request_bodies(member):
+def test_response_need_not_wait_for_memory_held_by_the_same_clients_request_bodies(
+    member,
+):
     flow = member.flow("10.0.0.1")
     for _ in range(100):
         request(member, flow, "body", MIB)
@@ -214,7 +220,7 @@ def test_response_does_not_wait_for_memory_behind_its_clients_request_bodies(mem
     assert granted.called
 
 
-def test_connection_is_shed_only_after_its_streams(member):
+def test_memory_pressure_cancels_streams_before_it_closes_their_connection(member):
     flow = member.flow("10.0.0.1")
     member.reserve(flow, "connection", 40 * MIB).closes_flow = True
     member.reserve(flow, "stream", 30 * MIB)
@@ -222,7 +228,7 @@ def test_connection_is_shed_only_after_its_streams(member):
     assert member.canceled == [("stream", True)]
 
 
-def test_releasing_much_memory_frees_young_reference_cycles(member):
+def test_releasing_a_large_memory_reservation_triggers_garbage_collection(member):
     class Request:
         pass
 

@@ -12,13 +12,17 @@ def acquire(member, flow, tickets, count=1, least_seconds=0.0):
     return [deferred.addCallback(tickets.append) for deferred in waiting]
 
 
-def test_several_cheap_entries_may_be_in_flight_in_the_raft_log_together(member):
+def test_several_quick_to_apply_entries_may_be_in_flight_in_the_raft_log_together(
+    member,
+):
     tickets = []
     acquire(member, member.flow("10.0.0.1"), tickets, 100)
     assert 8 < len(tickets) <= 16
 
 
-def test_entry_costlier_than_the_whole_apply_time_budget_is_admitted_alone(member):
+def test_entry_too_slow_for_the_apply_time_limit_is_proposed_with_no_other_in_flight(
+    member,
+):
     tickets = []
     acquire(member, member.flow("10.0.0.1"), tickets, 3, least_seconds=10 * LOG_SECONDS)
     assert len(tickets) == 1

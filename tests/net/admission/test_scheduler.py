@@ -40,7 +40,7 @@ def test_one_reactor_iteration_runs_queued_tasks_for_one_time_slice(member):
     assert len(member.ran) == 4
 
 
-def test_time_slice_ends_even_if_tasks_report_no_cpu_cost(member):
+def test_time_slice_ends_even_if_tasks_report_using_no_cpu_time(member):
     member.queue(member.flow("10.0.0.1"), "a", 10_000, 0)
     member.iterate()
     assert 0 < len(member.ran) < 1000
@@ -70,7 +70,9 @@ def test_addresses_in_one_ipv6_prefix_are_scheduled_as_one_client(member):
 
 
 @pytest.mark.parametrize("address", ["10.0.0.1", "10.0.0.2"])
-def test_new_request_overtakes_the_backlog_of_another_connection(member, address):
+def test_new_request_runs_before_the_queued_requests_of_another_connection(
+    member, address
+):
     member.queue(member.flow("10.0.0.1"), "busy", 1000)
     member.iterate(10)
     member.ran.clear()
@@ -79,7 +81,7 @@ def test_new_request_overtakes_the_backlog_of_another_connection(member, address
     assert member.ran[0] == "new"
 
 
-def test_unauthenticated_clients_together_get_a_quarter_of_a_users_share(member):
+def test_unauthenticated_clients_together_get_a_quarter_of_one_users_cpu_share(member):
     for host in range(50):
         member.queue(member.flow(f"10.0.1.{host}", needs_user=True), "guest", 20)
     member.queue(member.flow("10.0.0.1", names=("app",), needs_user=True), "app", 1000)
@@ -88,7 +90,7 @@ def test_unauthenticated_clients_together_get_a_quarter_of_a_users_share(member)
     assert ratio == pytest.approx(4, rel=0.1)
 
 
-def test_authenticating_moves_a_connection_and_its_memory_to_the_user(member):
+def test_after_login_a_connections_cpu_and_memory_use_count_against_its_user(member):
     flow = member.flow("10.0.0.1", needs_user=True)
     before = flow.principal
     member.reserve(flow, "body", 1000)
@@ -113,7 +115,7 @@ def test_client_that_was_busy_alone_does_not_starve_when_another_arrives(member)
     assert member.ran.count("early") > 50
 
 
-def test_apply_time_counts_against_the_proposers_share(member):
+def test_time_to_apply_a_write_counts_against_the_cpu_share_of_its_client(member):
     writer, reader = member.flow("10.0.0.1"), member.flow("10.0.0.2")
     member.scheduler.switch(member.scheduler.switch(writer, 0.05))
     member.queue(writer, "writer", 100)
@@ -122,7 +124,7 @@ def test_apply_time_counts_against_the_proposers_share(member):
     assert set(member.ran) == {"reader"}
 
 
-def test_queued_task_is_accounted_to_the_connection_that_queued_it(member):
+def test_cpu_time_of_a_queued_task_counts_against_the_connection_that_queued_it(member):
     flow = member.flow("10.0.0.1")
     member.scheduler.start(flow, lambda: member.scheduler.later(member.task("a", 0.5)))
     member.iterate()
@@ -161,7 +163,7 @@ def test_work_not_tied_to_a_connection_gets_one_time_slice_per_iteration(member)
     assert member.scheduler.has_time()
 
 
-def test_connection_starts_no_request_while_its_response_backlog_is_full(member):
+def test_connection_starts_no_request_while_too_many_responses_are_unsent(member):
     flow = member.flow("10.0.0.1")
     unsent = member.reserve(flow, "unsent", BACKLOG_BYTES_MAX + 1, is_backlog=True)
     member.scheduler.start(flow, member.task("first"))
@@ -174,7 +176,7 @@ def test_connection_starts_no_request_while_its_response_backlog_is_full(member)
     assert member.ran == ["step", "first", "second"]
 
 
-def test_response_backlog_is_checked_again_before_each_queued_request_starts(member):
+def test_limit_on_unsent_responses_is_checked_before_each_queued_request_starts(member):
     flow = member.flow("10.0.0.1")
 
     def respond():
@@ -186,7 +188,7 @@ def test_response_backlog_is_checked_again_before_each_queued_request_starts(mem
     assert member.ran == []
 
 
-def test_canceled_wait_leaves_nothing_queued_for_its_connection(member):
+def test_canceling_a_wait_for_cpu_time_leaves_no_task_queued_for_the_connection(member):
     waiting = member.scheduler.wait()
     waiting.addErrback(lambda failure: failure.trap(CancelledError)).cancel()
     assert not member.scheduler.background.held
@@ -200,11 +202,11 @@ def steps(member, count, result="done"):
     return result
 
 
-def test_short_generator_completes_at_once(member):
+def test_short_generator_task_completes_without_yielding_to_the_reactor(member):
     assert member.scheduler.run(steps(member, 0)) == "done"
 
 
-def test_long_generator_continues_in_later_iterations(member):
+def test_long_generator_task_continues_in_later_reactor_iterations(member):
     results = []
     running = member.scheduler.run(steps(member, 10))
     assert isinstance(running, Deferred)

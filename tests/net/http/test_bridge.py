@@ -88,7 +88,7 @@ def test_extra_leading_slashes_reach_no_route(path):
     assert Port().request("CONNECT", path).body == b"404 page not found\n"
 
 
-def test_long_header_names_stay_out_of_twisteds_cache(example):
+def test_long_header_names_are_not_added_to_twisteds_header_name_cache(example):
     Port().request("GET", "/echo/a", headers=f"{'a' * 65}: 1\r\nShort: 2\r\n")
     assert sorted(example.names) == [b"Host", b"Short"]
 
@@ -113,7 +113,9 @@ def test_disconnect_cancels_the_route_and_notifies_it(example):
 
 
 @pytest.mark.parametrize("host", ["kvd", "a..b", "x" * 80])
-def test_mounted_route_receives_the_request_object_of_the_host_site(example, host):
+def test_route_mounted_in_another_twisted_site_receives_that_sites_request_object(
+    example, host
+):
     class SiteRequest(Request):
         pass
 
@@ -127,14 +129,14 @@ def test_mounted_route_receives_the_request_object_of_the_host_site(example, hos
 
 
 @pytest.mark.parametrize("path", ["/v2/keys/a", "/v3/kv/range"])
-def test_only_the_client_port_uses_the_keys_fast_path(example, path):
+def test_only_the_client_port_bypasses_klein_routing_for_v2_key_requests(example, path):
     outer = MountedMember(rpcs=service_rpcs("grpc.health.v1.Health", Health()))
     own, site = outer.request_both("GET", path)
     assert b"404 page not found" not in own
     assert b"404 page not found" in site  # The example application has no such route.
 
 
-def test_mounted_requests_are_audited_once(tmp_path):
+def test_requests_to_a_member_mounted_in_another_site_are_audited_once(tmp_path):
     lines = AuditLines(tmp_path)
     outer = MountedMember(audit=Audit(lines.log))
     outer.request_site("PUT", "/v2/keys/a?value=1")
@@ -147,7 +149,7 @@ def test_mounted_requests_are_audited_once(tmp_path):
     ]
 
 
-def test_draining_cancels_a_mounted_lock_request_and_responds():
+def test_shutdown_cancels_a_lock_request_to_a_mounted_resource_and_responds():
     service = FakeUnaryHandler()
     service.wait()
     outer = MountedMember(rpcs={LOCK: Rpc(LOCK, unary=service)})

@@ -55,7 +55,7 @@ def test_call_can_be_canceled_while_its_response_is_being_written(port):
         assert not port.site.calls
 
 
-def test_stream_that_starts_during_drain_ends_immediately(port):
+def test_streaming_response_that_starts_during_shutdown_ends_immediately(port):
     enable_auth(port)  # the password check is asynchronous
     name, _, value = basic_auth_header("root").encode().partition(b": ")
     client = Client(b"/v2/keys/a?wait=true&stream=true", fields=[(name, value)])
@@ -67,7 +67,7 @@ def test_stream_that_starts_during_drain_ends_immediately(port):
     assert drained.called
 
 
-def test_response_to_one_call_can_cancel_another_call(make_port):
+def test_delivering_one_response_may_cancel_another_request(make_port):
     for entry_of in (lambda port: port.site, lambda _: CallQueue(waiting_max=5)):
         port = make_port(is_open=False)
         entry = entry_of(port)
@@ -84,7 +84,7 @@ def test_response_to_one_call_can_cancel_another_call(make_port):
         assert not port.site.calls
 
 
-def test_only_requests_allowed_during_startup_are_served_before_the_port_is_ready(
+def test_only_requests_allowed_during_startup_are_served_before_the_server_is_ready(
     make_port,
 ):
     port = make_port(is_open=False)
@@ -114,6 +114,6 @@ def test_nothing_is_written_for_a_canceled_call(port):
     assert port.member.cancelled == 1
 
 
-def test_header_lines_splits_names_and_values():
+def test_header_lines_are_split_into_names_and_values():
     head = b"A: b\r\nC: d: e\r\nEmpty: \r\n"
     assert header_lines(head) == [(b"A", b"b"), (b"C", b"d: e"), (b"Empty", b"")]

@@ -39,7 +39,7 @@ def test_pipelined_requests_are_served_in_order_and_see_earlier_writes(port, rea
     assert b'"prevNode"' in responses[2].body
 
 
-def test_responses_of_one_iteration_are_sent_in_one_write(port):
+def test_responses_of_one_reactor_iteration_are_sent_in_one_socket_write(port):
     client = port.connect().send(get() * 5)
     assert client.wire.writes == 1
 
@@ -60,7 +60,7 @@ def test_pipelined_requests_yield_to_the_reactor_when_the_time_slice_is_used_up(
     assert client.send(get()).output
 
 
-def test_connection_does_not_yield_after_its_last_pipelined_request(port, read):
+def test_no_reactor_call_is_scheduled_after_the_last_pipelined_request(port, read):
     client = port.connect()
     (principal,) = port.admission.principals
     port.cost_seconds = lambda: principal.requests * QUANTUM_SECONDS / 3.5
@@ -107,7 +107,7 @@ def test_pending_response_is_sent_even_if_client_is_not_reading(port):
 # -- limits -------------------------------------------------------------------------
 
 
-def test_long_request_line_is_accepted_up_to_the_limit(make_port, read):
+def test_long_request_line_is_accepted_up_to_the_size_limit(make_port, read):
     """etcd, in contrast, drops a connection whose first line is this long."""
     port = make_port(request_line_bytes_max=10_000)
     fits = "x" * (10_000 - len("GET /version? HTTP/1.1"))
@@ -172,7 +172,9 @@ def test_body_limit_is_enforced_before_buffering(make_port, read):
     assert (response.status, response.body) == (400, too_large)
 
 
-def test_request_gets_no_early_response_if_its_body_is_within_the_size_limit(make_port):
+def test_response_waits_for_the_request_body_if_that_is_within_the_size_limit(
+    make_port,
+):
     """This control for fault H03 shows that only the limit causes an early response."""
     port = make_port(request_bytes_max=2**62)
     head = put("/a", "").replace("Length: 0", "Length: 1001")
@@ -223,7 +225,7 @@ def test_connections_beyond_the_limit_get_503(make_port, read):
 # -- deadlines ----------------------------------------------------------------------
 
 
-def test_header_deadline_is_absolute(port):
+def test_header_timeout_is_not_extended_by_arriving_bytes(port):
     """This covers fault H02 in ``docs/design/faults.rst``."""
     client = port.connect()
     port.clock.advance(3600)  # idle connections have no timeout by default
@@ -238,7 +240,7 @@ def test_header_deadline_is_absolute(port):
     assert client.end == "half"
 
 
-def test_planted_bug_renewing_the_deadline_on_each_byte_keeps_slow_client_open(
+def test_slow_client_would_stay_connected_if_each_byte_reset_the_header_timeout(
     port, monkeypatch
 ):
     """This control for fault H02 injects the bug that the previous test detects."""
@@ -257,7 +259,7 @@ def test_planted_bug_renewing_the_deadline_on_each_byte_keeps_slow_client_open(
     assert client.end == "open"
 
 
-def test_body_deadline_is_absolute_and_starts_after_the_headers(port):
+def test_body_timeout_starts_after_the_headers_and_is_never_extended(port):
     client = port.connect().send(put("/a", "value=1")[:20])
     port.clock.pump([1] * 50)
     client.send(put("/a", "value=1")[20:-7])
@@ -269,7 +271,7 @@ def test_body_deadline_is_absolute_and_starts_after_the_headers(port):
     assert client.output.startswith(b"HTTP/1.1 408 Request Timeout\r\n")
 
 
-def test_deadline_is_cleared_when_the_request_is_complete(port):
+def test_read_timeout_is_canceled_once_the_request_is_fully_received(port):
     client = port.connect().send(get()[:20])
     client.send(get()[20:])
     assert client.output
@@ -282,7 +284,7 @@ def test_deadline_is_cleared_when_the_request_is_complete(port):
     assert not port.site.deadlines
 
 
-def test_request_with_a_slow_response_has_no_deadline(port):
+def test_fully_received_request_does_not_time_out_while_its_response_is_slow(port):
     client = port.connect().send(put("/a", "value=1") + get()[:10])
     port.clock.pump([1] * 400)
     assert client.end == "open"
@@ -502,7 +504,7 @@ def test_drain_aborts_connections_after_its_timeout(port):
     assert gone == [None]
 
 
-def test_drain_of_an_empty_port_completes_immediately(port):
+def test_graceful_shutdown_without_connections_completes_immediately(port):
     gone: list[None] = []
     port.site.drain(5).addCallback(gone.append)
     assert gone == [None]

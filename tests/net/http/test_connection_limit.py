@@ -15,7 +15,7 @@ def ends(clients) -> list[str]:
     return [client.end for client in clients]
 
 
-def test_address_holding_all_connections_is_evicted_for_other_addresses(make_port):
+def test_address_holding_all_connections_loses_some_to_make_room_for_others(make_port):
     port = make_port(connections_max=4)
     greedy = [port.connect("a").send(WATCH) for _ in range(4)]
     assert all(client.output for client in greedy)
@@ -114,7 +114,7 @@ def test_eviction_examines_a_bounded_number_of_connections(make_port):
     assert ends(clients).count("closed") == 1
 
 
-def test_idle_connection_is_evicted_despite_many_busy_candidates(make_port):
+def test_idle_connection_is_chosen_for_eviction_even_among_many_busy_ones(make_port):
     port = make_port(connections_max=2 * CANDIDATES_MAX)
     clients = [port.connect("a").send(PUT + "1") for _ in range(CANDIDATES_MAX)]
     clients += [port.connect("a") for _ in range(CANDIDATES_MAX)]

@@ -57,7 +57,9 @@ def filled(size: int) -> bytes:
     ],
     ids=lambda target: target[:20].decode(),
 )
-def test_error_that_echoes_a_huge_target_does_not_block_the_reactor(make_port, target):
+def test_error_that_quotes_a_huge_request_url_does_not_block_the_reactor(
+    make_port, target
+):
     assert longest_request_iteration_ms(make_port, get(target)) < ITERATION_MAX_MS
 
 

@@ -121,12 +121,12 @@ STATUS = re.compile(r"(\d{3})(?: with code (\d+))?\b")
 DESCRIBED = [option for option in OPTIONS if STATUS.match(option.reached)]
 
 
-def test_every_documented_limit_response_has_a_test_case():
+def test_every_documented_response_to_exceeding_a_limit_has_a_test_case():
     assert {option.name for option in DESCRIBED} == set(REACHED)
 
 
 @pytest.mark.parametrize("option", DESCRIBED, ids=lambda option: option.name)
-def test_limit_response_matches_the_documentation(make_port, option):
+def test_response_to_exceeding_a_limit_matches_the_documentation(make_port, option):
     value, reach, words = REACHED[option.name]
     output, end = reach(make_port(**{option.field: value}))
     status, code = STATUS.match(option.reached).groups()
@@ -152,7 +152,9 @@ def test_limit_response_matches_the_documentation(make_port, option):
         ("DELETE", ""),
     ],
 )
-def test_too_deep_key_is_rejected_for_every_method(make_port, method, query):
+def test_too_deeply_nested_key_is_rejected_for_every_http_method(
+    make_port, method, query
+):
     port = make_port(path_depth_max=3)
     assert port.request(method, f"/v2/keys/a/b/c/d{query}").status == 400
     assert port.request(method, f"/v2/keys/a/b/c/d/{query}").status == 400
@@ -160,7 +162,7 @@ def test_too_deep_key_is_rejected_for_every_method(make_port, method, query):
     assert not port.v2.stats.watchers
 
 
-def test_key_within_the_limits_is_accepted(make_port):
+def test_key_within_the_length_and_depth_limits_is_accepted(make_port):
     port = make_port(path_depth_max=3, path_bytes_max=64)
     assert port.request("PUT", "/v2/keys/a/b/c/", "value=1").status == 201
     assert port.request("PUT", f"/v2/keys/{'x' * 63}", "value=1").status == 201
@@ -258,7 +260,7 @@ def test_header_timeout_starts_at_the_first_byte(make_port):
     assert client.output.startswith(b"HTTP/1.1 408")
 
 
-def test_idle_timeout_does_not_apply_before_the_member_serves(make_port):
+def test_idle_timeout_does_not_apply_while_the_member_is_still_starting(make_port):
     port = make_port(is_open=False, idle_timeout=10_000)
     client = port.connect().send(GET)
     port.clock.pump([1] * 60)
@@ -285,7 +287,7 @@ def test_connection_holds_at_most_one_v2_watcher_at_a_time(port, read):
     assert port.v2.stats.watchers == 0
 
 
-def test_input_buffered_behind_a_watch_is_bounded(port):
+def test_pipelined_input_buffered_during_a_watch_is_limited_in_size(port):
     client = port.connect().send(WATCH)
     client.send(WATCH * 300)
     assert len(WATCH) * 300 < 16 << 10
@@ -322,7 +324,7 @@ def test_oversized_json_body_gets_413(port, method, target, most):
 
 
 @pytest.mark.parametrize(("possible", "expected"), [(2, 2), (3, 3), (4, 3)])
-def test_connection_limit_is_lower_of_option_and_descriptor_limit(
+def test_connection_limit_is_the_lower_of_the_configured_and_file_descriptor_limits(
     make_port, possible, expected
 ):
     port = make_port(connections_max=3)
@@ -348,7 +350,9 @@ def test_connections_are_closed_without_a_503_when_too_many_503s_are_pending(
     assert held.end == "open"
 
 
-def test_scarce_descriptors_reduce_the_number_of_concurrent_503s(make_port):
+def test_low_file_descriptor_limit_reduces_how_many_connections_get_a_503_at_once(
+    make_port,
+):
     port = make_port()
     port.site.limit_connections(16)
     notified = [port.connect() for _ in range(16 + 4)][16:]

@@ -37,7 +37,7 @@ def put(value: str = LONG) -> str:
     suppress_health_check=[HealthCheck.function_scoped_fixture],
 )
 @given(st.text(alphabet="%%%%&&==+;4aF\n", max_size=40), st.integers(3, 9))
-def test_incremental_form_parser_matches_the_direct_parser(monkeypatch, text, size):
+def test_incremental_form_parser_matches_the_one_shot_parser(monkeypatch, text, size):
     data = text.encode()
     clock = Clock()
     request = Request("PUT", "/v2/keys/a", "", BLOCK)
@@ -90,7 +90,7 @@ def test_disconnect_during_form_parsing_cancels_the_write(port):
     assert port.request("GET", "/v2/keys/a").status == 404
 
 
-def test_drain_waits_for_a_form_that_is_being_parsed(port):
+def test_graceful_shutdown_waits_for_a_form_that_is_being_parsed(port):
     client = port.connect().send(put())
     drained = port.site.drain(5.0)
     assert client.end == "open"

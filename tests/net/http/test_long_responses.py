@@ -81,7 +81,9 @@ def test_large_http_1_0_response_ends_by_closing_the_connection(large_port):
 
 
 @pytest.mark.parametrize("target", ["/a", "/d?recursive=true"])
-def test_head_of_a_large_body_has_no_content_length(large_port, read, target):
+def test_head_request_for_a_large_response_gets_no_content_length(
+    large_port, read, target
+):
     client = large_port.connect().send(get(target, method="HEAD") + get("/x"))
     large_port.settle()
     long, short = read(client.output, ["HEAD", "GET"])
@@ -215,7 +217,7 @@ def test_large_response_completes_during_drain(large_port):
 
 
 @pytest.mark.parametrize("good", [0, 1, 20])
-def test_error_during_large_response_does_not_look_like_its_end(
+def test_response_cut_short_by_an_error_does_not_look_complete_to_the_client(
     large_port, monkeypatch, logged_failures, good
 ):
     chunks = iter([b"x" * 3000] * good)

@@ -40,7 +40,9 @@ def test_origin_must_match_the_host_or_be_listed_in_cors(origin, host, foreign):
     ("output", "foreign"),
     [("same-origin", False), ("same-site", True), ("cross-site", True), ("none", True)],
 )
-def test_sec_fetch_site_overrides_host_comparison(output, foreign):
+def test_sec_fetch_site_header_takes_precedence_over_comparing_origin_and_host(
+    output, foreign
+):
     """The header can be trusted because scripts cannot set ``Sec-`` headers."""
     fields = ((b"host", b"10.0.0.1:2379"), (b"sec-fetch-site", output.encode()))
     origin = b"https://console.example"

@@ -42,7 +42,9 @@ def connect(port, certificates):
     return browser, wire
 
 
-def test_idle_close_does_not_wait_for_clients_close_notify(make_port, certificates):
+def test_closing_an_idle_tls_connection_does_not_wait_for_the_clients_close_notify(
+    make_port, certificates
+):
     # A pooled client only touches its connection when reusing it, which may be never.
     port = make_port(idle_timeout=5000)
     browser, wire = connect(port, certificates)

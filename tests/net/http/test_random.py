@@ -86,7 +86,9 @@ def server_output(make_port, data: bytes, cuts: list[int]) -> tuple[bytes, str]:
 
 @SETTINGS
 @given(PIPELINES, CUTS)
-def test_pipeline_responses_do_not_depend_on_read_boundaries(make_port, data, cuts):
+def test_pipelined_responses_do_not_depend_on_how_the_input_is_split_into_reads(
+    make_port, data, cuts
+):
     assert server_output(make_port, data, cuts) == server_output(make_port, data, [])
 
 
@@ -165,7 +167,7 @@ NOISE = st.lists(
 
 @SETTINGS
 @given(NOISE, CUTS, st.booleans())
-def test_responses_to_garbage_do_not_depend_on_read_boundaries(
+def test_responses_to_garbage_do_not_depend_on_how_the_input_is_split_into_reads(
     make_port, data, cuts, ends
 ):
     def final_output(cut_at: list[int]) -> tuple[bytes, bool]:

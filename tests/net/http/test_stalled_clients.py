@@ -31,7 +31,9 @@ GET = "GET /v2/keys/a HTTP/1.1\r\nHost: k\r\n\r\n"
 # -- Requests --------------------------------------------------------------------------
 
 
-def test_large_bodies_wait_for_memory_and_small_ones_do_not(make_port, read):
+def test_large_request_bodies_wait_for_free_memory_and_small_ones_do_not(
+    make_port, read
+):
     port, size = make_port(client_memory_bytes=50 * MIB), 8 * MIB
     first = [port.connect().send(head(size) + "value=") for _ in range(3)]
     waiting = port.connect().send(head(size) + "value=")
@@ -51,7 +53,7 @@ def test_large_bodies_wait_for_memory_and_small_ones_do_not(make_port, read):
     assert read(waiting.output)[0].status == 200
 
 
-def test_100_continue_is_sent_once_memory_is_granted(make_port):
+def test_100_continue_is_sent_once_memory_for_the_body_is_reserved(make_port):
     port = make_port(client_memory_bytes=50 * MIB)
     first = port.connect().send(head(10 * MIB))
     other = port.connect().send(head(10 * MIB))
@@ -64,7 +66,9 @@ def test_100_continue_is_sent_once_memory_is_granted(make_port):
     assert other.end == "open"
 
 
-def test_stalled_body_gets_408_once_other_requests_wait(make_port, read):
+def test_stalled_request_body_gets_408_once_other_requests_wait_for_memory(
+    make_port, read
+):
     port, size = make_port(client_memory_bytes=50 * MIB), 10 * MIB
     slow = [port.connect().send(head(size) + "value=") for _ in range(2)]
     port.clock.pump([1] * 30)
@@ -90,7 +94,7 @@ def test_stalled_bodies_do_not_delay_the_body_of_another_client(make_port, read)
     assert read(honest.output)[0].status == 201
 
 
-def test_incomplete_large_headers_wait_for_memory(make_port):
+def test_reading_large_incomplete_headers_pauses_until_memory_is_available(make_port):
     port = make_port(client_memory_bytes=63 * Config().header_bytes_max)
     started = "GET /version HTTP/1.1\r\nX: " + "y" * 20_000
     clients = [port.connect().send(started) for _ in range(32)]
@@ -185,7 +189,9 @@ def test_longest_stalled_clients_are_aborted_soon_when_memory_is_scarce(make_por
     ["/a", "/a?wait=true&waitIndex=1", "/a?wait=true", "/a?prevValue=x"],
     ids=["get", "watch of the past", "watch", "refused change"],
 )
-def test_stalled_clients_of_one_long_value_share_its_memory(port, target):
+def test_stalled_clients_reading_the_same_large_value_share_one_copy_of_it(
+    port, target
+):
     method = "DELETE" if "prev" in target else "GET"
     data = GET.replace("GET", method).replace("/a", target)
     value = "\x01" * (4 * MIB)
@@ -216,6 +222,6 @@ def test_closing_connection_does_not_wait_forever_for_its_client_to_read(make_po
     assert client.end == "aborted"
 
 
-def test_default_budget_admits_several_requests_of_the_maximum_size(port):
+def test_default_memory_budget_admits_several_requests_of_the_maximum_size(port):
     clients = [port.connect().send(head(Config().request_bytes_max)) for _ in range(3)]
     assert all(client.wire.reading for client in clients)

@@ -110,7 +110,9 @@ def test_concurrent_streams_are_limited(make_port):
     assert client.send(headers(203))[0].kind == frames.HEADERS
 
 
-def test_headers_of_open_streams_count_against_their_connections_memory(make_port):
+def test_headers_of_open_streams_count_toward_the_memory_use_of_their_connection(
+    make_port,
+):
     port = make_port(client_memory_bytes=MIB // 4)
     client, other = RawClient(port, address="a"), RawClient(port, address="b")
     large = [*WAIT, ("a", "b" * 10_000)]
@@ -131,7 +133,7 @@ def test_header_field_count_is_limited(port):
         assert output.kind == getattr(frames, kind)
 
 
-def test_many_small_data_frames_are_spread_over_iterations():
+def test_many_small_data_frames_are_processed_over_several_reactor_iterations():
     port = GrpcPort()
     client = RawClient(port)
     watch = [*CALL[:2], (":path", WATCH), CALL[3]]
@@ -143,7 +145,7 @@ def test_many_small_data_frames_are_spread_over_iterations():
     assert len(port.watches[0].requests) == 1000
 
 
-def test_data_arriving_during_a_backlog_is_buffered():
+def test_data_is_buffered_while_earlier_frames_still_await_processing():
     port = GrpcPort()
     client = RawClient(port)
     watch = [*CALL[:2], (":path", WATCH), CALL[3]]
@@ -156,7 +158,7 @@ def test_data_arriving_during_a_backlog_is_buffered():
     assert len(port.watches[0].requests) == 3000
 
 
-def test_watch_opened_during_drain_does_not_delay_the_close():
+def test_watch_opened_during_shutdown_does_not_delay_closing_the_connection():
     port = GrpcPort()
     client = RawClient(port)
     client.client.protocol.drain()
@@ -225,7 +227,7 @@ def test_unread_response_is_reset_early_while_memory_is_scarce():
     assert port.admission.ledger.used_bytes == 0
 
 
-def test_large_response_that_is_read_in_a_trickle_is_reset():
+def test_large_response_is_reset_if_the_client_reads_it_too_slowly():
     port = GrpcPort(body_timeout=60_000)
     port.put_result = b"x" * (1 << 20)
     client = RawClient(port)
@@ -283,7 +285,7 @@ def test_tiny_window_updates_do_not_produce_tiny_frames():
     assert len(output) == 1
 
 
-def test_settings_that_resize_many_windows_count_toward_rate_limit():
+def test_settings_frames_that_resize_many_windows_count_toward_the_frame_rate_limit():
     port = GrpcPort()
     client = RawClient(port)
     watch = [*CALL[:2], (":path", WATCH), CALL[3]]
@@ -321,7 +323,7 @@ def test_streams_reset_while_queued_are_freed(held):
 
 
 @pytest.mark.parametrize("end", ["lost", "drained"])
-def test_many_streams_are_ended_over_several_iterations(end):
+def test_ending_many_streams_is_spread_over_several_reactor_iterations(end):
     port = GrpcPort()
     client = RawClient(port)
     watch = [*CALL[:2], (":path", WATCH), CALL[3]]
@@ -337,7 +339,7 @@ def test_many_streams_are_ended_over_several_iterations(end):
     assert all(item.notified == ["stop"] for item in port.watches)
 
 
-def test_full_connection_blocks_all_its_streams_until_client_reads():
+def test_full_send_buffer_blocks_all_streams_of_a_connection_until_the_client_reads():
     port = GrpcPort()
     client = RawClient(port)
     client.send(settings({frames.INITIAL_WINDOW_SIZE: 0}))

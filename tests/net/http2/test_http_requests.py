@@ -83,7 +83,7 @@ def test_resetting_the_stream_cancels_its_watch(client, port):
     assert not port.site.calls
 
 
-def test_body_is_ignored_if_the_route_takes_none(client):
+def test_request_body_is_ignored_if_the_route_does_not_use_one(client):
     response = client.fetch("GET", "/version", b"x" * 100_000)
     assert response.status == 200
     assert response.ended
@@ -158,7 +158,7 @@ def test_expect_100_continue_gets_an_interim_response(client):
     assert client.answers[other].status == 200
 
 
-def test_request_beyond_the_call_limit_gets_503(make_port):
+def test_request_beyond_the_concurrent_request_limit_gets_503(make_port):
     client = Http2Client(make_port(connections_max=1))
     watch = [
         (":method", "GET"),
@@ -190,7 +190,7 @@ def test_overdue_request_body_gets_408(make_port):
     assert client.fetch("GET", "/version").status == 200
 
 
-def test_ports_without_http2_close_on_its_preface():
+def test_port_without_http2_support_closes_a_connection_that_sends_the_preface():
     port = MetricsPort(
         config=Config(),
         handler=lambda _request: EMPTY,

@@ -41,7 +41,7 @@ def window_growth(output: list, stream_id: int) -> int:
     )
 
 
-def test_large_message_gets_its_full_window_immediately():
+def test_large_message_immediately_gets_a_flow_control_window_for_its_full_size():
     client = RawClient(GrpcPort())
     assert window_growth(start_rpc(client, 1, 2 * MIB, 5), 1) == 2 * MIB - 65_535 + 5
     assert window_growth(start_rpc(client, 3, 60_000, 5), 3) == 0
@@ -72,7 +72,7 @@ def test_many_partial_messages_count_against_the_memory_budget():
     assert 150 - 4 * MIB // 59_000 <= shed < 150 - 2 * MIB // 59_000
 
 
-def test_stalled_large_request_is_ended_when_others_are_waiting():
+def test_stalled_large_request_is_ended_when_other_requests_wait_for_memory():
     port = GrpcPort(client_memory_bytes=BUDGET_MIB * MIB)
     clients = [RawClient(port) for _ in range(BUDGET_MIB - 4)]
     for client in clients:
@@ -163,7 +163,7 @@ def test_connection_limit_counts_both_http1_and_http2(make_port):
     assert RawClient(port).send(headers(1))
 
 
-def test_idle_connection_is_evicted_for_another_address():
+def test_idle_connection_is_closed_to_make_room_for_a_client_at_another_address():
     port = GrpcPort(connections_max=3)
     watching, calling, idle = (RawClient(port) for _ in range(3))
     watching.send(headers(1, [*CALL[:2], (":path", WATCH), CALL[3]], flags=END_HEADERS))
@@ -175,7 +175,7 @@ def test_idle_connection_is_evicted_for_another_address():
     assert ended != [calling]
 
 
-def test_drain_closes_connection_after_ping_round_trip(make_port):
+def test_graceful_shutdown_closes_a_connection_after_a_ping_round_trip(make_port):
     port = make_port()
     client = RawClient(port)
     done = port.site.drain(5)
@@ -263,7 +263,7 @@ def test_open_streams_of_one_address_cannot_exceed_the_memory_budget():
     assert 200 <= len(still_open) <= MIB // STREAM_BYTES
 
 
-def test_one_address_cannot_take_all_request_slots(make_port):
+def test_one_client_address_cannot_use_up_the_concurrent_request_limit(make_port):
     port = make_port(connections_max=10)
     watch = [*REQUEST[:2], (":path", "/v2/keys/a?wait=true"), REQUEST[3]]
     greedy = RawClient(port, address="greedy")
@@ -299,7 +299,9 @@ def test_draining_connections_close_even_without_a_ping_ack(make_port):
     assert not (port.site._rejected or port.site.calls)
 
 
-def test_drain_rejects_incomplete_requests_with_refused_stream(make_port):
+def test_shutdown_resets_incomplete_requests_with_the_refused_stream_error_code(
+    make_port,
+):
     port = make_port()
     client = RawClient(port)
     put = [(":method", "PUT"), REQUEST[1], (":path", "/v2/keys/a"), REQUEST[3]]

@@ -90,7 +90,7 @@ def test_no_connection_is_accepted_before_a_factory_is_set():
     assert inner.numPorts == 0
 
 
-def test_listeners_can_be_closed_before_accepting_and_twice():
+def test_listeners_can_be_closed_before_they_accept_and_closing_twice_is_harmless():
     ports = ListenerGroup(Reactor(), "option", ("http://127.0.0.1:5",))
     ports.open()
     closed = []

@@ -178,13 +178,13 @@ def harness() -> PollSetHarness:
 # -- reading ---------------------------------------------------------------------------
 
 
-def test_polled_server_provides_all_interfaces_of_tcp_server():
+def test_custom_server_transport_implements_all_interfaces_of_twisteds_tcp_server():
     assert len(list(implementedBy(PolledServer))) == 1
     for interface in implementedBy(tcp.Server):
         assert interface.implementedBy(PolledServer)
 
 
-def test_reactor_has_one_reader_for_all_connections(harness) -> None:
+def test_all_connections_share_one_reader_registered_with_the_reactor(harness) -> None:
     others = [harness.accept() for _ in range(3)]
     assert harness.reactor.readers == [harness.poll_set]
     for _, _, connection in [*others, (None, None, harness.connection)]:
@@ -202,7 +202,7 @@ def test_all_readable_connections_are_read_in_one_iteration(harness) -> None:
     assert harness.protocol.data == b""
 
 
-def test_reads_per_iteration_are_limited_and_none_is_starved(
+def test_reads_per_reactor_iteration_are_limited_and_no_connection_is_starved(
     harness,
 ) -> None:
     others = [harness.accept() for _ in range(600)]
@@ -215,7 +215,9 @@ def test_reads_per_iteration_are_limited_and_none_is_starved(
     assert counts == [256, 512, 768, 1024, 1200]
 
 
-def test_read_time_per_iteration_is_limited_and_none_is_starved(harness) -> None:
+def test_read_time_per_reactor_iteration_is_limited_and_no_connection_is_starved(
+    harness,
+) -> None:
     """A TLS handshake takes milliseconds, and many clients may connect at once."""
 
     class Slow(Recorder):
@@ -337,7 +339,7 @@ def test_connections_are_lost_when_the_reactor_stops(harness) -> None:
     assert (harness.protocol.lost, other.lost) == (True, True)
 
 
-def test_connection_lost_error_does_not_skip_other_connections(
+def test_exception_in_connection_lost_does_not_skip_notifying_other_connections(
     harness, logged_failures
 ) -> None:
     class Broken(Recorder):
@@ -355,7 +357,9 @@ def test_connection_lost_error_does_not_skip_other_connections(
 # -- writing ---------------------------------------------------------------------------
 
 
-def test_response_is_sent_immediately_without_the_reactor(harness) -> None:
+def test_response_is_written_to_the_socket_without_waiting_for_the_reactor(
+    harness,
+) -> None:
     harness.connection.write(b"one")
     assert harness.socket.taken == b"one"
     assert harness.reactor.getDelayedCalls() == []
@@ -368,7 +372,9 @@ def test_tcp_nodelay_is_enabled(
     assert harness.socket.options == [(IPPROTO_TCP, TCP_NODELAY, True)]
 
 
-def test_later_writes_are_coalesced_until_the_iteration_ends(harness) -> None:
+def test_writes_after_the_first_are_coalesced_until_the_reactor_iteration_ends(
+    harness,
+) -> None:
     for chunk in (b"one ", b"two ", b"three"):
         harness.connection.write(chunk)
     assert harness.socket.taken == b"one "
@@ -377,7 +383,9 @@ def test_later_writes_are_coalesced_until_the_iteration_ends(harness) -> None:
     assert harness.reactor.polled == 0
 
 
-def test_batched_responses_share_one_delayed_call(harness) -> None:
+def test_batched_responses_are_flushed_by_a_single_reactor_delayed_call(
+    harness,
+) -> None:
     others = [harness.accept() for _ in range(3)]
     for _, _, connection in others:
         connection.write(b"x")
@@ -400,7 +408,9 @@ class Echo(Recorder):
         self.then(self.transport)
 
 
-def test_each_response_is_sent_in_the_iteration_of_its_request(harness) -> None:
+def test_each_response_is_sent_in_the_same_reactor_iteration_as_its_request(
+    harness,
+) -> None:
     socket, _, _ = harness.accept(Echo())
     for number, chunk in enumerate((b"a", b"b", b"c")):
         socket.unread.append(chunk)
@@ -461,7 +471,7 @@ def test_broadcast_to_many_connections_is_flushed_in_batches(harness) -> None:
     ids=["write", "writeSequence", "close", "half-close", "abort"],
 )
 @pytest.mark.parametrize("capacity", [100, 3], ids=["free", "full"])
-def test_batched_response_precedes_later_writes_and_closes(
+def test_batched_response_is_sent_before_any_later_write_or_close_takes_effect(
     harness, then, taken, capacity
 ) -> None:
     socket, _, connection = harness.accept(Echo(then))
@@ -491,7 +501,9 @@ def test_write_after_a_batched_response_is_sent_with_it(harness) -> None:
     assert sent == [0, b"answer bye"]
 
 
-def test_event_reaches_client_that_closes_in_the_same_iteration(harness) -> None:
+def test_buffered_write_reaches_a_client_that_closes_in_the_same_reactor_iteration(
+    harness,
+) -> None:
     teller, _, _ = harness.accept(Echo(lambda _: harness.connection.write(b"event")))
     harness.poller.registered.reverse()
     teller.unread.append(b"x")
@@ -501,7 +513,9 @@ def test_event_reaches_client_that_closes_in_the_same_iteration(harness) -> None
     assert harness.socket.taken == b"event"
 
 
-def test_data_for_a_full_socket_is_left_to_the_reactor(harness) -> None:
+def test_data_that_does_not_fit_the_socket_buffer_is_sent_later_by_the_reactor(
+    harness,
+) -> None:
     harness.socket.capacity = 3
     harness.connection.write(b"abcdef")
     harness.finish_iteration()
@@ -608,7 +622,9 @@ def test_producer_exception_aborts_only_its_own_connection(
     logged_failures.clear()
 
 
-def test_batched_response_survives_a_write_in_the_next_iteration(harness) -> None:
+def test_batched_response_is_not_lost_if_another_write_follows_in_next_iteration(
+    harness,
+) -> None:
     teller, _, _ = harness.accept(Echo(lambda _: harness.connection.write(b"two ")))
     harness.connection.write(b"one ")  # as if triggered by a peer message
     teller.unread.append(b"x")
@@ -618,7 +634,9 @@ def test_batched_response_survives_a_write_in_the_next_iteration(harness) -> Non
     assert harness.socket.taken == b"one two three"
 
 
-def test_batched_response_precedes_large_write_of_next_iteration(harness) -> None:
+def test_batched_response_is_sent_before_a_large_write_in_the_next_iteration(
+    harness,
+) -> None:
     long = b"x" * 20_000
     teller, _, _ = harness.accept(Echo(lambda _: harness.connection.write(long)))
     harness.connection.write(b"one ")
@@ -628,7 +646,7 @@ def test_batched_response_precedes_large_write_of_next_iteration(harness) -> Non
     assert harness.socket.taken == b"one " + long
 
 
-def test_no_data_is_sent_after_an_abort_dropped_bytes(harness) -> None:
+def test_no_more_data_is_sent_after_an_abort_discards_buffered_bytes(harness) -> None:
     harness.socket.capacity = 3
     harness.connection.write(b"abcdef")
     harness.finish_iteration()

@@ -60,7 +60,7 @@ def test_client_and_peer_ports_use_separate_tls_options(config):
     assert client.cipher_suites == peer.cipher_suites == ("S",)
 
 
-def test_no_certificates_are_tracked_without_tls_options(config):
+def test_no_certificates_are_monitored_if_tls_is_not_configured(config):
     secured = make_port_tls(config)
     secured.start()
     assert secured.certificates() == ()
@@ -191,7 +191,7 @@ def test_uncreatable_auto_tls_directory_is_a_config_error(config, tmp_path):
     assert line.startswith("peer-auto-tls: ")
 
 
-def test_scarce_descriptors_lower_each_ports_handshake_limit(config):
+def test_low_file_descriptor_limit_lowers_the_cap_on_concurrent_tls_handshakes(config):
     secured = make_port_tls(
         attrs.evolve(
             config,
@@ -230,7 +230,9 @@ def test_peer_endpoint_uses_tls_according_to_url_scheme(config):
         secured.connect("ftp://127.0.0.1:1")
 
 
-def test_srv_peers_are_verified_against_domain_unless_a_ca_is_set(config, tmp_path):
+def test_srv_discovered_peers_are_verified_against_the_domain_unless_a_ca_is_set(
+    config, tmp_path
+):
     config = attrs.evolve(config, discovery_srv="example.com")
     assert make_port_tls(config).connect("https://10.0.0.1:2380")._host == "example.com"
     make_certificates([str(tmp_path / "tls")])

@@ -250,7 +250,7 @@ class SilentProtocol:
         """Ignore the disconnect."""
 
 
-def test_oldest_handshake_is_aborted_at_the_limit(certificates):
+def test_oldest_handshake_is_aborted_at_the_concurrent_handshake_limit(certificates):
     clock = Clock()
     port = server(certificates, clock, pending_max=2)
     factory = port.accept(Factory.forProtocol(lambda: Echo([])))
@@ -288,7 +288,9 @@ def test_many_oversized_handshakes_are_aborted(certificates):
     )
 
 
-def test_request_sent_with_handshake_end_is_not_counted_as_handshake(certificates):
+def test_request_sent_right_after_the_handshake_is_not_counted_in_handshake_size(
+    certificates,
+):
     class Speaker(Protocol):
         def connectionMade(self):
             self.transport.write(bytes(20_000))
@@ -353,7 +355,7 @@ def test_cipher_suites_are_honored_with_tls_1_2(certificates):
     assert server_end.getHandle().get_cipher_name() == "ECDHE-ECDSA-AES256-GCM-SHA384"
 
 
-def test_reload_affects_new_connections_but_not_existing_ones(certificates):
+def test_certificate_reload_affects_new_connections_but_not_existing_ones(certificates):
     clock = Clock()
     server_port = server(certificates, clock)
     client_port = certificates.port(CA_ONLY, clock)
@@ -495,7 +497,7 @@ def test_certificate_that_only_openssl_can_parse_is_rejected_cleanly(
     assert why.startswith("certificate of (no name): ")
 
 
-def test_connections_before_the_member_serves_are_closed_silently(certificates):
+def test_connections_made_before_the_member_is_ready_are_closed_silently(certificates):
     server_port = server(certificates)
     client_port = certificates.port(CA_ONLY, Clock())
     tls_session = TlsSession(server_port, client_port, served=False)
@@ -518,7 +520,7 @@ def test_pending_handshakes_are_aborted_when_the_port_closes(certificates):
     assert port.rejected == 0
 
 
-def test_outbound_close_does_not_wait_for_close_notify(certificates):
+def test_closing_an_outbound_connection_does_not_wait_for_close_notify(certificates):
     tls_session = TlsSession(server(certificates), certificates.port(CA_ONLY, Clock()))
     (_, responded), (client, ours) = tls_session.wire.ends
     client.wrappedProtocol.transport.loseConnection()

@@ -54,7 +54,7 @@ def world():
     assert not made.clock.getDelayedCalls()
 
 
-def test_changed_files_are_reloaded_within_the_interval(world):
+def test_changed_tls_files_are_reloaded_within_the_polling_interval(world):
     world.rotation.start()
     world.lines.clear()
     world.renew("renewed")
@@ -131,7 +131,7 @@ def test_expiring_crl_is_logged(world):
     assert world.rotation.days_left() == ()
 
 
-def test_days_left_reports_the_earliest_expiry_per_file(world):
+def test_days_until_expiry_uses_the_earliest_expiry_date_in_each_file(world):
     (own, days), (trusted, more) = world.rotation.days_left()
     assert (own, trusted) == ("cert-file", "trusted-ca-file")
     assert 4.9 < days < 5.1

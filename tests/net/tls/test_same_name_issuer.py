@@ -102,7 +102,7 @@ def test_certificate_with_ca_name_but_other_signer_is_rejected():
     ],
     ids=["expired", "not yet", "server only"],
 )
-def test_dates_and_key_usage_are_still_checked_for_same_name_issuer(client):
+def test_dates_and_key_usage_are_checked_for_a_certificate_named_like_its_ca(client):
     home = SameNameCa()
     extensions = client.pop("extensions", ())
     assert (
@@ -128,7 +128,7 @@ def test_sha1_signature_is_not_trusted():
     assert not is_signed_by_trusted_ca(Signed(), authorities, now=NOW)
 
 
-def test_revoked_same_name_certificate_or_ca_is_rejected():
+def test_certificate_named_like_its_ca_is_rejected_if_either_is_revoked():
     home = SameNameCa()
     client = same_name_certificate(home.ca.key)
     for revoked in (client, home.ca):
@@ -158,6 +158,8 @@ def test_revoked_same_name_certificate_or_ca_is_rejected():
         "short key",
     ],
 )
-def test_same_name_ca_must_be_valid_and_allowed_to_sign(authority):
+def test_ca_named_like_the_certificate_it_issued_must_be_valid_and_allowed_to_sign(
+    authority,
+):
     home = SameNameCa(*authority.pop("extensions", ()), **authority)
     assert home.connect_with(same_name_certificate(home.ca.key)) == []

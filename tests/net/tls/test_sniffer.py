@@ -77,7 +77,9 @@ def test_silent_connection_is_closed_after_the_handshake_timeout(certificates, c
     assert site.tls.rejected == 0
 
 
-def test_oldest_silent_connection_is_evicted_at_the_limit(certificates, clock):
+def test_oldest_connection_that_sent_nothing_is_closed_when_too_many_are_pending(
+    certificates, clock
+):
     site = Site(certificates, clock, pending_max=4)
     clients = [site.connect() for _ in range(3)]
     assert [client.connected for client in clients] == [False, True, True]
@@ -88,7 +90,7 @@ def test_oldest_silent_connection_is_evicted_at_the_limit(certificates, clock):
     assert len(site.factory.pending) == 1
 
 
-def test_stopping_the_port_closes_silent_connections_and_inner_factory(
+def test_stopping_the_port_closes_silent_connections_and_stops_the_wrapped_factory(
     certificates, clock
 ):
     site = Site(certificates, clock)

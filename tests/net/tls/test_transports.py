@@ -110,7 +110,7 @@ def conversation(request, certificates, functions):
     return TlsConversation(certificates, version=request.param, functions=functions)
 
 
-def test_single_record_request_needs_one_openssl_read(conversation):
+def test_request_in_a_single_tls_record_needs_one_openssl_read(conversation):
     for number in range(3):
         request = b"GET /%d" % number
         conversation.server.dataReceived(conversation.record(request))
@@ -120,7 +120,9 @@ def test_single_record_request_needs_one_openssl_read(conversation):
 
 
 @pytest.mark.parametrize("size", [1, 4, 5, 6, 50, 1000])
-def test_plaintext_does_not_depend_on_read_boundaries(conversation, size):
+def test_decrypted_data_does_not_depend_on_how_the_input_is_split_into_reads(
+    conversation, size
+):
     sent = [b"one", b"two" * 20, b"three", b"four"]
     stream = b"".join(map(conversation.record, sent))
     for begin in range(0, len(stream), size):
@@ -132,7 +134,9 @@ def test_plaintext_does_not_depend_on_read_boundaries(conversation, size):
     assert conversation.reads == 1
 
 
-def test_record_after_a_split_record_is_delivered_immediately(conversation):
+def test_tls_record_following_one_split_across_reads_is_delivered_immediately(
+    conversation,
+):
     first, second = conversation.record(b"first"), conversation.record(b"second")
     conversation.server.dataReceived(first[:9])
     conversation.server.dataReceived(first[9:] + second)
@@ -196,7 +200,9 @@ def test_first_response_is_sent_at_once_and_later_writes_are_coalesced(conversat
     )
 
 
-def test_delayed_response_also_bypasses_write_coalescing(conversation):
+def test_asynchronous_response_is_also_sent_at_once_without_write_coalescing(
+    conversation,
+):
     conversation.server.wrappedProtocol.dataReceived = conversation.received.append
     for cut in (None, 9):  # the request whole, and split in two
         record = conversation.record(b"PUT /")
@@ -333,7 +339,7 @@ def test_many_short_data_records_are_all_delivered(conversation):
     lengths=st.lists(st.integers(0, 700), min_size=1, max_size=5),
     cuts=st.sets(st.integers(1, 3600), max_size=12),
 )
-def test_tls_record_tracker_reports_a_boundary_exactly_at_each_record_end(
+def test_tls_record_boundaries_are_detected_exactly_at_the_end_of_each_record(
     lengths, cuts
 ):
     stream, ends = b"", set()
@@ -347,7 +353,7 @@ def test_tls_record_tracker_reports_a_boundary_exactly_at_each_record_end(
         assert boundary.is_at_boundary is (end in ends)
 
 
-def test_tls_record_tracker_consumes_a_limited_number_of_records_per_call():
+def test_tls_record_boundary_scan_handles_a_limited_number_of_records_per_call():
     record = b"\x17\x03\x03\0\1x"
     boundary = RecordBoundary()
     assert boundary.take(record[:2]) == (2, 0)

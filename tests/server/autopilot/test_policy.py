@@ -37,13 +37,13 @@ def test_target_cluster_size_is_the_largest_configured_on_any_responsive_member(
     assert policy(*members, silent={4: 10}).cluster_size == 3
 
 
-def test_autopilot_ignores_the_cluster_size_of_a_permanent_learner():
+def test_autopilot_ignores_the_target_cluster_size_set_on_a_permanent_learner():
     assert (
         policy(*THREE, member(4, 5, learner=True, stays_learner=True)).cluster_size == 3
     )
 
 
-def test_the_surplus_voter_with_the_highest_number_is_demoted():
+def test_highest_numbered_voter_is_demoted_when_there_are_too_many_voters():
     assert changes(policy(*THREE, member(10))) == [("ADD_LEARNER", 10)]
 
 

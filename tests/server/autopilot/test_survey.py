@@ -60,7 +60,7 @@ def test_conflicting_autopilot_options_are_rejected(flags, problem):
         load_flags(**{"autopilot": "true"} | flags)
 
 
-def test_autopilot_accepts_a_member_that_initial_cluster_does_not_list():
+def test_autopilot_accepts_a_member_missing_from_the_initial_cluster_option():
     listed = "a=http://a:1,b=http://b:1"
     config = load_flags(autopilot="true", name="c", initial_cluster=listed)
     assert config.intended_voters == 2
@@ -82,7 +82,7 @@ def test_autopilot_refuses_to_start_unless_peers_are_authenticated(options):
         key_of(**options)
 
 
-def test_peer_query_key_is_derived_from_the_secret_and_the_cluster_token():
+def test_key_that_authenticates_peer_queries_derives_from_secret_and_cluster_token():
     secret = b"x" * 16
     assert key_of(secret) == key_of(secret + b"\n")
     others = key_of(b"y" * 16), key_of(secret, initial_cluster_token="t")

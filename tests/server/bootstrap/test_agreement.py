@@ -101,14 +101,14 @@ def test_members_bootstrap_once_they_all_report_the_same_initial_member_list():
     assert requesting.clock.getDelayedCalls() == []
 
 
-def test_directory_id_is_not_revealed_until_all_members_are_present():
+def test_data_directory_id_is_withheld_from_peers_until_all_members_are_reachable():
     """A machine image taken now would have the same directory ID."""
     requesting = ScriptedAgreement(SILENT, state_with_only_self(3))
     requesting.run(60)
     assert requesting.kept == []
 
 
-def test_members_bootstrap_at_the_lowest_feature_level():
+def test_cluster_bootstraps_at_the_lowest_feature_level_among_its_members():
     older = attrs.evolve(ALL, feature_level=2)
     requesting = ScriptedAgreement(
         [state_with_only_self(2, level=2), state_with_list(older)],
@@ -167,7 +167,7 @@ def test_one_peer_reporting_that_this_member_lost_its_data_prevents_bootstrap():
         assert ScriptedAgreement(LOST, others).result is LOST
 
 
-def test_bootstrap_uses_the_new_directory_id_of_a_replaced_disk():
+def test_bootstrap_uses_the_new_data_directory_id_after_a_disk_is_replaced():
     other = InitialMembers(ALL.directory_ids | {3: 0xF4}, LEVEL)
     requesting = ScriptedAgreement(
         [state_with_list(ALL), state_with_list(ALL), state_with_list(other)],
@@ -380,13 +380,15 @@ def run_random_scenarios():
     )
 
 
-def test_member_never_bootstraps_again_while_a_peer_needs_its_lost_data():
+def test_member_that_lost_data_which_a_peer_relies_on_never_bootstraps_again():
     started, forgotten, differing = run_random_scenarios()
     assert started > 150
     assert forgotten == differing == 0
 
 
-def test_simulation_detects_bootstrapping_without_unreachable_peers(monkeypatch):
+def test_simulation_catches_the_bug_of_bootstrapping_while_peers_are_unreachable(
+    monkeypatch,
+):
     received = BootstrapAgreement._merge_lists
 
     async def agree(self):
@@ -403,7 +405,9 @@ def test_simulation_detects_bootstrapping_without_unreachable_peers(monkeypatch)
     assert forgotten > 0
 
 
-def test_simulation_detects_revealing_the_directory_id_too_early(monkeypatch):
+def test_simulation_catches_the_bug_of_sending_the_data_directory_id_too_early(
+    monkeypatch,
+):
     """A machine that is rolled back to before bootstrap would reuse the ID."""
     start = SimulatedMember.start
 
@@ -417,7 +421,7 @@ def test_simulation_detects_revealing_the_directory_id_too_early(monkeypatch):
     assert forgotten > 0
 
 
-def test_simulation_detects_skipping_the_comparison_of_initial_member_lists(
+def test_simulation_catches_the_bug_of_not_comparing_initial_member_lists(
     monkeypatch,
 ):
     """Two members could then bootstrap with different lists and feature levels."""

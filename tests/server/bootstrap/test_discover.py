@@ -94,7 +94,7 @@ def test_interrupted_registration_can_be_resumed(service):
     assert len(discover_config(ME, fetch=service, again=True).initial_cluster) == 2
 
 
-def test_registration_recorded_on_disk_allows_a_retry(service):
+def test_member_may_repeat_a_discovery_registration_that_it_recorded_on_disk(service):
     disk = FakeRegistrationStore()
     discover_config(ME, registrations=disk, fetch=service)
     own = member_id_of(["http://10.0.0.2:2380"], URL)
@@ -123,7 +123,7 @@ def test_registration_is_recorded_on_disk_before_it_is_sent(service):
     assert len(service.keys) == 2
 
 
-def test_srv_discovery_gives_every_member_the_same_records():
+def test_srv_discovery_gives_every_member_the_same_initial_membership():
     """Each member numbers its peers differently, so the records must omit names."""
     config = discover_config(SRV, records=FakeDns())
     other = discover_config(
@@ -146,7 +146,7 @@ def test_srv_discovery_gives_every_member_the_same_records():
     )
 
 
-def test_default_fetch_connects_to_the_discovery_proxy():
+def test_default_http_client_connects_through_the_discovery_proxy():
     reactor = MemoryReactorClock()
     finding = InitialMemberDiscovery(
         config=attrs.evolve(ME, discovery_proxy="http://10.0.0.9:3128"), reactor=reactor
@@ -204,7 +204,7 @@ def test_discovery_failure_message_includes_advice(failed, texts):
         assert text in line
 
 
-def test_srv_discovery_failure_names_the_option():
+def test_srv_discovery_error_names_the_config_option_involved():
     assert describe_discovery_failure(DiscoveryFailed("why"), SRV) == [
         "discovery-srv: why"
     ]

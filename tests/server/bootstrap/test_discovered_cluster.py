@@ -63,7 +63,7 @@ def test_member_bootstraps_its_cluster_through_discovery(harness, discovery):
     harness.stop()
 
 
-def test_failed_discovery_is_logged_and_creates_no_identity(harness, discovery):
+def test_failed_discovery_is_logged_and_stores_no_member_identity(harness, discovery):
     discovery.put("1", "other=http://10.0.0.9:2380")
     harness.start(attrs.evolve(DISCOVERED, discovery_fallback="exit"))
     harness.run(0.1)
@@ -94,7 +94,9 @@ def test_duplicate_discovered_urls_are_rejected(harness, discovery):
     harness.stop()
 
 
-def test_stop_cancels_discovery_and_creates_no_identity(harness, discovery):
+def test_stopping_the_member_cancels_discovery_and_stores_no_member_identity(
+    harness, discovery
+):
     discovery.put("_config/size", "2")
     harness.start(DISCOVERED)
     harness.run(0.1)
@@ -109,7 +111,7 @@ def test_stop_cancels_discovery_and_creates_no_identity(harness, discovery):
     assert not harness.disk.exists("/data/member/identity")
 
 
-def test_interrupted_bootstrap_reuses_its_registration(harness, discovery):
+def test_interrupted_bootstrap_reuses_its_discovery_registration(harness, discovery):
     harness.start(DISCOVERED)
     harness.worker.hold_when = lambda: harness.disk.exists("/data/member/identity")
     harness.run(0.1)

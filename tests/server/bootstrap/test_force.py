@@ -147,7 +147,7 @@ def test_force_new_cluster_turns_a_lone_survivor_into_a_single_member_cluster(
         assert [e.kind for e in read].count(EntryKind.CHANGE) == 5
 
 
-def test_leftover_force_option_does_not_remove_newly_added_members(harness):
+def test_force_new_cluster_option_left_set_does_not_remove_newly_added_members(harness):
     forced = attrs.evolve(CONFIG, force_new_cluster=True)
     harness.start()
     harness.run()
@@ -208,7 +208,9 @@ def test_force_new_cluster_recovers_a_survivor_with_uncommitted_removals(harness
     harness.stop()
 
 
-def test_bootstrap_query_is_rejected_if_no_directory_id_is_on_record(harness):
+def test_peer_bootstrap_query_is_rejected_if_cluster_stored_no_data_directory_ids(
+    harness,
+):
     # The cluster was bootstrapped by an older release, which stored no directory IDs.
     machine = bootstrapped_storage()
     machine.close()
@@ -222,7 +224,7 @@ def test_bootstrap_query_is_rejected_if_no_directory_id_is_on_record(harness):
     harness.stop()
 
 
-def test_member_list_is_empty_until_known_commits_are_applied(harness):
+def test_peers_get_an_empty_member_list_until_committed_entries_are_applied(harness):
     # An outdated list could readmit a member that has lost its data.
     machine = bootstrapped_storage(snapshot=True)
     machine.close()
@@ -264,7 +266,7 @@ def test_raft_messages_are_dropped_until_the_snapshot_is_restored(harness):
     harness.stop()
 
 
-def test_backup_starts_only_with_force_new_cluster(harness):
+def test_member_starts_from_a_backup_only_with_force_new_cluster(harness):
     harness.start()
     harness.run()
     harness.fetch(PUT)
@@ -314,7 +316,7 @@ def test_starting_from_a_backup_resets_an_implausibly_high_term(harness, snapsho
     harness.stop()
 
 
-def test_backup_restored_without_a_revision_bump_keeps_every_index(harness):
+def test_backup_restored_without_a_revision_bump_keeps_its_indexes_unchanged(harness):
     config = attrs.evolve(CONFIG, snapshot_count=3, snapshot_catchup_entries=1)
     harness.start(config)
     harness.run()

@@ -66,7 +66,7 @@ def summarize_changes(changes):
     return [(change.kind.name, change.member_id) for change in changes]
 
 
-def test_other_members_are_removed_and_the_own_record_is_kept():
+def test_forcing_a_new_cluster_removes_all_members_except_the_local_one():
     cluster = cluster_of(record(1), record(2), record(3), record(4, learner=True))
     changes = forced_changes(cluster, record(2, HERE, name="other"))
     assert summarize_changes(changes) == [("REMOVE", 1), ("REMOVE", 3), ("REMOVE", 4)]
@@ -95,7 +95,7 @@ def test_new_member_is_added_before_the_last_voter_is_removed():
     assert cluster.members() == (own,)
 
 
-def test_conflicting_peer_url_is_changed_before_the_member_is_added():
+def test_old_member_with_the_same_peer_url_is_updated_before_the_new_one_is_added():
     own = record(9, HERE)
     cluster = cluster_of(record(1, HERE))
     changes = forced_changes(cluster, own)
@@ -126,7 +126,9 @@ def test_removed_member_cannot_be_added_again():
     shared=st.integers(0, 6),
     me=st.integers(1, 12),
 )
-def test_any_membership_is_reduced_to_a_single_voter(kinds, shared, me):
+def test_forcing_a_new_cluster_reduces_any_membership_to_a_single_voter(
+    kinds, shared, me
+):
     members = [
         record(
             number + 1,
@@ -150,7 +152,7 @@ def test_any_membership_is_reduced_to_a_single_voter(kinds, shared, me):
     assert forced_changes(cluster, record(me, HERE)) == ()
 
 
-def test_forced_append_commits_the_whole_log_in_a_new_term():
+def test_forcing_a_new_cluster_commits_the_whole_log_in_a_new_term():
     changes = [ConfigChange(ChangeKind.REMOVE, 1), ConfigChange(ChangeKind.REMOVE, 2)]
     hard_state, entries = build_forced_append(
         changes, last_index=7, member_id=3, term=4
@@ -168,7 +170,7 @@ def entry(index, kind, data):
     return Entry(index, 1, kind, data)
 
 
-def test_replay_applies_only_membership_entries():
+def test_rebuilding_membership_from_the_log_applies_only_membership_entries():
     cluster = ClusterMachine()
     change = encode_change(
         tag_change(add_member_change(record(1, name="old")), NO_REQUEST)
@@ -193,7 +195,7 @@ def test_replay_applies_only_membership_entries():
     assert committed_removals([entry(1, EntryKind.CHANGE, change)], commit=1) == ()
 
 
-def test_membership_is_restored_from_a_prefix_of_the_snapshot():
+def test_membership_is_restored_by_reading_only_the_start_of_the_snapshot():
     machines = Machines()
     machines.bootstrap(3)
     machines.set("/a", "x" * 1000)

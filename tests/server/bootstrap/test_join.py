@@ -130,7 +130,7 @@ def test_initial_cluster_must_list_all_peer_urls_of_each_member():
     )
 
 
-def test_host_names_are_resolved_when_peer_urls_differ_as_written():
+def test_host_names_are_resolved_when_peer_urls_do_not_match_textually():
     by_name = ("http://m2.example:2380", "http://b2.example:2380")
     config = attrs.evolve(
         CONFIG,
@@ -213,7 +213,7 @@ def test_resumed_join_does_not_validate_the_options_again():
     )
 
 
-def test_stored_identity_cannot_join_another_cluster():
+def test_member_with_a_stored_identity_cannot_join_another_cluster():
     line = join_error(running_cluster(ONE, TWO, NEW), stored=Identity(7, 0xC9))
     assert line.startswith(
         "data-dir: the data belongs to member 7 of cluster c9, but initial-"

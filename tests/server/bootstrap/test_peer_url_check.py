@@ -45,7 +45,7 @@ def compare(own, advertised):
     return RunningCheck(own, advertised).found
 
 
-def test_identical_urls_are_not_resolved():
+def test_identical_peer_urls_match_without_a_dns_lookup():
     urls = ("http://nowhere.example:1", "http://10.0.0.1:1")
     comparison = RunningCheck(urls, urls[::-1])
     assert comparison.found == []
@@ -138,7 +138,7 @@ class Resolver:
         self.receiver = receiver
 
 
-def test_resolve_host_returns_all_addresses_together():
+def test_resolving_a_host_name_returns_all_its_addresses_in_one_result():
     reactor = Resolver()
     looking = resolve_host(reactor, "one.example")
     for address in (

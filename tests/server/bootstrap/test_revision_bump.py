@@ -106,7 +106,7 @@ def test_a_file_copy_of_a_restored_member_can_be_restored(harness):
     restore_and_check(harness, "/copy")
 
 
-def test_numeric_bump_revision_is_added_to_the_revision(harness):
+def test_numeric_bump_revision_option_is_added_to_the_restored_revision(harness):
     _, revision = write(harness)
     restart(harness, attrs.evolve(RESTORED, data_dir="/data", bump_revision=1000))
     assert write(harness)[1] == revision + 1001
@@ -119,7 +119,7 @@ def test_restart_after_a_restore_does_not_bump_the_revision_again(harness):
     assert write(harness)[1] == revision + 1
 
 
-def test_data_of_an_older_release_reaches_the_feature_level_before_the_bump():
+def test_restore_of_old_data_raises_the_feature_level_before_bumping_the_revision():
     machine = bootstrapped_storage().reopen()
     cluster = ClusterMachine()
     replay_membership(cluster, machine.recovered.entries)

@@ -102,7 +102,7 @@ def test_a_redirect_is_followed_with_the_same_method_and_form(status):
     assert pending.server.seen[-1] == (b"PUT", "/echo")
 
 
-def test_redirect_loop_fails_after_the_limit():
+def test_redirect_loop_fails_after_the_maximum_number_of_redirects():
     pending = PendingFetch("/loop")
     assert isinstance(pending.result, DiscoveryFailed)
     assert "too many redirects" in str(pending.result)

@@ -81,7 +81,7 @@ def run_discovery(dns, **options):
     return getattr(result, "value", None) or Members().show(result)
 
 
-def test_own_srv_record_is_found_by_address_and_other_members_get_numeric_names():
+def test_member_finds_its_srv_record_by_address_and_gives_the_others_numeric_names():
     assert run_discovery(FakeDns()) == (
         "me=http://infra0.example.com:2380,0=http://infra1.example.com:2380"
     )
@@ -103,14 +103,14 @@ def test_srv_target_may_be_an_ip_address():
     )
 
 
-def test_own_record_must_match_the_port_too():
+def test_srv_record_identifies_the_local_member_only_if_the_port_also_matches():
     dns = FakeDns({HTTP: [SrvTarget(0, "localhost", 1), SrvTarget(0, "localhost", 2)]})
     assert run_discovery(dns, own=("http://localhost:2",)) == (
         "0=http://localhost:1,me=http://localhost:2"
     )
 
 
-def test_peer_numbering_skips_the_own_member_name():
+def test_numeric_names_generated_for_peers_skip_the_name_of_the_local_member():
     assert run_discovery(FakeDns(), name="0") == (
         "0=http://infra0.example.com:2380,1=http://infra1.example.com:2380"
     )
@@ -140,7 +140,7 @@ def test_unresolvable_target_still_counts_as_a_member():
     assert run_discovery(dns).endswith("0=http://infra1.example.com:2380")
 
 
-def test_own_peer_url_must_resolve():
+def test_srv_discovery_fails_if_the_local_members_peer_url_does_not_resolve():
     error = run_discovery(FakeDns(), own=("http://nowhere.example:2380",))
     assert str(error) == (
         "initial-advertise-peer-urls: http://nowhere.example:2380: cannot resolve "
@@ -164,7 +164,7 @@ def test_https_records_yield_valid_members():
     )
 
 
-def test_own_record_must_match_the_advertised_scheme():
+def test_srv_record_of_the_local_member_must_match_its_advertised_url_scheme():
     error = run_discovery(FakeDns({HTTPS: TWO}))
     assert str(error) == (
         "bootstrap at https://infra0.example.com:2380 from DNS has scheme "
@@ -173,7 +173,7 @@ def test_own_record_must_match_the_advertised_scheme():
     )
 
 
-def test_missing_records_report_both_lookup_errors():
+def test_error_for_missing_srv_records_includes_both_http_and_https_lookup_errors():
     error = run_discovery(FakeDns({}))
     assert str(error) == (
         "error querying DNS SRV records for _etcd-server-ssl: is not known; error "
@@ -199,7 +199,7 @@ def test_srv_lookup_is_retried_after_a_timeout():
     assert clock.getDelayedCalls() == []
 
 
-def test_lookup_of_the_own_target_is_retried_after_a_timeout():
+def test_dns_lookup_of_the_local_members_srv_target_is_retried_after_a_timeout():
     clock = Clock()
     dns = FakeDns(silent={"infra0.example.com"})
     by_address = start_discovery(dns, clock=clock)
@@ -217,7 +217,7 @@ def test_proxy_does_not_need_the_targets_to_resolve():
     )
 
 
-def test_lookup_timeout_for_another_target_is_ignored():
+def test_dns_timeout_for_the_srv_target_of_another_member_is_ignored():
     assert run_discovery(FakeDns(silent={"infra1.example.com"})).startswith(
         "me=http://infra0"
     )

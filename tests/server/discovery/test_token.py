@@ -125,7 +125,7 @@ def test_member_that_loses_the_race_for_the_last_slot_is_rejected(service):
     assert [name for name, _ in late.result.initial_members] == ["x", "y", "b"]
 
 
-def test_cluster_is_full_even_if_its_registrations_are_invalid(service):
+def test_invalid_registrations_still_count_toward_the_discovery_cluster_size(service):
     for name in "xyz":
         service.put(name, "nonsense")
     late = Member(service)
@@ -149,7 +149,7 @@ def test_interrupted_registration_is_resumed(service):
     assert again.text == f"{A},{B},{C}"
 
 
-def test_resumed_registration_must_have_the_same_value(service):
+def test_resumed_registration_must_match_the_value_registered_earlier(service):
     service.put("a1", B)
     assert Member(service, again=True).failure == "discovery: found duplicate id"
 
@@ -229,7 +229,7 @@ def test_registration_with_a_lost_response_is_recognized_on_retry(service):
     assert one.text == f"{A},{B},{C}"
 
 
-def test_lost_registration_response_is_handled_when_the_service_lags(service):
+def test_lost_registration_response_is_handled_when_the_discovery_service_lags(service):
     """The registration exists, but the queried member does not have it yet."""
     service.put("b2", B)
     before = service.get("")
@@ -242,7 +242,7 @@ def test_lost_registration_response_is_handled_when_the_service_lags(service):
     assert one.text == f"{B},{A},{C}"
 
 
-def test_member_waits_until_a_lagging_service_has_its_registration(service):
+def test_member_waits_until_a_lagging_discovery_service_shows_its_registration(service):
     before = service.get("")
     service.answers = [None, None, None, before]
     one = Member(service)
@@ -253,7 +253,7 @@ def test_member_waits_until_a_lagging_service_has_its_registration(service):
     assert one.text == f"{A},{B},{C}"
 
 
-def test_discovery_fails_if_the_own_registration_is_removed(service):
+def test_discovery_fails_if_the_local_members_registration_is_removed(service):
     one = Member(service)
     service.remove("a1")
     assert (
@@ -304,7 +304,7 @@ def test_canceling_stops_the_watch_and_further_requests(service):
     assert len(service.asked) == pending
 
 
-def test_canceling_stops_the_retry_delay(service):
+def test_canceling_discovery_cancels_the_pending_retry(service):
     service.answers = [Unreachable("no route")]
     one = Member(service)
     one.joining.cancel()

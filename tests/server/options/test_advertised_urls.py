@@ -64,7 +64,7 @@ def test_missing_default_route_causes_a_warning():
     assert "localhost, which other machines cannot reach" in line
 
 
-def test_load_reports_the_replaced_url_as_a_warning():
+def test_loading_the_config_warns_when_a_default_advertised_url_is_replaced():
     loaded = load(
         flags=[("listen-peer-urls", EVERYWHERE[0])],
         environ={},

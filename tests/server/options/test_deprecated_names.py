@@ -36,7 +36,7 @@ def test_deprecated_name_sets_the_option_and_warns(source, old, current):
 
 
 @pytest.mark.parametrize("old", DEPRECATED_NAMES)
-def test_etcd_variable_does_not_set_a_deprecated_kvd_option(old):
+def test_etcd_environment_variable_does_not_set_a_deprecated_kvd_option(old):
     assert load_config(environ={f"ETCD_{variable(old)}": "4096"}).config == Config()
 
 

@@ -170,7 +170,7 @@ def test_peer_urls_with_different_schemes_do_not_match():
     assert "--initial-cluster has default=https://127.0.0.1:2380 but missing" in line
 
 
-def test_default_route_address_does_not_override_discovery():
+def test_advertising_the_default_route_address_does_not_disable_discovery():
     """The address advertised for 0.0.0.0 must not fill in ``initial-cluster``."""
     config, (line,) = with_reachable_urls(
         attrs.evolve(

@@ -252,7 +252,7 @@ def test_ignored_etcd_option_causes_a_warning(name, text):
 @pytest.mark.parametrize(
     "pair", [pair for pair in OPTION_PAIRS if "autopilot" not in pair], ids=" ".join
 )
-def test_paired_etcd_options_take_effect_only_together(pair):
+def test_etcd_options_that_form_a_pair_must_be_set_together(pair):
     config = load_config(flags=list(pair.items())).config
     for name, other in (pair, reversed(pair)):
         assert getattr(config, name.replace("-", "_"))

@@ -19,7 +19,7 @@ def test_invalid_feature_gates_are_rejected(text):
         FeatureGates().read(text)
 
 
-def test_feature_gate_overrides_the_older_option():
+def test_feature_gate_overrides_the_older_option_for_the_same_feature():
     off = (("LeaseCheckpoint", False),)
     assert not Config().lease_checkpoints
     assert Config(experimental_enable_lease_checkpoint=True).lease_checkpoints

@@ -26,6 +26,6 @@ def test_malformed_package_level_is_rejected(text):
         PackageLevels().read(text)
 
 
-def test_empty_string_round_trips_as_no_package_log_levels():
+def test_empty_string_parses_to_no_per_package_log_levels_and_back():
     assert PackageLevels().read("") == ()
     assert PackageLevels().show(()) == ""

@@ -118,7 +118,7 @@ def test_flags_override_environment_which_overrides_file():
 
 
 @pytest.mark.parametrize("service", ["KVD", "KVD_CLIENT", "ETCD"])
-def test_variables_of_a_kubernetes_service_cause_no_warning(service):
+def test_environment_variables_set_by_a_kubernetes_service_cause_no_warning(service):
     links = {
         "SERVICE_HOST": "10.0.0.1",
         "SERVICE_PORT": "2379",
@@ -134,7 +134,7 @@ def test_variables_of_a_kubernetes_service_cause_no_warning(service):
     assert load_config(environ={f"{service}_PORT": "2379"}).warnings  # a user's mistake
 
 
-def test_empty_variable_counts_as_unset():
+def test_empty_environment_variable_counts_as_unset():
     assert (
         load_config(environ={"ETCD_NAME": "", "KVD_NAME": ""}).config.name == "default"
     )
@@ -456,12 +456,12 @@ def test_a_joining_member_needs_no_advertised_urls():
     assert any("missing from" in line for line in problems(file + "new"))
 
 
-def test_initial_options_are_not_checked_for_an_existing_member():
+def test_initial_cluster_options_are_not_validated_for_an_existing_member():
     file = "initial-cluster: a=http://127.0.0.1:1\ninitial-cluster-state: existing"
     assert load_config(file, new=False).config.name == "default"
 
 
-def test_advertised_host_names_are_not_compared_at_load_time():
+def test_advertised_host_name_is_not_checked_against_initial_cluster_on_config_load():
     config = load_config("initial-advertise-peer-urls: http://here.example:2380").config
     assert config.initial_advertise_peer_urls == ("http://here.example:2380",)
 
@@ -490,7 +490,7 @@ def test_unknown_options_warn_and_suggest_a_similar_name():
     )
 
 
-def test_etcd_variables_do_not_set_kvd_only_options():
+def test_etcd_environment_variables_do_not_set_options_that_only_kvd_has():
     result = load_config(environ={"ETCD_SEGMENT_BYTES": "1"})
     assert result.config == Config()
     assert result.warnings == (
@@ -567,7 +567,7 @@ def test_unsupported_option_value_is_still_validated(file):
     assert line.endswith("kvd.yml:1)")
 
 
-def test_option_set_to_a_no_op_value_in_another_spelling_causes_no_warning():
+def test_any_spelling_of_an_option_value_that_has_no_effect_causes_no_warning():
     assert load_config("enable-pprof: 'FALSE'\nquota-backend-bytes: 00").warnings == ()
 
 
@@ -633,7 +633,7 @@ auto-compaction-retention: "1"
     assert "enable-pprof" in pprof
 
 
-def test_tls_restrictions_under_flag_names_in_a_file_are_applied():
+def test_tls_restrictions_given_by_flag_name_in_a_config_file_are_applied():
     file = """
 client-transport-security: {client-cert-allowed-hostname: a}
 peer-transport-security: {cert-allowed-cn: b, cert-allowed-hostname: c}
@@ -730,7 +730,7 @@ OPTION_PAIRS = [
 
 
 @pytest.mark.parametrize("option", OPTIONS, ids=lambda option: option.name)
-def test_every_option_can_be_set_by_each_source(option):
+def test_every_option_can_be_set_by_flag_environment_variable_or_config_file(option):
     text = {
         "name": "other",
         "bump-revision": "0",
@@ -848,13 +848,13 @@ def test_a_proxy_needs_no_advertised_urls(mode):
     )
 
 
-def test_member_only_checks_are_skipped_if_the_proxy_mode_is_invalid():
+def test_invalid_proxy_mode_skips_the_validation_that_applies_only_to_members():
     assert problems("proxy: maybe\nlisten-client-urls: http://127.0.0.1:9\n") == [
         'proxy: expected one of off, readonly, on (got "maybe", kvd.yml:1)'
     ]
 
 
-def test_proxy_data_directory_needs_no_proxy_option():
+def test_existing_proxy_data_directory_does_not_require_the_proxy_option():
     file = "listen-client-urls: http://127.0.0.1:2380\ninitial-cluster: m=http://m:1\n"
     config = load(
         flags=[],

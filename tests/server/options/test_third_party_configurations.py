@@ -316,7 +316,7 @@ CASES = (
 
 
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case.name)
-def test_etcd_config_is_accepted_or_rejected_with_option_and_reason(case):
+def test_third_party_etcd_config_is_accepted_or_the_error_names_option_and_reason(case):
     if case.rejected_option:
         lines = problems(**case.sources())
         (line,) = (

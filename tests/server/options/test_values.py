@@ -56,14 +56,14 @@ def test_invalid_boolean_is_rejected():
         Boolean().read("maybe")
 
 
-def test_choice_error_lists_the_valid_values():
+def test_error_for_an_invalid_enum_option_lists_the_valid_values():
     assert Choice(("new", "existing")).read("new") == "new"
     with pytest.raises(ValueError, match="expected one of new, existing"):
         Choice(("new", "existing")).read("old")
     assert Choice(("new", "existing")).metavar == "new|existing"
 
 
-def test_text_rejects_control_characters():
+def test_text_option_rejects_control_characters():
     with pytest.raises(ValueError, match="control characters"):
         Text().read("a\nb")
     with pytest.raises(ValueError, match="non-empty"):
@@ -72,7 +72,7 @@ def test_text_rejects_control_characters():
 
 
 @pytest.mark.parametrize("name", ["", "a=b", "a,b", "a\x00"])
-def test_member_name_rejects_initial_cluster_separators(name):
+def test_member_name_must_not_contain_the_separators_used_in_initial_cluster(name):
     with pytest.raises(ValueError, match="expected a non-empty name"):
         MemberName().read(name)
 
@@ -134,7 +134,7 @@ def test_a_host_name_can_be_advertised():
     assert Urls().read("http://host-1.example:1") == ("http://host-1.example:1",)
 
 
-def test_repeated_member_name_collects_several_urls():
+def test_member_name_repeated_in_initial_cluster_gets_several_peer_urls():
     members = Members().read("a=http://h:1,b=http://h:2,,a=http://h:3")
     assert members == (("a", ("http://h:1", "http://h:3")), ("b", ("http://h:2",)))
     assert Members().show(members) == "a=http://h:1,a=http://h:3,b=http://h:2"

@@ -86,7 +86,7 @@ def test_chunks_are_delivered_as_they_arrive(members):
     assert (taken.pieces, taken.end_seen) == ([b"a\n", b"b\n"], "ended")
 
 
-def test_close_delimited_body_finishes_normally(members):
+def test_response_body_ended_by_closing_the_connection_finishes_normally(members):
     got = results(members.send(URL, GET))
     members.last.respond(b"HTTP/1.0 200 OK\r\n\r\na")
     taken = body_of(got[0])
@@ -130,14 +130,14 @@ def test_informational_response_is_skipped(members):
 # -- connections -----------------------------------------------------------------------
 
 
-def test_connection_failure_is_reported_as_not_sent(members):
+def test_connection_failure_reports_that_the_request_was_not_sent(members):
     members.down.add(URL)
     got = results(members.send(URL, PUT))
     assert isinstance(problem(got), RequestNotSentError)
     assert "refused" in str(problem(got))
 
 
-def test_tls_handshake_failure_is_reported_as_not_sent(members):
+def test_tls_handshake_failure_reports_that_the_request_was_not_sent(members):
     members.strange.add(URL)
     assert isinstance(problem(results(members.send(URL, PUT))), RequestNotSentError)
 
@@ -190,7 +190,7 @@ def test_large_response_body_does_not_count_toward_the_header_size_limit(members
     assert taken.end_seen == "ended"
 
 
-def test_consecutive_responses_do_not_add_up_to_the_header_limit(members):
+def test_header_size_limit_applies_to_each_response_separately(members):
     """Each request is sent while the previous response is still being processed."""
     outcomes = []
 
@@ -259,7 +259,7 @@ def test_idle_connections_are_limited_in_number_and_age(members):
     assert {wire.end for wire in wires} == {"closed"}
 
 
-def test_close_closes_the_idle_connections(members):
+def test_closing_the_client_closes_its_idle_connections(members):
     got = results(members.send(URL, GET))
     wire = members.last
     members.send(URL, PUT)
@@ -278,7 +278,7 @@ def test_close_closes_the_idle_connections(members):
 
 
 @pytest.mark.parametrize("began", [b"", b"HTTP/1.1 200 OK\r\n"])
-def test_disconnect_before_the_response_is_reported_as_lost(members, began):
+def test_disconnect_before_the_response_is_reported_as_a_lost_response(members, began):
     got = results(members.send(URL, GET))
     if began:
         members.last.respond(began)
@@ -295,7 +295,7 @@ def test_disconnect_before_the_response_is_reported_as_lost(members, began):
         b"HTTP/1.1 200 OK\r\nA: " + b"a" * 20_000,
     ],
 )
-def test_malformed_response_is_reported_as_lost(members, data):
+def test_malformed_response_is_reported_as_a_lost_response(members, data):
     got = results(members.send(URL, GET))
     members.last.respond(data)
     members.clock.advance(0)
@@ -304,7 +304,7 @@ def test_malformed_response_is_reported_as_lost(members, data):
 
 
 @pytest.mark.parametrize("line", [b"A: b", b" b", b"\r\nHTTP/1.1 100 Continue"])
-def test_unterminated_response_headers_are_reported_as_lost(members, line):
+def test_unterminated_response_headers_are_reported_as_a_lost_response(members, line):
     got = results(members.send(URL, GET))
     members.last.respond(b"HTTP/1.1 100 Continue\r\nA: b\r\n")
     while members.last.end == "open":
@@ -317,7 +317,9 @@ def test_unterminated_response_headers_are_reported_as_lost(members, line):
 @pytest.mark.parametrize(
     "head", [b"Content-Length: 5\r\n\r\na", b"Transfer-Encoding: chunked\r\n\r\n5\r\na"]
 )
-def test_truncated_body_aborts_the_relay(members, head, log_lines):
+def test_truncated_body_from_the_member_aborts_the_forwarded_response(
+    members, head, log_lines
+):
     got = results(members.send(URL, GET))
     members.last.respond(b"HTTP/1.1 200 OK\r\n" + head)
     taken = body_of(got[0])
@@ -329,7 +331,7 @@ def test_truncated_body_aborts_the_relay(members, head, log_lines):
     )
 
 
-def test_canceling_closes_the_connection_without_a_member_failure(members):
+def test_canceling_a_request_closes_its_connection_without_blaming_the_member(members):
     for request in (GET, PUT):
         pending = members.send(URL, request)
         got = results(pending)
@@ -338,7 +340,7 @@ def test_canceling_closes_the_connection_without_a_member_failure(members):
         assert members.last.end == "aborted"
 
 
-def test_canceling_a_connection_attempt_is_not_a_member_failure(members):
+def test_canceling_a_connection_attempt_does_not_mark_the_member_as_failed(members):
     members.silent.add(URL)
     pending = members.send(URL, GET)
     got = results(pending)
@@ -346,7 +348,9 @@ def test_canceling_a_connection_attempt_is_not_a_member_failure(members):
     assert isinstance(problem(got), CancelledError)
 
 
-def test_stopped_body_delivers_no_more_data(members):
+def test_stopping_a_response_body_closes_the_connection_and_delivers_no_more_data(
+    members,
+):
     got = results(members.send(URL, GET))
     members.last.respond(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")
     taken = RecordingOutlet()
@@ -381,7 +385,7 @@ def test_response_may_take_forever_without_a_read_timeout(members):
     assert not members.clock.getDelayedCalls()
 
 
-def test_response_that_does_not_start_in_time_is_reported_as_lost():
+def test_response_that_does_not_start_in_time_is_reported_as_a_lost_response():
     members = FakeMembers(read_seconds=2.0)
     for request in (GET, PUT):
         got = results(members.send(URL, request))
@@ -393,7 +397,7 @@ def test_response_that_does_not_start_in_time_is_reported_as_lost():
         assert members.last.end == "aborted"
 
 
-def test_idle_body_times_out_unless_it_is_paused(log_lines):
+def test_stalled_response_body_times_out_unless_the_proxy_paused_reading_it(log_lines):
     members = FakeMembers(read_seconds=2.0)
     got = results(members.send(URL, GET))
     members.last.respond(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")

@@ -6,7 +6,7 @@ from kvd.net.http_client import RequestNotSentError, ResponseLostError
 from kvd.server.proxy.forwarder import DropReason
 
 
-def test_member_response_is_counted_as_handled(harness):
+def test_request_answered_by_a_member_is_counted_in_the_handled_metric(harness):
     for status in (200, 404, 404):
         harness.send("GET /v2/keys/a")
         harness.clock.advance(0.3)
@@ -55,7 +55,7 @@ def test_rejected_request_body_is_counted_as_dropped(make_harness):
     }
 
 
-def test_unknown_http_methods_share_one_label(harness):
+def test_unknown_http_methods_share_one_metric_label(harness):
     for number in range(50):
         harness.send(f"M{number} /v2/keys/a")
         harness.upstream.last.respond(405, b"", length=0)

@@ -24,7 +24,7 @@ def test_each_refresh_shuffles_the_endpoints():
     assert instance.available() == ("http://b:1", "http://a:1")
 
 
-def test_failed_endpoint_is_skipped_for_the_failure_wait():
+def test_failed_endpoint_is_skipped_until_the_failure_wait_period_ends():
     clock = Clock()
     instance = endpoints(clock)
     instance.replace(["http://a:1", "http://b:1"])
@@ -37,7 +37,7 @@ def test_failed_endpoint_is_skipped_for_the_failure_wait():
     assert instance.available() == ("http://a:1", "http://b:1")
 
 
-def test_refresh_does_not_restore_a_failed_endpoint():
+def test_refreshing_the_endpoint_list_does_not_make_a_failed_endpoint_available():
     instance = endpoints(Clock())
     instance.replace(["http://a:1", "http://b:1"])
     instance.mark_failed("http://a:1", "refused")
@@ -45,7 +45,7 @@ def test_refresh_does_not_restore_a_failed_endpoint():
     assert instance.available() == ("http://b:1",)
 
 
-def test_removed_endpoint_loses_its_failure_mark():
+def test_failure_of_an_endpoint_is_forgotten_when_the_endpoint_is_removed():
     instance = endpoints(Clock())
     instance.replace(["http://a:1"])
     instance.mark_failed("http://a:1", "refused")

@@ -59,7 +59,9 @@ def test_client_host_header_is_forwarded(harness):
 
 
 @pytest.mark.parametrize("status", [200, 404, 500, 503])
-def test_first_response_is_relayed_regardless_of_status(harness, read, status):
+def test_response_of_the_first_member_to_answer_is_relayed_whatever_its_status(
+    harness, read, status
+):
     client = harness.send("GET /v2/keys/a")
     harness.upstream.last.respond(
         status, b"body", ((b"Content-Length", b"4"), (b"X-Etcd-Index", b"7")), length=4
@@ -239,7 +241,7 @@ def test_total_size_of_pending_request_bodies_is_limited(make_harness, read):
     assert harness.fetch("PUT /a", b"a").status == 503
 
 
-def test_one_client_cannot_use_all_capacity_for_bodies(make_harness):
+def test_one_client_cannot_use_all_memory_available_for_request_bodies(make_harness):
     harness = make_harness(ONE, outbox_bytes_max=2000)
     lock = b"POST /v3/lock/lock HTTP/1.1\r\nHost: kvd\r\nContent-Length: 500\r\n\r\n"
     for _ in range(4):
@@ -297,7 +299,9 @@ def test_slow_client_pauses_reading_from_the_member(harness):
     assert source.output == ["pause", "resume"]
 
 
-def test_already_blocked_client_pauses_the_member_immediately(harness):
+def test_proxy_pauses_reading_from_the_member_at_once_if_the_client_is_not_reading(
+    harness,
+):
     client = harness.connect()
     client.send("GET /a HTTP/1.1\r\nHost: k\r\n\r\n")
     client.protocol.pauseProducing()
@@ -379,7 +383,7 @@ def test_http_1_0_response_with_a_length_keeps_the_connection_open(harness):
     assert client.end == "open"
 
 
-def test_last_response_has_connection_close(harness):
+def test_connection_close_request_header_is_echoed_and_closes_the_connection(harness):
     client = harness.send("GET /a\r\nConnection: close\r\n")
     harness.upstream.last.respond(200, b"abc", ((b"Content-Length", b"3"),), length=3)
     assert client.output.endswith(b"Content-Length: 3\r\nConnection: close\r\n\r\nabc")
@@ -425,7 +429,7 @@ def test_shutdown_closes_web_ui_event_streams(harness):
     client.lose()
 
 
-def test_shutdown_waits_for_a_partial_event_to_complete(harness):
+def test_shutdown_waits_until_a_partly_relayed_watch_event_is_complete(harness):
     client = harness.send(WATCH)
     source = harness.upstream.last.respond()
     source.receiver.piece(b'{"action":')
@@ -448,7 +452,7 @@ def test_shutdown_aborts_responses_that_do_not_finish(harness):
     assert client.end == "aborted"
 
 
-def test_shutdown_waits_for_a_watch_without_response_headers(harness):
+def test_shutdown_waits_for_a_watch_whose_response_headers_have_not_arrived(harness):
     client = harness.send(WATCH)
     harness.site.drain(5.0)
     harness.upstream.last.respond()

@@ -59,7 +59,7 @@ def test_keepalive_is_enabled_on_the_socket_under_tls():
     assert keepalive_options(5000, secured) == [KEEPALIVE_SECONDS, 5000]
 
 
-def test_non_tcp_transport_is_ignored():
+def test_keepalive_setup_ignores_a_non_tcp_transport():
     transport = StringTransport()
     enable_keepalive(transport, write_milliseconds=5000)
     assert transport.value() == b""

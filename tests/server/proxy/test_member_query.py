@@ -59,7 +59,7 @@ class QueryHarness:
         return str(self.result)
 
 
-def test_kvd_peer_is_queried_over_amp():
+def test_member_list_is_fetched_from_a_kvd_peer_over_amp():
     harness = QueryHarness().fetch_members()
     assert harness.result == MemberUrls(
         ("http://m1:2380", "http://m2:2380", "http://m3:2380"),
@@ -77,7 +77,7 @@ def test_permanent_learner_is_not_used_as_an_endpoint():
     )
 
 
-def test_etcd_peer_is_queried_over_http():
+def test_member_list_is_fetched_from_an_etcd_peer_over_http():
     harness = QueryHarness(()).fetch_members()
     pending = harness.upstream.last
     assert pending.url == "http://m1:2380"

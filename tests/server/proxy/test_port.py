@@ -28,7 +28,7 @@ def test_proxy_config_endpoint_rejects_writes(harness, method):
 
 
 @pytest.mark.parametrize("path", ["/v2/config/local/proxy/", "/v2/config/local/log"])
-def test_other_paths_are_forwarded(harness, path):
+def test_paths_that_the_proxy_does_not_serve_itself_are_forwarded(harness, path):
     harness.send(f"GET {path}")
     assert harness.upstream.last.question.target == path.encode()
 
@@ -41,7 +41,7 @@ def test_options_request_is_served_by_the_proxy(harness, path):
     assert not harness.upstream.requests
 
 
-def test_options_asterisk_is_served_by_the_proxy(harness):
+def test_options_request_with_an_asterisk_target_is_served_by_the_proxy(harness):
     response = harness.fetch("OPTIONS *")
     assert response.status == 200
     assert response[ORIGIN] is None
@@ -86,7 +86,9 @@ def test_read_only_proxy_forwards_get(make_harness):
 
 
 @pytest.mark.parametrize("method", ["GET", "HEAD", "PUT", "OPTIONS"])
-def test_proxy_serves_its_own_metrics_for_any_method_and_mode(make_harness, method):
+def test_proxy_serves_its_own_metrics_for_any_http_method_and_in_read_only_mode(
+    make_harness, method
+):
     for mode in ("on", "readonly"):
         harness = make_harness(ONE, proxy=mode)
         response = harness.fetch(f"{method} /metrics")
@@ -176,7 +178,7 @@ def test_connection_limit_also_applies_to_watches(make_harness, read):
         ({"request_line_bytes_max": 256}, f"GET /{'a' * 256}", 431),
     ],
 )
-def test_member_request_limits_also_apply_to_the_proxy(
+def test_proxy_enforces_the_same_request_limits_as_a_member(
     make_harness, options, head, status
 ):
     harness = make_harness(ONE, **options)

@@ -205,7 +205,7 @@ def _fields(config):
     return {name: getattr(config, name) for name in Config.__slots__ if name[0] != "_"}
 
 
-def test_client_connections_are_limited_by_process_capacity(harness):
+def test_client_connections_are_limited_by_the_file_descriptor_limit(harness):
     class Poor(Process):
         def __init__(self):
             super().__init__(room=ConnectionLimits(clients=1, handshakes=1))
@@ -305,7 +305,7 @@ def test_startup_fails_on_an_unexpected_exception(harness, logged_failures):
     harness.stop()
 
 
-def test_stop_cancels_the_first_member_query(harness):
+def test_stopping_the_proxy_cancels_its_initial_member_list_query(harness):
     harness.start()
     assert harness.served == []
     harness.stop()
@@ -320,7 +320,7 @@ def test_stop_unlocks_the_data_directory(harness):
     assert harness.reactor.ports["127.0.0.1", 2379].closed
 
 
-def test_second_stop_waits_for_the_same_shutdown(harness):
+def test_second_stop_call_waits_for_the_shutdown_already_in_progress(harness):
     service = harness.start().service
     stops = [service.stopService(), service.stopService()]
     harness.run(6)
