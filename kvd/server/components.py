@@ -418,7 +418,7 @@ class Components:
         )
 
     @cached_property
-    def served(self) -> ServedMember:
+    def served_member(self) -> ServedMember:
         """The interface through which the v2 API and the web UI access this member."""
         return ServedMember(
             config=self.config,
@@ -428,7 +428,7 @@ class Components:
             auth=self.auth,
             cluster=self.cluster,
             diagnostics=ProcessDiagnostics(
-                metrics=lambda: self.exposition.page(),  # noqa: PLW0108 -- defer creation
+                metrics=lambda: self.exposition.web_ui(),  # noqa: PLW0108 -- defer creation
                 set_log_level=self.process.set_log_level,
                 load=self.storage.load,
                 stuck_seconds=self.settings.request_timeout_seconds,
@@ -448,7 +448,7 @@ class Components:
             audit = AuditOfV2(self.audit_log)
             audit.on_expired(self.v2, self._should_audit_expiry)
         site = self.environment.client_port(
-            member=self.served,
+            member=self.served_member,
             checks=self.checks,
             make_root=self._make_root_resource,
             secret=self.environment.secret,
@@ -457,23 +457,23 @@ class Components:
             audit=audit,
         )
         site.early = _PROBE_PREFIXES
-        if self.page is not None:
+        if self.web_ui is not None:
             site.early += EARLY_REQUEST_PREFIXES
         return site
 
     def _make_root_resource(self, port: ClientPort) -> IResource:
         from kvd.server.http_api import HttpApi  # noqa: PLC0415 -- lazy import
 
-        api = HttpApi(port, self.page, self.environment.randbelow, self.backup_source)
+        api = HttpApi(port, self.web_ui, self.environment.randbelow, self.backup_source)
         return api.app.resource()
 
     @cached_property
-    def page(self) -> WebUi | None:
+    def web_ui(self) -> WebUi | None:
         """The web UI, or None if it is disabled."""
         if self.config.ui == "off":
             return None
         return WebUi(
-            member=self.served,
+            member=self.served_member,
             port=lambda: self.site,
             lease_seconds=self.v3_api.leases.seconds_left,
             client_of=self.audit_log.client_of if self.audit_log else lambda _: "",

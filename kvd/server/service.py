@@ -197,8 +197,8 @@ class KvdService(PortService):
         components.metrics.start_serving()
         self._metrics_ports.accept(components.metrics)
         components.v3_api.start()
-        if components.page is not None:
-            components.page.start()
+        if components.web_ui is not None:
+            components.web_ui.start()
         if components.uploader is not None:
             components.uploader.start()
         components.node.on_log_compacted(self._process.on_memory_freed)
@@ -426,8 +426,8 @@ class KvdService(PortService):
             await self._transfer_leadership(components)
         if components is not None:
             components.v3_api.stop()
-            if components.page is not None:
-                components.page.stop()
+            if components.web_ui is not None:
+                components.web_ui.stop()
         self.calls.close()
         await self._client_ports.close()
         node_stopped = None

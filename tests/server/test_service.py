@@ -654,7 +654,7 @@ def test_disabled_web_ui_returns_404(harness):
     service = harness.start(attrs.evolve(CONFIG, ui="off"))
     harness.run()
     assert harness.fetch(PAGE).startswith(b"HTTP/1.1 404 Not Found\r\n")
-    assert service._components.page is None
+    assert service._components.web_ui is None
 
 
 def test_metrics_port_in_use_is_reported(harness):
@@ -1406,7 +1406,7 @@ def test_leader_transfers_leadership_before_closing_anything(harness, handed):
         transfer_leadership=lambda _: succeed(handed),
     )
     service._components.v3_api = Recorder("v3 api", calls)
-    service._components.page = Recorder("page", calls)
+    service._components.web_ui = Recorder("page", calls)
     service._components.site = Recorder("site", calls)
     service._components.uploader = Recorder("backup", calls)
     service._components.metrics = Recorder("metrics", calls)
