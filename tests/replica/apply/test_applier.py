@@ -25,7 +25,9 @@ from kvd.store.v2.permissions import Permissions
 from .conftest import GUEST, NOW, SECOND, Machines
 
 
-def test_apply_returns_the_machines_result_with_the_request_id(machines):
+def test_applying_an_entry_returns_the_state_machines_result_with_the_request_id(
+    machines,
+):
     outcome = machines.set("/k", "1")
     assert outcome.request == RequestId(1, 1)
     assert isinstance(outcome.value, Event)
@@ -54,7 +56,9 @@ def test_undecodable_entry_returns_an_error_without_a_request_id(machines):
         assert isinstance(outcome.value, RequestError)
 
 
-def test_apply_and_apply_change_reject_the_wrong_entry_kind(machines):
+def test_applier_rejects_normal_and_config_change_entries_passed_to_the_wrong_method(
+    machines,
+):
     change = ConfigChange(ChangeKind.REMOVE, 1)
     with pytest.raises(InvariantViolated):
         machines.applier.apply(Entry(1, 1, EntryKind.CHANGE, b""))
@@ -68,7 +72,7 @@ def test_duplicate_state_machine_names_are_rejected():
         Applier([V2(), V2()], ClusterMachine())
 
 
-def test_applier_accepts_the_cluster_machine_in_its_machine_list():
+def test_membership_state_machine_may_be_passed_to_the_applier_like_any_other():
     cluster = ClusterMachine()
     Applier([cluster, V2()], cluster)
 
@@ -435,7 +439,7 @@ def test_permissions_are_checked_at_the_log_index_of_the_write(make_machines):
     ("path", "slash", "pattern"),
     [("/", False, ""), ("/", True, "/"), ("/a", False, "/a"), ("/a", True, "/a/")],
 )
-def test_write_permission_is_checked_against_the_path_as_sent(
+def test_write_permission_is_checked_against_the_key_path_as_the_client_sent_it(
     machines, path, slash, pattern
 ):
     machines.apply_auth_change(PutUser("root", "hash"))

@@ -49,7 +49,7 @@ def machines_with_keys(count=20, order=1):
     return machines
 
 
-def test_a_checksum_does_not_depend_on_the_order_in_memory():
+def test_checksum_does_not_depend_on_the_order_in_which_keys_are_held_in_memory():
     one, other = machines_with_keys(), machines_with_keys(order=-1)
     assert list(one.applier.snapshot()) != list(other.applier.snapshot())
     assert request_checksum(one) == request_checksum(other)
@@ -136,7 +136,7 @@ def test_swapping_two_values_changes_the_checksum():
     assert request_checksum(machines) != before
 
 
-def test_checksum_ignores_writes_after_the_check_request():
+def test_checksum_ignores_writes_applied_after_the_corruption_check_was_requested():
     machines = machines_with_keys()
     before = request_checksum(machines)
     machines.request(NAME, CHECK_REQUEST)
@@ -147,7 +147,7 @@ def test_checksum_ignores_writes_after_the_check_request():
     assert run_checksum(checking) == before
 
 
-def test_checksum_of_large_values_is_computed_in_many_steps(monkeypatch):
+def test_checksum_of_large_values_is_computed_incrementally(monkeypatch):
     monkeypatch.setattr(checksum, "STEP_BYTES", 1 << 16)
     machines = Machines()
     for number in range(30):
@@ -205,7 +205,7 @@ def test_one_checksum_per_member_is_kept_for_the_latest_corruption_check():
     assert sums.by_member == {}
 
 
-def test_check_requests_from_before_a_restart_are_ignored():
+def test_corruption_check_requests_from_before_a_restart_are_ignored():
     machines = machines_with_keys()
     sums = machines.applier.checksums
     sums.ignore_through = machines.applier.applied_index + 1
@@ -219,7 +219,7 @@ def test_check_requests_from_before_a_restart_are_ignored():
     "body",
     [b"", b"\x02\x01", b"\x01\x03", b"\x02" + encode_checksum_report(1, b"c" * 16)[1:]],
 )
-def test_checksum_entries_of_an_unknown_version_are_ignored(body):
+def test_raft_entries_for_an_unknown_checksum_version_are_ignored(body):
     machines = machines_with_keys()
     machines.request(NAME, CHECK_REQUEST)
     sums = machines.applier.checksums
@@ -228,7 +228,7 @@ def test_checksum_entries_of_an_unknown_version_are_ignored(body):
     assert (sums.request_index, sums.by_member) == (1, {})
 
 
-def test_restoring_a_snapshot_discards_the_current_check():
+def test_restoring_a_snapshot_discards_the_corruption_check_in_progress():
     machines = machines_with_keys()
     machines.request(NAME, CHECK_REQUEST)
     sums = machines.applier.checksums
@@ -239,7 +239,7 @@ def test_restoring_a_snapshot_discards_the_current_check():
     assert (sums.request_index, sums.checking, sums.mismatch_seen) == (0, None, False)
 
 
-def test_checksum_and_entry_encoding_are_stable():
+def test_checksum_values_and_their_raft_entry_encoding_do_not_change():
     """Changing these values requires a new version of the checksum entries."""
     machines = Machines()
     machines.bootstrap(1)

@@ -121,7 +121,9 @@ def level(machines, known, to):
     return machines.request("cluster", encode_feature_level(to)).value
 
 
-def test_state_machine_is_inactive_below_its_feature_level(old, new):
+def test_state_machine_is_inactive_until_the_cluster_reaches_its_feature_level(
+    old, new
+):
     for machines in (old, new):
         machines.bootstrap(2)
     assert "unknown state machine 'later'" in apply_on_both(old, new, "later", b"x")
@@ -131,7 +133,7 @@ def test_state_machine_is_inactive_below_its_feature_level(old, new):
     assert new.applier.due(NOW) == []
 
 
-def test_proposal_is_unsupported_below_its_feature_level(new):
+def test_proposal_is_rejected_until_the_cluster_reaches_its_required_feature_level(new):
     new.bootstrap(1)
     takes = new.applier.is_supported
     assert takes("v2", b"")
@@ -144,7 +146,7 @@ def test_proposal_is_unsupported_below_its_feature_level(new):
     assert takes("later", b"long")
 
 
-def test_state_machine_is_active_from_its_feature_level(new):
+def test_state_machine_is_active_once_the_cluster_reaches_its_feature_level(new):
     new.bootstrap(1)
     level(new, 2, 2)
     assert new.request("later", b"1").value == 1
@@ -157,7 +159,7 @@ def test_state_machine_is_active_from_its_feature_level(new):
     assert new.checksum() != before
 
 
-def test_new_request_form_is_rejected_below_its_feature_level(new):
+def test_newer_request_format_is_rejected_below_its_required_feature_level(new):
     new.bootstrap(1)
     level(new, 2, 2)
     assert isinstance(new.request("later", b"long").value, RequestError)
@@ -167,7 +169,9 @@ def test_new_request_form_is_rejected_below_its_feature_level(new):
     assert new.later.level == new.restarted().later.level == 3
 
 
-def test_old_release_stops_at_a_level_raise_and_resumes_after_upgrade(old, new):
+def test_old_release_stops_when_the_feature_level_rises_and_resumes_after_upgrade(
+    old, new
+):
     for machines in (old, new):
         machines.bootstrap(2)
         machines.set("/k", "1")
@@ -194,7 +198,9 @@ def test_old_release_stops_at_a_level_raise_and_resumes_after_upgrade(old, new):
     assert upgraded.everything() == new.everything()
 
 
-def test_snapshot_of_a_lower_feature_level_is_readable_by_both_releases(old, new):
+def test_snapshot_of_a_lower_feature_level_is_readable_by_old_and_new_releases(
+    old, new
+):
     new.bootstrap(2)
     new.set("/k", "1")
     chunks = list(new.applier.snapshot())
@@ -217,7 +223,7 @@ def test_snapshot_of_a_higher_feature_level_requires_an_upgrade(old, new):
     assert old.digest() == before
 
 
-def test_unknown_section_at_a_supported_level_is_a_storage_error(new):
+def test_unknown_snapshot_section_at_a_supported_feature_level_is_a_storage_error(new):
     """At a supported feature level, an unknown section means corruption."""
     other = ReleaseMachines(3)
     other.later.name = "other"

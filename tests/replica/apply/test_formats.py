@@ -52,7 +52,7 @@ def test_decoding_random_bytes_raises_only_request_error(data):
             decode(data)
 
 
-def test_envelope_with_bad_version_or_machine_name_is_rejected():
+def test_request_envelope_with_a_bad_version_or_state_machine_name_is_rejected():
     good = encode_request(Request("v2", RequestId(1, 2), 3, b""))
     bad = [b"\x02" + good[1:], good[:-1], good[:10], good[:-1] + b"\xff", b""]
     for data in bad:
@@ -181,7 +181,7 @@ def test_malformed_snapshot_frames_are_rejected(frames):
         read(stream(*frames))
 
 
-def test_unread_snapshot_section_data_is_an_error():
+def test_leaving_part_of_a_snapshot_section_unread_is_an_error():
     reader = SectionReader([EXAMPLE])
     with pytest.raises(StorageError, match="unexpected trailing data"):
         list(reader.sections())

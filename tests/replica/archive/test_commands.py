@@ -44,14 +44,14 @@ def live(start, store, monkeypatch):
     return live
 
 
-def test_verify_waits_for_the_archive_to_catch_up(live):
+def test_verify_command_waits_for_the_archive_to_catch_up_with_the_cluster(live):
     live.write()
     status, output = kvctl("verify", URL)
     assert status == 0
     assert checksum(live.leader).hex() in output
 
 
-def test_verify_fails_if_the_cluster_has_other_data(live):
+def test_verify_command_fails_if_the_cluster_data_differs_from_the_archive(live):
     live.leader.v2._store.index += 1
     status, output = kvctl("verify", URL)
     assert (status, "differs from the cluster" in output) == (1, True)
@@ -74,14 +74,14 @@ def test_list_and_verify_report_a_missing_segment(live, store):
     assert kvctl("verify", "--offline", URL)[0] == 1
 
 
-def test_save_to_an_archive_can_be_restored(live, store):
+def test_backup_saved_to_an_archive_can_be_restored(live, store):
     store.objects.clear()
     assert kvctl("save", URL)[0] == 0
     assert checksum(store.recover()) == checksum(live.leader)
 
 
 @pytest.mark.parametrize("dropped", [3, -2])
-def test_incomplete_download_is_not_saved(live, store, tmp_path, dropped):
+def test_incompletely_downloaded_snapshot_is_not_saved(live, store, tmp_path, dropped):
     store.objects.clear()
     live.edit = lambda lines: lines[:dropped] + lines[dropped + 1 :]
     assert kvctl("save", str(tmp_path / "file"))[0] == kvctl("save", URL)[0] == 1
@@ -115,13 +115,13 @@ def test_invalid_restore_explains_the_error_and_creates_no_files(
     assert message in output
 
 
-def test_restore_rejects_a_used_directory_before_it_reads_the_archive(tmp_path):
+def test_restore_rejects_a_data_directory_in_use_before_it_reads_the_archive(tmp_path):
     (tmp_path / "member").mkdir()
     arguments = ["--from", URL, "--data-dir", str(tmp_path)]
     result = capture(lambda streams: restore.main(arguments, streams))
     assert result == (1, f"kvd: {tmp_path}: the directory is not empty\n")
 
 
-def test_save_to_a_missing_directory_names_the_file(live):
+def test_error_for_saving_into_a_missing_directory_names_the_file(live):
     expected = "Error: /missing/file: No such file or directory\n"
     assert kvctl("save", "/missing/file") == (1, expected)

@@ -23,7 +23,9 @@ from tests.replica.archive.conftest import checksum
 SECOND = 10**9
 
 
-def test_restore_stops_just_before_a_mass_delete_in_the_same_segment(start, store):
+def test_restore_can_stop_just_before_a_mass_delete_in_the_middle_of_a_log_segment(
+    start, store
+):
     live = start()
     live.write(5)
     revision = live.run(live.v3.put("last", "write"))
@@ -38,7 +40,9 @@ def test_restore_stops_just_before_a_mass_delete_in_the_same_segment(start, stor
         assert checksum(store.recover(target)) == expected
 
 
-def test_member_with_a_fast_clock_does_not_end_a_restore_early(start, store):
+def test_timestamps_from_a_fast_clock_do_not_end_a_point_in_time_restore_early(
+    start, store
+):
     live = start(3)
     follower = next(it for it in live.cluster.members if not it.is_leader)
     node = follower._host.parts.node
@@ -53,7 +57,7 @@ def test_member_with_a_fast_clock_does_not_end_a_restore_early(start, store):
     assert checksum(store.recover(target)) == expected
 
 
-def test_revision_that_an_import_skipped_cannot_be_restored(start, store):
+def test_restoring_to_a_revision_that_a_key_import_skipped_over_fails(start, store):
     live = start()
     kv = {"key": b"k", "create_revision": 90, "mod_revision": 90, "version": 1}
     live.run(live.v3.call("kvd/import", {"kvs": [kv]}))
@@ -151,7 +155,9 @@ def test_restore_picks_the_archived_history_that_covers_the_target_point(
         (timeline("b", (40, 60), (9000, 9001)), RecoveryTarget("time_ns", 50 * SECOND)),
     ],
 )
-def test_unrelated_histories_in_one_archive_are_never_chosen_silently(other, target):
+def test_restore_does_not_silently_choose_between_unrelated_archived_histories(
+    other, target
+):
     with pytest.raises(ArchiveError, match="different histories"):
         choose_timeline([PRODUCTION, other], target)
 

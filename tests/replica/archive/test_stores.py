@@ -64,7 +64,7 @@ def test_error_for_a_malformed_credentials_file_does_not_quote_its_contents(tmp_
         ("AWS_SESSION_TOKEN", "hunter2\n", "contains a newline"),
     ],
 )
-def test_bad_aws_variable_is_an_archive_error_without_credentials(
+def test_invalid_aws_environment_variable_gives_an_error_that_omits_credentials(
     monkeypatch, name, value, message
 ):
     monkeypatch.setenv("AWS_ENDPOINT_URL", "http://127.0.0.1:9")

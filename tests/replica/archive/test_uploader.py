@@ -18,7 +18,9 @@ from kvd.testing.memory import host
 from tests.replica.archive.conftest import checksum
 
 
-def test_archive_reproduces_both_apis_leases_users_expiry_and_membership(start, store):
+def test_restored_archive_has_v2_and_v3_keys_leases_users_expiry_and_membership(
+    start, store
+):
     live = start(3)
     live.write(3)
     live.run(live.v2.set("/short", "lived", ttl=1))
@@ -70,7 +72,7 @@ def test_late_upload_of_a_deposed_leader_is_harmless(start, store, latency):
     assert checksum(store.recover()) == checksum(live.leader)
 
 
-def test_other_cluster_with_same_id_and_indexes_does_not_continue_archived_history(
+def test_different_cluster_with_the_same_id_does_not_continue_the_archived_history(
     start, store
 ):
     first = start(seed=1)
@@ -107,7 +109,7 @@ def test_short_archive_outage_leaves_no_gap_although_the_raft_log_is_compacted(
     assert checksum(store.recover()) == checksum(live.leader)
 
 
-def test_long_archive_outage_releases_the_raft_log_and_reports_a_gap(
+def test_long_archive_outage_lets_the_raft_log_be_compacted_and_reports_a_gap(
     start, store, monkeypatch
 ):
     monkeypatch.setattr(driver, "UNARCHIVED_BYTES_MAX", 500)
@@ -141,7 +143,7 @@ def test_writes_are_archived_while_a_slow_base_snapshot_is_uploaded(
         assert checksum(store.recover(RecoveryTarget("time_ns", time_ns))) == expected
 
 
-def test_large_uploads_are_split_and_count_only_when_complete(
+def test_large_uploads_are_split_into_parts_and_used_only_when_all_have_arrived(
     start, store, monkeypatch
 ):
     monkeypatch.setattr(timelines, "OBJECT_BYTES", 100)

@@ -107,7 +107,7 @@ def test_single_checksum_mismatch_does_not_stop_a_member():
     assert not any(differing(one).values())
 
 
-def test_mismatch_in_a_two_member_cluster_is_only_logged(log_lines):
+def test_checksum_mismatch_in_a_two_member_cluster_is_only_logged(log_lines):
     world = cluster_with_keys(2, state_check_seconds=LONG_PERIOD)
     flip_bit(world[1])
     request_check(world[1])
@@ -121,7 +121,9 @@ def test_mismatch_in_a_two_member_cluster_is_only_logged(log_lines):
     assert differing(world[2]) == {1: True}
 
 
-def test_corrupt_member_keeps_running_until_a_majority_disagrees(log_lines):
+def test_corrupt_member_keeps_running_until_a_majority_reports_another_checksum(
+    log_lines,
+):
     world = cluster_with_keys(3, state_check_seconds=LONG_PERIOD)
     away, corrupt = world.followers
     away.stop()
@@ -161,7 +163,7 @@ def test_member_cannot_report_checksums_for_other_members():
     assert [one.fatal for one in world.all()] == [[], [], []]
 
 
-def test_checks_from_before_a_restart_are_not_evaluated_again():
+def test_corruption_checks_from_before_a_restart_are_not_evaluated_again():
     world = cluster_with_keys(3)
     corrupt = world.followers[0]
     flip_bit(corrupt)
@@ -221,7 +223,7 @@ def test_exception_while_computing_the_checksum_stops_the_member(logged_failures
     logged_failures.clear()
 
 
-def test_corrupt_member_stops_even_if_quarantine_cannot_be_written():
+def test_corrupt_member_stops_even_if_its_quarantine_marker_cannot_be_written():
     world = cluster_with_keys(3)
     corrupt = world.followers[0]
     flip_bit(corrupt)

@@ -92,7 +92,7 @@ SAMPLES = [
 ]
 
 
-def test_required_space_table_lists_exactly_all_proposal_types():
+def test_every_proposal_type_has_a_defined_free_disk_space_requirement():
     """A new request type fails this test until it is added to the table."""
     assert [(machine, kind) for machine, kind, _ in SAMPLES] == list(
         dict.fromkeys((machine, kind) for machine, kind, _ in SAMPLES)
@@ -121,7 +121,9 @@ def test_required_space_table_lists_exactly_all_proposal_types():
 @pytest.mark.parametrize(
     ("machine", "kind", "body"), SAMPLES, ids=[f"{row[0]} {row[1]}" for row in SAMPLES]
 )
-def test_proposal_is_accepted_only_with_its_required_free_space(machine, kind, body):
+def test_proposal_is_accepted_only_if_the_disk_has_the_free_space_its_type_needs(
+    machine, kind, body
+):
     least = REQUIRED_SPACE_BY_PROPOSAL[machine, kind]
     guard = DiskSpaceGuard(FLOOR)
     data = encode_request(Envelope(machine, RequestId(2, 7), 0, body))
@@ -161,17 +163,19 @@ def test_proposal_is_accepted_only_with_its_required_free_space(machine, kind, b
         ("of another program", b""),
     ],
 )
-def test_unknown_proposal_requires_the_whole_disk_reserve(machine, body):
+def test_proposal_of_unknown_type_needs_the_whole_reserved_disk_space_to_be_free(
+    machine, body
+):
     assert required_space(machine, body) is RequiredSpace.FLOOR
 
 
-def test_undecodable_forwarded_request_is_rejected_on_a_low_disk():
+def test_undecodable_forwarded_request_is_rejected_when_disk_space_is_low():
     guard = DiskSpaceGuard(FLOOR)
     guard.record_free_space(FLOOR - 1)
     assert not guard.try_reserve_entry(EntryKind.NORMAL, b"")
 
 
-def test_compare_and_swap_to_the_same_value_needs_only_as_much_space_as_a_refresh():
+def test_compare_and_swap_to_the_same_value_needs_only_a_ttl_refreshs_disk_space():
     """Clients that predate ``refresh=true`` renew their locks this way."""
 
     def swap(value, **fields):
@@ -182,12 +186,12 @@ def test_compare_and_swap_to_the_same_value_needs_only_as_much_space_as_a_refres
     assert required_space("v2", swap("", prev_index=7)) is RequiredSpace.FLOOR
 
 
-def test_put_in_a_nested_txn_requires_the_whole_disk_reserve():
+def test_put_in_a_nested_txn_needs_the_whole_reserved_disk_space_to_be_free():
     inner = pb.RequestOp(request_txn=pb.TxnRequest(failure=[PUT]))
     assert required_space("v3", txn(inner)) is RequiredSpace.FLOOR
 
 
-def test_proposals_between_disk_measurements_reduce_the_free_space():
+def test_proposals_between_disk_measurements_reduce_the_free_space_estimate():
     """Otherwise, a fast client could fill the disk before the next measurement."""
     guard = DiskSpaceGuard(FLOOR)
     guard.record_free_space(FLOOR + (1 << 20))
@@ -221,7 +225,7 @@ def test_snapshot_must_leave_the_disk_reserve_free_or_a_quarter_of_it_on_a_low_d
     ) == (True, False)
 
 
-def test_required_space_for_essential_requests_is_capped():
+def test_free_disk_space_required_for_essential_requests_is_capped():
     guard = DiskSpaceGuard(1 << 50)
     guard.record_free_space(1 << 30)
     assert guard.is_low
@@ -280,7 +284,7 @@ def test_deletes_succeed_on_every_member_when_disk_space_is_low():
         set_free_space(world, 1 << 40)
 
 
-def test_below_half_the_reserve_only_membership_changes_succeed():
+def test_only_membership_changes_succeed_below_half_the_reserved_disk_space():
     world = World(3).start()
     set_free_space(world, FLOOR // 2 - 1)
     for one in world.all():
@@ -299,7 +303,7 @@ def test_leader_with_a_full_disk_rejects_a_forwarded_membership_change():
     assert str(rejected) == "the leader is low on disk space"
 
 
-def test_leader_only_proposals_also_require_free_disk_space():
+def test_proposals_that_only_a_leader_may_make_also_require_free_disk_space():
     world = World(1).start()
     one = world[1]
     set_free_space(world)

@@ -69,7 +69,7 @@ def test_failed_leader_rpc_is_retried_after_a_delay():
     assert 0.5 <= times[1] - times[0] < 0.7
 
 
-def test_leader_rpc_without_a_response_times_out_and_is_released():
+def test_leader_rpc_without_a_response_times_out_and_is_no_longer_pending():
     world = with_leader_rpc(World(3).start(), lambda *_: Deferred())
     one = world.followers[0]
     started = world.clock.seconds()
@@ -121,7 +121,7 @@ def requests():
     return LeaderRequests(context)
 
 
-def test_pending_leader_rpcs_are_limited(requests):
+def test_number_of_pending_rpcs_to_the_leader_is_limited(requests):
     responses = [requests.call_leader("who", b"") for _ in range(PENDING_MAX)]
     errors = []
     requests.call_leader("who", b"").addErrback(
@@ -155,7 +155,7 @@ def test_errback_of_a_failed_rpc_may_cancel_other_rpcs(requests, end):
     assert failures == [CancelledError, Unavailable]
 
 
-def test_leader_only_proposals_are_never_forwarded():
+def test_proposals_that_only_a_leader_may_make_are_never_forwarded():
     world = World(3).start()
     leader, follower = world.leader, world.followers[0]
     commands = [encode_command(Command(Op.SET, f"/{n}", value="x")) for n in (1, 2)]

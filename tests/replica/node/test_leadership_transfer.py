@@ -55,7 +55,7 @@ def other(member_id, **fields):
         ({"recently_active": False}, {"writable": False, "match": 1}),
     ],
 )
-def test_successor_choice_prefers_free_disk_space_over_log_length(worse, better):
+def test_leader_picks_its_successor_by_free_disk_space_before_log_length(worse, better):
     assert choose_successor(status_of(other(2, **worse), other(3, **better))) == 3
     assert choose_successor(status_of(other(3, **worse), other(2, **better))) == 2
 
@@ -78,7 +78,7 @@ def put(one, path="/k"):
     return one.node.propose("v2", encode_command(Command(Op.SET, path, "v")))
 
 
-def test_leader_stays_and_warns_once_when_all_disks_are_full(log_lines):
+def test_leader_keeps_leadership_and_warns_once_when_all_disks_are_full(log_lines):
     world = World(3).start()
     leader, changes = world.leader, record_leader_changes(world)
     stays = "warn cannot transfer leadership, because no other member"
@@ -99,7 +99,7 @@ def test_leader_stays_and_warns_once_when_all_disks_are_full(log_lines):
     assert isinstance(world.result(put(leader)), AppliedResult)
 
 
-def test_leader_with_a_full_disk_transfers_as_soon_as_a_follower_has_space():
+def test_leader_with_a_full_disk_transfers_leadership_once_a_follower_has_space():
     world = World(3).start()
     leader, roomy = world.leader, world.followers[0]
     for one in world.all():
@@ -112,7 +112,7 @@ def test_leader_with_a_full_disk_transfers_as_soon_as_a_follower_has_space():
     assert isinstance(world.result(put(roomy)), AppliedResult)
 
 
-def test_leader_stays_when_all_disks_are_stuck(log_lines):
+def test_leader_keeps_leadership_when_the_disks_of_all_members_hang(log_lines):
     world = World(3).start()
     leader, changes = world.leader, record_leader_changes(world)
     for one in world.all():
@@ -126,7 +126,7 @@ def test_leader_stays_when_all_disks_are_stuck(log_lines):
     assert len(stuck) == 3, "each member warns once"
 
 
-def test_explicit_transfer_succeeds_even_if_the_target_disk_is_full():
+def test_requested_leadership_transfer_succeeds_even_if_the_targets_disk_is_full():
     world = World(3).start()
     leader, target = world.leader, world.followers[0]
     for one in world.all():
@@ -137,7 +137,7 @@ def test_explicit_transfer_succeeds_even_if_the_target_disk_is_full():
     assert world.leader is target
 
 
-def test_full_disk_does_not_redirect_a_transfer_in_progress():
+def test_full_disk_does_not_change_the_target_of_a_leadership_transfer_in_progress():
     world = World(3).start()
     leader, (target, roomy) = world.leader, world.followers
     leader.disk.free = target.disk.free = FULL
@@ -150,7 +150,7 @@ def test_full_disk_does_not_redirect_a_transfer_in_progress():
     assert roomy.node.status().raft.leader == leader.member_id
 
 
-def test_reelected_leader_with_a_full_disk_transfers_again_after_a_pause():
+def test_reelected_leader_with_a_full_disk_transfers_leadership_again_after_a_delay():
     world = World(3).start()
     leader, changes = world.leader, record_leader_changes(world)
     leader.disk.free = FULL

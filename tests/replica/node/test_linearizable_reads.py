@@ -44,7 +44,7 @@ def release(reads, applied_index):
     reads.release(applied_index)
 
 
-def test_reads_of_one_iteration_share_a_read_index_round(core, reads):
+def test_reads_in_one_reactor_iteration_share_a_read_index_request(core, reads):
     first, second = reads.wait(now=0.0), reads.wait(now=0.0)
     reads.start_round(now=0.0)
     assert core.asked == [1]
@@ -64,7 +64,7 @@ def test_linearizable_read_waits_until_its_read_index_is_applied(core, reads):
     assert result(read_result) == 6
 
 
-def test_reads_beyond_the_time_slice_wait_for_the_next_reactor_iteration(core):
+def test_reads_that_exceed_the_time_budget_wait_for_the_next_reactor_iteration(core):
     clock = Clock()
     scheduler = admission_control(clock).scheduler
     reads = LinearizableReads(core.start_round, scheduler, pending_max=3)
@@ -98,7 +98,7 @@ def test_retried_read_gets_a_new_read_index(core, reads):
     assert result(read_result) == 100
 
 
-def test_recent_read_index_round_is_not_retried(core, reads):
+def test_recently_sent_read_index_request_is_not_retried(core, reads):
     reads.wait(now=0.0)
     reads.start_round(now=1.0)
     reads.retry(requested_before=0.5)
@@ -130,7 +130,7 @@ def test_reads_stay_queued_until_there_is_a_leader(core, reads):
     assert len(core.asked) == 1, "no round starts without queued reads"
 
 
-def test_read_beyond_the_pending_limit_is_rejected(reads):
+def test_read_is_rejected_when_too_many_reads_are_pending(reads):
     for _ in range(3):
         reads.wait(now=0.0)
     with pytest.raises(Unavailable) as caught:
@@ -138,7 +138,7 @@ def test_read_beyond_the_pending_limit_is_rejected(reads):
     assert caught.value.reason is UnavailableReason.TOO_MANY_REQUESTS
 
 
-def test_reads_time_out_in_every_stage(core, reads):
+def test_linearizable_read_times_out_at_whichever_stage_it_is_waiting(core, reads):
     confirmed = reads.wait(now=0.0)
     reads.start_round(now=0.0)
     reads.confirm(1, 9)
@@ -151,7 +151,7 @@ def test_reads_time_out_in_every_stage(core, reads):
     assert len(reads) == 0
 
 
-def test_expiry_keeps_reads_that_have_not_timed_out(core, reads):
+def test_expiring_timed_out_reads_leaves_the_other_reads_pending(core, reads):
     old = reads.wait(now=0.0)
     young = reads.wait(now=5.0)
     reads.start_round(now=5.0)
@@ -177,7 +177,7 @@ def test_canceled_reads_no_longer_count_as_pending(core, reads):
     assert len(reads) == 0
 
 
-def test_read_is_not_released_before_its_index_is_applied(core, reads):
+def test_read_does_not_proceed_before_its_read_index_is_applied(core, reads):
     release(reads, 1)
     read_result = reads.wait(now=0.0)
     reads.start_round(now=0.0)
@@ -192,7 +192,7 @@ def test_stopping_the_node_fails_every_pending_read(core, reads):
     assert result(read_result).value.reason is UnavailableReason.STOPPED
 
 
-def test_a_leadership_confirmation_overtakes_reads_that_wait_for_apply(core, reads):
+def test_leadership_check_does_not_queue_behind_reads_that_wait_for_apply(core, reads):
     read = reads.wait(now=0)
     confirmation = reads.wait(now=0, needs_apply=False)
     reads.start_round(now=0)

@@ -136,7 +136,7 @@ def test_joining_member_counts_learners_in_the_majority_to_confirm_its_removal()
     assert newcomer.removed == ["it is gone"]
 
 
-def test_joining_member_absent_from_its_member_list_ignores_one_claim_of_removal():
+def test_joining_member_not_yet_in_its_member_list_ignores_one_peer_saying_removed():
     world = World(2).start()
     newcomer = world.network.members[3] = FakeMember(world, 3)
     newcomer.remotes = world.leader.cluster.members()
@@ -168,7 +168,7 @@ def test_learner_counts_itself_in_the_majority_needed_to_confirm_its_removal():
     assert learner.removed == ["it is gone"]
 
 
-def test_joining_member_connects_to_all_members_in_its_join_list():
+def test_joining_member_connects_to_all_members_in_the_list_it_joined_with():
     # Its log ends at a point at which the cluster had one member.
     world = World(3).start()
     newcomer = world.network.members[4] = FakeMember(world, 4)
@@ -242,7 +242,7 @@ def test_removed_member_keeps_voting_until_its_removal_is_confirmed():
     assert victim.removed == ["it is gone"]
 
 
-def test_member_acknowledges_its_own_removal_before_it_stops():
+def test_member_responds_to_the_request_that_removes_it_before_it_stops():
     world = World(3).start()
     victim = world.followers[0]
     change = ConfigChange(ChangeKind.REMOVE, victim.member_id)
@@ -253,7 +253,7 @@ def test_member_acknowledges_its_own_removal_before_it_stops():
     assert isinstance(world.result(result), AppliedResult)
 
 
-def test_removal_is_acknowledged_once_the_others_have_persisted_it():
+def test_member_removal_is_acknowledged_once_the_other_members_have_persisted_it():
     world = World(3).start()
     victim, slow = world.followers
     slow.disk.sync_seconds = 0.4

@@ -97,7 +97,7 @@ def test_concurrent_writes_share_an_fsync():
     assert world[1].disk.saves - before < 5
 
 
-def test_slow_entries_are_applied_over_several_reactor_iterations():
+def test_entries_that_are_slow_to_apply_are_spread_over_several_reactor_iterations():
     world = World(1).start()
     world.run(1.0)
     one = world[1]
@@ -236,7 +236,7 @@ def test_many_reads_are_served_over_several_reactor_iterations():
         assert len(responded) <= before + 2
 
 
-def test_lost_read_index_response_is_retried():
+def test_read_index_request_is_retried_if_its_response_is_lost():
     world = World(3).start()
     lost = []
 
@@ -301,7 +301,7 @@ def test_write_queued_without_a_leader_is_applied_after_the_election():
     assert isinstance(world.result(result), AppliedResult)
 
 
-def test_timeout_during_a_failover_reports_leader_failure():
+def test_request_timeout_during_a_failover_is_reported_as_a_leader_failure():
     world = World(3).start()
     follower = world.followers[0]
     leader = world.leader
@@ -312,7 +312,7 @@ def test_timeout_during_a_failover_reports_leader_failure():
     assert error.reason is UnavailableReason.LEADER_FAILURE
 
 
-def test_timeout_while_disconnected_reports_the_lost_connection():
+def test_request_timeout_while_disconnected_is_reported_as_a_lost_connection():
     world = World(3).start()
     follower = world.followers[0]
     world.run(3.0)
@@ -325,7 +325,7 @@ def test_timeout_while_disconnected_reports_the_lost_connection():
     )
 
 
-def test_timeout_with_a_healthy_leader_reports_timed_out():
+def test_request_timeout_with_a_healthy_leader_is_reported_as_a_plain_timeout():
     world = World(3).start()
     follower = world.followers[0]
     world.run(3.0)
@@ -407,7 +407,7 @@ def test_waiting_reads_do_not_keep_a_leader_from_confirming_its_leadership():
     assert world.result(confirmed) == node.commit_index
 
 
-def test_requests_beyond_the_pending_limit_are_rejected_immediately():
+def test_request_is_rejected_immediately_when_too_many_are_pending():
     world = World(1, proposals_pending_max=2).start()
     pending = [put(world[1], "/a", "1") for _ in range(3)]
     assert world.result(pending[2]).reason is UnavailableReason.TOO_MANY_REQUESTS
@@ -435,7 +435,7 @@ def test_writes_that_wait_for_a_leader_are_bounded_in_bytes():
     assert isinstance(world.result(first), AppliedResult)
 
 
-def test_a_failed_save_stops_the_member_and_acknowledges_nothing():
+def test_failed_wal_write_stops_the_member_and_acknowledges_nothing():
     world = World(1).start()
     one = world[1]
     one.disk.broken = StorageError("fdatasync failed")
@@ -601,7 +601,7 @@ def test_snapshot_is_postponed_until_there_is_disk_space():
     assert one.disk.snapshot[0].index > first.index
 
 
-def test_snapshots_are_still_taken_below_the_disk_reserve():
+def test_snapshots_are_still_taken_when_free_disk_space_is_below_the_reserve():
     """Otherwise, the WAL of the requests that are still allowed would fill the disk."""
     world = World(1, snapshot_count=20, disk_floor_bytes=100_000).start()
     one = world[1]
@@ -714,7 +714,9 @@ def test_snapshot_compacts_the_raft_log_and_the_wal():
 
 
 @pytest.mark.parametrize(("count", "kept"), [(1, 0), (3, 10)])
-def test_entries_before_a_snapshot_stay_in_memory_for_other_members(count, kept):
+def test_entries_before_a_snapshot_stay_in_memory_so_that_followers_can_catch_up(
+    count, kept
+):
     world = World(count, snapshot_count=50, catchup_entries=10).start()
     for n in range(100):
         world.result(put(world.leader, f"/k{n}", "v"))
@@ -771,7 +773,9 @@ def test_snapshots_of_a_large_store_are_rare():
 
 
 @pytest.mark.parametrize("snapshot_count", [1, 10])
-def test_a_small_snapshot_count_does_not_keep_rewriting_a_large_store(snapshot_count):
+def test_low_snapshot_count_option_does_not_cause_constant_snapshots_of_large_store(
+    snapshot_count,
+):
     world = World(1, snapshot_count=snapshot_count).start()
     one = world[1]
     for number in range(30):
@@ -867,7 +871,7 @@ def test_a_follower_far_behind_gets_a_snapshot():
     assert follower.node.status().raft.configuration.voters == {1, 2, 3}
 
 
-def test_every_member_marks_its_wal_tail_as_durable_shortly_after_a_save():
+def test_every_member_marks_the_end_of_its_wal_as_durable_shortly_after_a_write():
     world = World(3).start()
     put(world.leader, "/k", "v")
     world.run(0.5)
@@ -1413,7 +1417,7 @@ def test_follower_acknowledges_an_append_only_once_it_is_durable():
     assert world.clock.seconds() - sent[0] >= 1.0
 
 
-def test_long_running_apply_does_not_delay_heartbeats():
+def test_x():
     world = World(3).start()
     leader = world.leader
     term = leader.node.status().raft.term

@@ -67,7 +67,7 @@ def test_batch_of_small_requests_stays_within_the_message_entry_limit():
     assert proposals.peek_batch() == [b"x"]
 
 
-def test_waiter_receives_the_applied_result():
+def test_caller_receives_the_result_of_its_proposal_once_it_is_applied():
     proposals = make_tracker()
     request_id = proposals.next_id()
     result = proposals.wait(request_id, now=0.0)
@@ -78,7 +78,7 @@ def test_waiter_receives_the_applied_result():
     assert len(proposals) == 0
 
 
-def test_result_of_another_members_request_resolves_no_waiter():
+def test_result_of_another_members_request_completes_no_local_proposal():
     proposals = make_tracker()
     request_id = proposals.next_id()
     result = proposals.wait(request_id, now=0.0)
@@ -87,7 +87,7 @@ def test_result_of_another_members_request_resolves_no_waiter():
     assert len(proposals) == 1
 
 
-def test_canceling_removes_the_waiter_but_not_the_proposal():
+def test_canceling_a_proposal_stops_the_wait_but_does_not_withdraw_the_proposal():
     proposals = make_tracker(pending_max=1)
     request_id = proposals.next_id()
     result = proposals.wait(request_id, now=0.0)
@@ -99,7 +99,7 @@ def test_canceling_removes_the_waiter_but_not_the_proposal():
     proposals.resolve(request_id, AppliedResult(1, 1, None))
 
 
-def test_proposal_beyond_the_pending_limit_is_rejected():
+def test_proposal_is_rejected_when_too_many_are_pending():
     proposals = make_tracker(pending_max=1)
     proposals.wait(proposals.next_id(), now=0.0)
     with pytest.raises(Unavailable) as caught:
@@ -108,7 +108,7 @@ def test_proposal_beyond_the_pending_limit_is_rejected():
     assert not caught.value.may_take_effect
 
 
-def test_timed_out_proposal_may_take_effect_only_if_it_was_proposed():
+def test_timed_out_proposal_may_take_effect_only_if_it_was_handed_to_raft():
     """R27: a request that the Raft core has accepted may still be committed."""
     proposals = make_tracker()
     taken, kept = proposals.next_id(), proposals.next_id()
@@ -125,7 +125,7 @@ def test_timed_out_proposal_may_take_effect_only_if_it_was_proposed():
     assert not proposals.has_outgoing, "an expired request is never proposed"
 
 
-def test_requests_without_a_waiter_expire_from_the_send_queue():
+def test_requests_that_nobody_waits_for_expire_from_the_proposal_send_queue():
     # One request is forwarded and one is canceled. A leader could appear hours later.
     proposals = make_tracker()
     proposals.hold(Propose(7, 1, 0, ((EntryKind.NORMAL, b"held"),)), now=1.0)
@@ -140,7 +140,7 @@ def test_requests_without_a_waiter_expire_from_the_send_queue():
     assert proposals.outbox == (1, len(b"young"))
 
 
-def test_errback_may_cancel_another_proposal_during_expiry():
+def test_errback_of_a_timed_out_proposal_may_cancel_another_proposal():
     proposals = make_tracker()
     first_id = proposals.next_id()
     first = proposals.wait(first_id, now=0.0)
@@ -189,7 +189,7 @@ def test_stopping_fails_every_pending_proposal():
     assert not failure_of(second).may_take_effect
 
 
-def test_errback_may_cancel_other_proposals_during_stop():
+def test_errback_may_cancel_other_proposals_while_the_node_is_stopping():
     proposals = make_tracker()
     first, second, third = (proposals.wait(proposals.next_id(), now=0) for _ in "123")
     first.addErrback(lambda _: second.cancel())
@@ -198,7 +198,7 @@ def test_errback_may_cancel_other_proposals_during_stop():
     assert isinstance(failure_of(third), Unavailable)
 
 
-def test_rejected_proposal_fails_its_waiter():
+def test_rejected_proposal_fails_the_callers_deferred():
     proposals = make_tracker()
     request_id = proposals.next_id()
     result = proposals.wait(request_id, now=0.0)
@@ -242,7 +242,7 @@ def test_observer_gets_the_result_once_even_after_cancel_or_timeout(interruption
 
 
 @pytest.mark.parametrize("is_cancelled", [False, True])
-def test_the_observer_of_a_request_that_was_never_sent_is_dropped(is_cancelled):
+def test_result_callback_of_a_proposal_that_was_never_sent_is_dropped(is_cancelled):
     proposals = make_tracker()
     _, waiter = propose_with_observer(proposals, [])
     if is_cancelled:
@@ -251,7 +251,7 @@ def test_the_observer_of_a_request_that_was_never_sent_is_dropped(is_cancelled):
     assert not proposals._observers
 
 
-def test_observers_of_lost_proposals_do_not_accumulate():
+def test_result_callbacks_of_lost_proposals_do_not_accumulate():
     proposals, results = make_tracker(), []
     request_ids = [proposals.next_id() for _ in range(OBSERVERS_MAX + 1)]
     for request_id in request_ids:

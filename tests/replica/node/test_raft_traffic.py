@@ -33,7 +33,7 @@ def test_append_rate_is_zero_when_no_time_has_passed():
     assert rate.rates(now=1.0) == (0.0, 0.0)
 
 
-def test_latency_keeps_mean_deviation_and_extremes():
+def test_latency_statistics_track_mean_standard_deviation_minimum_and_maximum():
     latency = LatencyStats()
     assert (latency.average, latency.standard_deviation) == (0.0, 0.0)
     for milliseconds in (2.0, 4.0):

@@ -59,7 +59,7 @@ def calls(machine, action):
 # -- Recovery --------------------------------------------------------------------------
 
 
-def test_unused_preallocated_space_is_not_corruption():
+def test_unused_preallocated_wal_space_is_not_reported_as_corruption():
     machine, path, starts = preallocated_wal()
     assert not any(machine.bytes_of(path)[starts[-1] :])
     assert len(machine.bytes_of(path)) > starts[-1]
@@ -69,7 +69,7 @@ def test_unused_preallocated_space_is_not_corruption():
     assert machine.segments() == [path]
 
 
-def test_last_record_with_any_missing_sectors_is_truncated():
+def test_last_wal_record_is_discarded_if_any_of_its_sectors_are_missing():
     """Later sectors may have reached the disk although earlier ones did not."""
     machine, path, starts = preallocated_wal()
     whole = bytes(machine.bytes_of(path))
@@ -123,7 +123,7 @@ def test_corrupt_record_body_fails_startup_regardless_of_the_bytes_after_it():
     check_startup_fails(machine, path, starts[-2])
 
 
-def test_nonzero_byte_at_the_end_of_long_preallocated_space_is_detected():
+def test_nonzero_byte_at_the_end_of_long_preallocated_wal_space_is_detected():
     machine, path, starts = preallocated_wal()
     machine.bytes_of(path)[starts[-1] - 1] ^= 1
     machine.bytes_of(path).extend(bytes(3_000_000) + b"\1")
@@ -143,7 +143,7 @@ def test_only_the_last_wal_segment_has_unused_preallocated_space():
 # -- Allocating and truncating ---------------------------------------------------------
 
 
-def test_space_is_allocated_before_a_record_that_would_not_fit():
+def test_more_wal_space_is_preallocated_before_writing_a_record_that_would_not_fit():
     machine = StorageFixture(ahead_bytes=AHEAD).open()
     save = [("append", "wal"), ("sync", "wal")]
     allocate = ("allocate", "wal")
@@ -153,7 +153,7 @@ def test_space_is_allocated_before_a_record_that_would_not_fit():
     assert 1 < seen.count([allocate, *save]) < 5
 
 
-def test_segment_is_truncated_to_its_records_before_it_is_sealed():
+def test_wal_segment_is_trimmed_of_unused_space_before_it_is_sealed():
     machine, _, _ = preallocated_wal(segment_bytes=300)
     made = calls(machine, lambda: machine.save(None, entries(4, 4)))
     at = made.index(("trim", "wal"))
@@ -179,7 +179,7 @@ def test_clean_shutdown_leaves_no_preallocated_space():
     check_recovers(machine, 3)
 
 
-def test_unsupported_preallocation_is_tried_once_per_segment():
+def test_unsupported_preallocation_is_attempted_only_once_per_wal_segment():
     machine = StorageFixture(ahead_bytes=AHEAD, segment_bytes=300)
     machine.disk.allocates = False
     machine.open()

@@ -121,7 +121,7 @@ def test_backup_with_no_entries_after_the_snapshot_has_an_empty_log():
     assert (done.last_index, done.last_term) == (10, 2)
 
 
-def test_member_its_backup_and_a_backup_of_that_backup_have_the_same_checksum():
+def test_checksum_is_equal_for_a_member_its_backup_and_a_backup_of_that_backup():
     machine = with_log()
     machine.write_snapshot(meta_at(4, 2), b"what was there at 4")
     first, _ = back_up_machine(machine)
@@ -226,7 +226,7 @@ def test_backup_of_a_corrupt_wal_reports_the_offset_and_cleans_up():
     assert machine.disk.holding == 0
 
 
-def test_backup_fails_if_the_segment_after_a_seal_is_missing():
+def test_backup_fails_if_the_wal_segment_after_a_sealed_segment_is_missing():
     machine = with_log()
     (*_, last) = machine.segments()
     machine.disk.remove(last)
@@ -541,7 +541,7 @@ def test_backup_leaves_no_partial_files_after_a_disk_error(call, wal):
 
 
 @pytest.mark.parametrize("call", ["append", "rename", None])
-def test_data_dir_from_a_snapshot_is_created_atomically(call):
+def test_data_dir_is_created_atomically_from_a_snapshot(call):
     disk = FakeDisk()
     if call:
         disk.failing[call] = OSError(28, "No space left on device")
@@ -608,7 +608,7 @@ def test_snapshot_truncated_during_the_backup_is_not_copied():
     contents.close()
 
 
-def test_concurrent_writes_into_preallocated_space_need_no_backup_retry():
+def test_wal_writes_into_preallocated_space_during_a_backup_do_not_force_a_retry():
     """The member writes whenever the backup reads, and the first attempt succeeds."""
     machine = StorageFixture(ahead_bytes=1 << 20).open()
     machine.save(state(), entries(1, 100))

@@ -127,13 +127,15 @@ def check_bit_flips(machine, *, stride):
         ("zeros", {"segment_bytes": 1 << 20, "ahead_bytes": 100}),
     ],
 )
-def test_a_bit_flip_in_any_file_loses_nothing(last_save, settings, end, stride):
+def test_bit_flip_in_any_data_file_never_silently_loses_data(
+    last_save, settings, end, stride
+):
     machine = member(LAST_SAVES[last_save], **settings)
     ENDS[end](machine)
     check_bit_flips(machine, stride=stride)
 
 
-def test_a_bit_flip_around_an_empty_last_segment_loses_nothing():
+def test_bit_flip_near_an_empty_last_wal_segment_never_silently_loses_data():
     machine = member(LAST_SAVES["vote"])
     machine.persistence.log.cut()
     assert len(machine.bytes_of(machine.segments()[-1])) == SEGMENT_HEADER_BYTES
@@ -334,7 +336,7 @@ def seals(machine):
     return [name for name in machine.disk.list(WAL) if ".seal" in name]
 
 
-def test_marking_the_wal_tail_durable_takes_one_rename_and_only_follows_a_save():
+def test_marking_the_wal_tail_durable_takes_one_rename_and_happens_only_after_writes():
     machine = member(LAST_SAVES["entry"])
     machine.disk.calls.clear()
     seal(machine)
@@ -344,14 +346,14 @@ def test_marking_the_wal_tail_durable_takes_one_rename_and_only_follows_a_save()
     assert name.endswith(".tmp"), "kvd 1.0 rejects other unknown names"
 
 
-def test_marking_the_wal_tail_durable_does_not_queue_behind_a_save():
+def test_marking_the_wal_tail_durable_does_not_wait_behind_a_wal_write():
     machine = member(LAST_SAVES["entry"])
     machine.persistence.save(state(3), (), None)
     assert machine.persistence.seal_tail().called
     assert len(machine.worker.jobs) == 1
 
 
-def test_deleted_wal_tail_marker_is_created_again():
+def test_deleted_marker_file_for_the_durable_wal_tail_is_created_again():
     machine = member(LAST_SAVES["entry"])
     machine.disk.remove(f"{WAL}/{seals(machine)[0]}")
     seal(machine)

@@ -220,7 +220,9 @@ def run_with_power_failures(seed, steps, cut_at):
     cut_at=st.integers(0, 120),
 )
 @pytest.mark.slow
-def test_acknowledged_writes_survive_a_power_failure_at_any_call(seed, steps, cut_at):
+def test_acknowledged_writes_survive_a_power_failure_at_any_file_system_call(
+    seed, steps, cut_at
+):
     run_with_power_failures(seed, steps, cut_at)
 
 
@@ -369,14 +371,16 @@ PLANTED = [
     (FakeFile, "sync", no_sync),
     (FakeDisk, "sync_directory", skip_directory_sync),
     (WalReplay, "_collect_entries", replay_nothing_replaced),
-    (LogState, "_advance_hard_state", forget_the_vote),
+    (LogState, "_apply_hard_state", forget_the_vote),
 ]
 
 
 @pytest.mark.parametrize(
     ("owner", "name", "bug"), PLANTED, ids=[bug.__name__ for _, _, bug in PLANTED]
 )
-def test_crash_model_catches_a_planted_bug(monkeypatch, owner, name, bug):
+def test_simulated_crash_test_catches_a_planted_storage_bug(
+    monkeypatch, owner, name, bug
+):
     monkeypatch.setattr(owner, name, bug)
     with pytest.raises((AssertionError, KvdError, OSError)):
         for seed in range(600):

@@ -84,7 +84,7 @@ def test_leftover_temporary_identity_file_is_overwritten():
     assert data_dir.open() == Identity(3, 4)
 
 
-def test_discovery_registration_matches_only_the_recorded_location():
+def test_saved_discovery_registration_is_used_only_for_the_same_discovery_location():
     disk = FakeDisk()
     data_dir = DataDir(disk, StorageSettings(data_dir="/data"))
     data_dir.open()
@@ -121,7 +121,7 @@ def test_identity_file_round_trips(member, cluster):
     assert decode_identity(encode_identity(identity, old)) == (identity, old)
 
 
-def test_backup_marker_stays_until_a_member_starts_on_the_directory():
+def test_backup_marker_file_stays_until_a_member_starts_on_the_directory():
     machine = StorageFixture().open()
     machine.save(state(), entries(1, 1))
     machine.close()
@@ -172,7 +172,7 @@ def test_storage_error_includes_the_path_of_the_os_error():
     assert str(storage_error_from(OSError())) == "failed"
 
 
-def test_directory_id_is_persistent_and_unique():
+def test_data_directory_id_is_persistent_and_unique():
     machine = StorageFixture().open()
     identity = machine.do(machine.persistence.directory_identity())
     assert identity.directory_id

@@ -121,7 +121,7 @@ def test_preallocation_is_used_only_on_crash_safe_file_systems(
     file.close()
 
 
-def test_on_ext4_without_a_journal_zeros_are_written_and_synced_first(
+def test_preallocation_on_ext4_without_a_journal_writes_and_syncs_zeros_first(
     tmp_path, path, monkeypatch
 ):
     """
@@ -168,7 +168,9 @@ def test_glibc_fallocate_emulation_is_disabled(disk, path, monkeypatch):
     file.close()
 
 
-def test_drop_cache_fsyncs_before_evicting_the_page_cache(disk, path, monkeypatch):
+def test_file_is_fsynced_before_it_is_evicted_from_the_page_cache(
+    disk, path, monkeypatch
+):
     disk.create(path).append(b"one")
     made = []
     monkeypatch.setattr(os, "fdatasync", lambda _: made.append("sync"))
@@ -242,7 +244,7 @@ def test_renaming_a_directory_replaces_an_empty_one(disk, path):
     assert disk.list(path + "2") == []
 
 
-def test_exists_raises_for_errors_other_than_file_not_found(disk, path):
+def test_file_existence_check_raises_for_errors_other_than_file_not_found(disk, path):
     disk.create(path).close()
     with pytest.raises(NotADirectoryError):
         disk.exists(path + "/inside")
@@ -266,7 +268,7 @@ def test_make_directory_fsyncs_each_new_directory_before_its_parent(
 # -- S08 ----------------------------------------------------------------------------
 
 
-def test_short_reads_and_writes_are_continued(disk, path, monkeypatch):
+def test_partial_reads_and_writes_are_continued_until_complete(disk, path, monkeypatch):
     """A system call may transfer fewer bytes than requested, any number of times."""
     real, sizes = os.write, []
 

@@ -39,7 +39,7 @@ def storage_error_of(machine, deferred):
     return caught.value
 
 
-def test_save_callback_reports_durability_or_the_failure():
+def test_wal_write_callback_reports_either_durability_or_the_failure():
     machine = started()
     results = []
     machine.persistence.save_with_callback(results.append, state(), entries(4, 4), None)
@@ -148,7 +148,7 @@ def test_io_error_while_rotating_the_wal_is_fatal():
         machine.save(None, entries(4, 4))
 
 
-def test_invariant_violation_in_a_save_is_fatal():
+def test_invariant_violation_during_a_wal_write_is_fatal():
     machine = started()
     with pytest.raises(InvariantViolated):
         machine.save(None, entries(7, 7))
@@ -271,7 +271,9 @@ def test_full_disk_is_fatal_before_the_ack_and_restart_recovers():
 
 
 @pytest.mark.parametrize("received", [False, True])
-def test_snapshot_out_of_space_is_deleted_and_the_wal_keeps_working(received):
+def test_snapshot_that_runs_out_of_disk_space_is_deleted_and_the_wal_keeps_working(
+    received,
+):
     content = b"z" * 100
     machine = started()
     used = machine.disk.used
@@ -292,7 +294,7 @@ def test_snapshot_out_of_space_is_deleted_and_the_wal_keeps_working(received):
         assert machine.read_snapshot() == (meta_at(4), content)
 
 
-def test_received_snapshot_must_leave_a_quarter_of_the_reserve_free():
+def test_received_snapshot_must_leave_a_quarter_of_the_reserved_disk_space_free():
     machine = started(floor_bytes=4000)
     machine.disk.capacity = machine.disk.used + 1000 + 99
     machine.disk.calls.clear()
@@ -319,7 +321,7 @@ def test_received_snapshot_is_discarded_when_free_space_shrinks():
 
 
 @pytest.mark.parametrize("keep", [0, 4])
-def test_low_disk_space_purges_unneeded_snapshots_and_segments(keep):
+def test_low_disk_space_triggers_deletion_of_unneeded_snapshots_and_wal_segments(keep):
     machine = started(
         floor_bytes=1000, segment_bytes=1, snapshots_keep=keep, wals_keep=keep
     )
@@ -493,7 +495,9 @@ def test_planted_bug_saving_hard_state_after_entries_is_caught(monkeypatch):
         check_hard_state_order()
 
 
-def test_free_bytes_is_the_minimum_of_the_data_and_wal_file_systems(monkeypatch):
+def test_reported_free_space_is_the_minimum_of_the_data_and_wal_file_systems(
+    monkeypatch,
+):
     machine = StorageFixture(wal_dir="/log").open()
     free = {"/data": 10, "/log": 20}
     monkeypatch.setattr(machine.disk, "free_bytes", free.__getitem__)

@@ -47,7 +47,7 @@ def test_records_that_violate_raft_invariants_are_rejected():
     )
 
 
-def test_valid_records_advance_the_log_state():
+def test_valid_wal_records_update_the_tracked_raft_log_state():
     log = log_with_ten_entries()
     log.advance(SaveRecord(state(3, 5, 8), entries(9, 9, term=3), None))
     assert (log.last_index, log.last_term) == (9, 3)

@@ -48,14 +48,14 @@ def saves(draw):
 
 
 @given(save=saves())
-def test_save_record_round_trips(save):
+def test_wal_record_with_entries_and_hard_state_round_trips(save):
     found = decode_save(encode_save(save))
     assert found == save
     assert all(type(item.kind) is EntryKind for item in found.entries)
 
 
 @given(save=saves(), data=st.data())
-def test_truncated_or_extended_save_record_is_rejected(save, data):
+def test_wal_record_with_missing_or_extra_bytes_is_rejected(save, data):
     body = encode_save(save)
     cut = data.draw(st.integers(0, len(body) - 1))
     with pytest.raises(CorruptBytes):
@@ -65,7 +65,7 @@ def test_truncated_or_extended_save_record_is_rejected(save, data):
 
 
 @given(body=st.binary(max_size=120))
-def test_random_bytes_decode_to_a_save_record_or_are_rejected(body):
+def test_random_bytes_decode_to_a_wal_record_or_are_rejected(body):
     try:
         save = decode_save(body)
     except CorruptBytes:
@@ -85,7 +85,7 @@ def test_entry_count_beyond_the_record_body_is_rejected():
         decode_save(b"\0" + struct.pack("<QI", 1, 2**32 - 1))
 
 
-def test_entries_with_a_gap_are_not_written():
+def test_entries_with_a_gap_in_their_indexes_are_not_written():
     with pytest.raises(InvariantViolated):
         encode_save(SaveRecord(None, (entry(1), entry(3)), None))
 

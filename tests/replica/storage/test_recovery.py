@@ -317,7 +317,7 @@ def test_startup_deletes_temporary_files():
     assert [path for path in left if machine.disk.exists(path)] == []
 
 
-def test_data_after_a_seal_record_fails_startup():
+def test_data_after_the_record_that_seals_a_wal_segment_fails_startup():
     machine = with_log(2, segment_bytes=1)
     first = machine.segments()[0]
     size = len(machine.bytes_of(first))
@@ -432,7 +432,7 @@ def test_installing_a_snapshot_keeps_a_vote_cast_in_the_same_term():
     assert machine.recovered.hard_state == HardState(term=4, vote=3, commit=50)
 
 
-def test_a_save_that_names_a_missing_snapshot_stops_the_storage():
+def test_wal_write_that_refers_to_a_missing_snapshot_is_a_fatal_storage_error():
     machine = with_log(2)
     with pytest.raises(InvariantViolated):
         machine.save(state(commit=9), (), meta_at(9))
@@ -473,7 +473,7 @@ def test_recovery_falls_back_to_the_newest_valid_snapshot():
     ]
 
 
-def test_renaming_a_corrupt_snapshot_survives_a_power_failure():
+def test_renaming_a_corrupt_snapshot_out_of_the_way_survives_a_power_failure():
     for cut_at in range(10):
         for seed in range(4):
             machine = with_log(6)
@@ -598,7 +598,7 @@ def error_with_last_record(type_, body):
     return str(error)
 
 
-def test_foreign_or_newer_wal_format_is_rejected():
+def test_wal_in_an_unknown_or_newer_format_is_rejected():
     assert "unknown WAL record type 7" in error_with_last_record(7, b"")
     assert "unknown flags 0x80" in error_with_last_record(
         RecordType.SAVE, b"\x80" + bytes(12)
@@ -652,7 +652,7 @@ def test_snapshot_of_another_format_or_member_is_rejected():
     assert "this snapshot belongs to member" in str(startup_error(machine))
 
 
-def test_newer_or_foreign_identity_file_is_rejected():
+def test_identity_file_in_an_unknown_or_newer_format_is_rejected():
     path = f"{DATA_DIR}/member/identity"
     for data, why in (
         (b"kvd 2\nmember 1\n", "format version 2"),

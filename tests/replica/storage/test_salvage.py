@@ -43,7 +43,7 @@ def indexes(contents):
 
 
 @pytest.mark.parametrize(("segment_bytes", "mask"), [(300, 3), (1 << 20, 3), (300, 8)])
-def test_all_data_is_salvaged_or_the_loss_reported(segment_bytes, mask):
+def test_salvage_either_recovers_all_data_or_reports_the_loss(segment_bytes, mask):
     machine = member(LAST_SAVES["entry"], segment_bytes=segment_bytes)
     machine.close()
     everything = started(clone(machine))[0]
@@ -94,7 +94,7 @@ def test_the_loss_of_the_bootstrap_entries_is_reported():
     assert "bootstrapped the cluster" in salvage(machine, skip_lost=True).notes[-1]
 
 
-def test_lost_entries_can_be_skipped():
+def test_salvage_can_optionally_skip_lost_entries():
     machine, _, _ = with_snapshot(3, last=8)
     corrupt_value(machine, 6)
     contents = salvage(machine, skip_lost=True)
@@ -103,7 +103,7 @@ def test_lost_entries_can_be_skipped():
     assert contents.notes[1:] == ("left out log entries 6 to 6",)
 
 
-def test_a_truncated_wal_is_reported():
+def test_salvage_reports_a_truncated_wal():
     machine, path, starts = with_snapshot(3, last=8)
     del machine.bytes_of(path)[starts[7] :]
     assert salvage(machine).notes == (
@@ -111,14 +111,14 @@ def test_a_truncated_wal_is_reported():
     )
 
 
-def test_records_are_read_although_the_start_of_their_segment_is_gone():
+def test_salvage_reads_wal_records_although_the_start_of_their_segment_is_gone():
     machine, path, starts = with_snapshot(3, last=5)
     machine.bytes_of(path)[: starts[2] + 5] = bytes(starts[2] + 5)
     contents = salvage(machine)
     assert (indexes(contents), contents.notes[-1]) == ([4, 5], COMPLETE)
 
 
-def test_missing_and_unreadable_segments_and_foreign_files_are_tolerated():
+def test_salvage_tolerates_missing_or_unreadable_segments_and_unknown_files():
     machine = StorageFixture(segment_bytes=1).open()
     for index in range(1, 6):
         machine.save(state(commit=index), entries(index, index))
@@ -140,7 +140,7 @@ def test_salvage_stops_after_entries_that_a_lost_record_may_have_overwritten():
 
 
 @pytest.mark.parametrize("is_marked", [False, True])
-def test_entries_that_a_received_snapshot_replaced_are_left_out(is_marked):
+def test_salvage_omits_entries_that_a_received_snapshot_replaced(is_marked):
     machine = StorageFixture().open()
     machine.save(state(), entries(1, 5))
     meta = meta_at(3, term=2)
@@ -152,7 +152,7 @@ def test_entries_that_a_received_snapshot_replaced_are_left_out(is_marked):
     assert salvage(machine).entries == ()
 
 
-def test_a_snapshot_of_another_member_is_not_used():
+def test_salvage_does_not_use_a_snapshot_of_another_member():
     machine, _, _ = with_snapshot(3, last=5)
     other = StorageFixture()
     other.recover()
@@ -164,7 +164,7 @@ def test_a_snapshot_of_another_member_is_not_used():
     assert salvage(machine).snapshot.meta.index == 3
 
 
-def test_a_bad_block_loses_only_its_own_records(monkeypatch):
+def test_salvage_loses_only_the_records_inside_an_unreadable_disk_block(monkeypatch):
     machine = StorageFixture().open()
     for index in range(1, 6):
         machine.save(state(), [entry(index, data=b"v" * 3000)])

@@ -43,7 +43,7 @@ def test_data_stays_quarantined_if_power_fails_while_it_is_being_moved_aside():
     assert "identity" in disk.list("/data/set-aside/1")
 
 
-def test_corrupt_data_is_not_moved_aside_once_there_are_too_many_old_copies():
+def test_corrupt_data_is_not_moved_aside_if_too_many_earlier_copies_exist():
     disk = SimulatedDisk(Random(0))
     paths = [set_aside(add_member(disk), SETTINGS, "") for _ in range(COPIES_MAX)]
     assert len(set(paths)) == COPIES_MAX

@@ -148,7 +148,7 @@ def test_snapshot_is_read_back_in_chunks():
     assert machine.read_snapshot() == (meta_at(6), b"")
 
 
-def test_newest_snapshot_is_chosen_by_index_not_by_commit_order():
+def test_newest_snapshot_is_chosen_by_raft_index_not_by_the_order_of_writing():
     machine = with_log()
     late = machine.persistence.create_snapshot(meta_at(4))
     machine.do(late.write(b"late"))
@@ -211,7 +211,7 @@ def test_obsolete_received_snapshots_are_purged():
     assert machine.read_snapshot() == (meta_at(20), b"x")
 
 
-def test_discarding_a_received_snapshot_deletes_it_unless_installed():
+def test_discarding_a_received_snapshot_deletes_its_file_unless_it_was_installed():
     machine = with_log()
     names = machine.disk.list(SNAP)
     machine.write_snapshot(meta_at(20), received=True)
@@ -260,7 +260,9 @@ def test_snapshot_truncated_while_it_is_read_is_detected():
         machine.do(reader.read(100))
 
 
-def test_wal_write_waits_for_at_most_one_snapshot_chunk(monkeypatch):
+def test_wal_write_is_delayed_by_at_most_one_chunk_of_a_snapshot_being_written(
+    monkeypatch,
+):
     """
     Other jobs can run between two chunks, and the snapshot is fsynced periodically.
     """

@@ -180,7 +180,7 @@ def test_planted_bug_ignoring_records_after_a_corrupt_one_is_caught(monkeypatch)
         check_lost_header_before_the_end()
 
 
-def test_corruption_before_the_startup_record_fails_startup():
+def test_wal_corruption_before_the_record_written_at_startup_fails_the_next_startup():
     """
     The record written at startup proves that earlier records were intact and durable.
     """
@@ -306,7 +306,7 @@ def check_torn_value(value, *, lost=0):
         check_truncated(machine, path, 9, start)
 
 
-def test_record_header_inside_a_value_does_not_prevent_truncation():
+def test_fake_record_header_inside_a_value_does_not_prevent_torn_write_truncation():
     """This holds even with the right salt, as in a value that is a copy of the WAL."""
     machine, path, starts = unclosed_wal()
     good = bytes(machine.bytes_of(path))
@@ -316,7 +316,7 @@ def test_record_header_inside_a_value_does_not_prevent_truncation():
 
 
 @pytest.mark.slow
-def test_header_inside_a_value_is_ignored_when_the_real_header_is_lost():
+def test_fake_record_header_inside_a_value_is_ignored_when_the_real_header_is_lost():
     machine, path, starts = unclosed_wal()
     good = bytes(machine.bytes_of(path))
     salt, _ = salt_and_chain(good, starts)
@@ -325,7 +325,7 @@ def test_header_inside_a_value_is_ignored_when_the_real_header_is_lost():
 
 
 @pytest.mark.slow
-def test_client_cannot_forge_a_record_header_for_its_own_offset():
+def test_client_cannot_forge_a_valid_wal_record_header_inside_a_value():
     machine, path, _ = with_value(b"")
     value_at = len(machine.bytes_of(path))
     for salt in public_salts():
@@ -335,7 +335,7 @@ def test_client_cannot_forge_a_record_header_for_its_own_offset():
         check_torn_value(value, lost=SECTOR)
 
 
-def test_each_segment_has_a_different_salt():
+def test_each_wal_segment_has_a_different_checksum_salt():
     """A recreated data directory may reuse the disk blocks of the old one."""
     salts = set()
     for seed in range(20):
@@ -408,7 +408,7 @@ def test_planted_bug_trusting_a_length_beyond_the_file_is_caught(monkeypatch):
         check_zero_and_garbage_tail()
 
 
-def test_find_record_searches_across_read_buffer_boundaries():
+def test_search_for_the_next_valid_wal_record_crosses_read_buffer_boundaries():
     """The search after an invalid record covers the whole file."""
     machine, path, _ = unclosed_wal()
     data = bytearray(machine.bytes_of(path))

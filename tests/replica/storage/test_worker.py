@@ -85,7 +85,7 @@ def worker(reactor):
     reactor.until(worker.stop())
 
 
-def test_jobs_run_in_order_on_one_other_thread(reactor, worker):
+def test_disk_jobs_run_in_order_on_a_single_worker_thread(reactor, worker):
     seen, fired = [], []
 
     def job(number):
@@ -112,7 +112,7 @@ def test_job_result_is_never_delivered_synchronously(reactor, worker):
     reactor.until(result)
 
 
-def test_job_completed_during_result_delivery_waits_for_the_next_iteration(
+def test_job_finished_while_results_are_delivered_waits_for_next_reactor_iteration(
     reactor, worker
 ):
     """Otherwise, back-to-back writes could starve all other work on the reactor."""

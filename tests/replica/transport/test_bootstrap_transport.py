@@ -82,7 +82,7 @@ def test_two_bootstrapping_members_exchange_their_state():
     )
 
 
-def test_bootstrap_query_uses_the_last_announced_directory_id():
+def test_bootstrap_query_uses_the_last_announced_data_directory_id():
     world, _ = bootstrapped_cluster(founders={1: 0xF7})
     one = bootstrapping_member(world, 1)
     assert isinstance(result_of(world, one.query_state(2)), DataLost)
@@ -90,7 +90,7 @@ def test_bootstrap_query_uses_the_last_announced_directory_id():
     assert result_of(world, one.query_state(2)).has_started
 
 
-def test_bootstrapped_member_returns_the_initial_members():
+def test_bootstrapped_member_answers_a_bootstrap_query_with_the_initial_members():
     world, _ = bootstrapped_cluster()
     state = BootstrapState(
         InitialMembers(INITIAL_MEMBERS, FEATURE_LEVEL), has_started=True
@@ -108,7 +108,7 @@ def simulate_older_release(monkeypatch):
     monkeypatch.setattr(InboundConnection, "_hello_response", older_response)
 
 
-def test_older_release_reports_only_its_own_directory_id(monkeypatch):
+def test_older_release_reports_only_its_own_data_directory_id(monkeypatch):
     simulate_older_release(monkeypatch)
     world = World(0)
     bootstrapping_member(world, 2)
@@ -120,7 +120,9 @@ def test_older_release_reports_only_its_own_directory_id(monkeypatch):
     assert result_of(world, bootstrapping_member(world, 1).query_state(2)) == state
 
 
-def test_initial_member_with_a_new_directory_id_has_lost_its_data(log_lines):
+def test_initial_member_with_a_new_data_directory_id_is_treated_as_having_lost_data(
+    log_lines,
+):
     world, _ = bootstrapped_cluster()
     response = result_of(
         world, bootstrapping_member(world, 1, directory_id=7).query_state(2)
@@ -133,13 +135,15 @@ def test_initial_member_with_a_new_directory_id_has_lost_its_data(log_lines):
     )
 
 
-def test_planted_bug_accepting_every_bootstrap_hello_is_caught(monkeypatch):
+def test_planted_bug_accepting_every_bootstrap_handshake_is_caught(monkeypatch):
     monkeypatch.setattr(PeerListener, "check_hello", lambda self, hello: None)
     with pytest.raises(AssertionError):
-        test_initial_member_with_a_new_directory_id_has_lost_its_data([])
+        test_initial_member_with_a_new_data_directory_id_is_treated_as_having_lost_data(
+            []
+        )
 
 
-def test_member_that_has_published_itself_cannot_bootstrap_again():
+def test_member_that_has_published_its_attributes_cannot_bootstrap_again():
     world, second = bootstrapped_cluster()
     second.apply_publish(1, directory_id_of(1))
     assert isinstance(
@@ -156,7 +160,7 @@ def test_removed_member_cannot_bootstrap_again():
     assert "initial-cluster-state: existing" in str(response)
 
 
-def test_removal_reported_by_another_cluster_is_ignored():
+def test_member_ignores_a_different_clusters_claim_that_it_was_removed():
     world, second = bootstrapped_cluster()
     second.removed_ids.add(1)
     response = result_of(
@@ -205,7 +209,7 @@ def test_canceled_bootstrap_query_leaves_no_timers():
     assert world.clock.getDelayedCalls() == []
 
 
-def test_bootstrapping_member_rejects_raft_and_lists_no_members():
+def test_bootstrapping_member_rejects_raft_connections_and_lists_no_members():
     world = World(0)
     one = bootstrapping_member(world, 1)
     for purpose in (b"messages", b"snapshot"):

@@ -76,7 +76,7 @@ def test_data_beyond_the_socket_buffer_is_queued_in_order(connection, reactor, s
     assert received + waiting == b"".join(map(batch_box, chunks))
 
 
-def test_socket_error_on_a_direct_write_is_left_to_the_reactor(
+def test_socket_error_on_an_immediate_write_is_left_for_the_reactor_to_handle(
     connection, reactor, sockets
 ):
     sockets[1].close()

@@ -19,14 +19,14 @@ def published_cluster():
     return world.start()
 
 
-def test_members_with_known_directory_ids_connect():
+def test_members_with_known_data_directory_ids_can_connect():
     world = published_cluster()
     one, two = world.members
     assert one.transport.connected() == {2}
     assert two.transport.connected() == {1}
 
 
-def test_hello_with_a_wrong_directory_id_is_rejected():
+def test_handshake_with_a_wrong_data_directory_id_is_rejected():
     world = published_cluster()
     one = world.members[0]
     for directory in (None, 0, directory_id_of(3)):
@@ -37,7 +37,7 @@ def test_hello_with_a_wrong_directory_id_is_rejected():
     assert not RawPeerClient(world, one).hello(folder=directory_id_of(2)).closed
 
 
-def test_unknown_member_must_present_the_acceptors_directory_id():
+def test_unknown_member_must_present_the_accepting_members_data_directory_id():
     world = published_cluster()
     one = world.members[0]
     # Without a leader, members that are not in the member list may connect.
@@ -53,7 +53,7 @@ def test_unknown_member_must_present_the_acceptors_directory_id():
     )
 
 
-def test_directory_id_is_not_checked_before_it_is_published():
+def test_data_directory_id_is_not_checked_before_its_member_has_published_it():
     world = World().start()
     assert not RawPeerClient(world, world.members[0]).hello().closed
 
@@ -75,7 +75,7 @@ def test_member_that_could_not_verify_a_dialing_peer_dials_it_back_immediately()
     assert one.messages == [Heartbeat(1, 2, 5, 0, 1)]
 
 
-def test_peer_is_disconnected_when_its_directory_id_turns_out_wrong():
+def test_peer_is_disconnected_when_its_data_directory_id_turns_out_wrong():
     # It rejoined with an empty disk, through a member that was lagging.
     world = World().start()
     one, two = world.members
@@ -91,7 +91,7 @@ def test_peer_is_disconnected_when_its_directory_id_turns_out_wrong():
     )
 
 
-def test_member_dialed_with_another_directory_id_reports_data_loss():
+def test_member_detects_data_loss_when_a_peer_expects_another_data_directory_id():
     # It rejoined while no peer was reachable, so it has no peer that could reject it.
     world = World()
     one, two = world.members
@@ -121,7 +121,9 @@ def is_hello_accepted(acceptor, by, *, expected_folder):
     one_applied=st.integers(0, 4),
     two_applied=st.integers(0, 4),
 )
-def test_at_least_one_of_two_members_can_always_connect(log, one_applied, two_applied):
+def test_of_any_two_members_at_least_one_can_always_connect_to_the_other(
+    log, one_applied, two_applied
+):
     # The log gives the order in which members published; each has applied a prefix of
     # it.
     world = World()

@@ -148,7 +148,7 @@ def test_log_explains_http_tls_and_oversized_input_on_the_peer_port(
     ]
 
 
-def test_dialer_survives_a_malformed_hello_response(logged_failures):
+def test_connecting_member_survives_a_malformed_handshake_response(logged_failures):
     for item in garbage_boxes():
         world = World()
         one, two = world.members
@@ -181,7 +181,7 @@ def test_dialer_survives_a_malformed_hello_response(logged_failures):
     assert logged_failures == []
 
 
-def test_no_pickle_or_eval_from_wire_or_disk():
+def test_source_code_never_uses_pickle_or_eval_on_network_or_disk_data():
     # P04: nothing in the package can turn bytes into code or arbitrary objects.
     forbidden_modules = {
         "pickle",
@@ -258,7 +258,7 @@ def test_peer_that_does_not_read_its_responses_is_dropped():
 
 @settings(max_examples=60, deadline=None)
 @given(st.lists(st.binary(max_size=200), max_size=20))
-def test_random_bytes_to_the_accepting_end_never_raise(pieces):
+def test_random_bytes_on_an_inbound_peer_connection_never_raise(pieces):
     world = World().start()
     raw = RawPeerClient(world, world.members[0])
     for chunk in pieces:
@@ -313,7 +313,9 @@ VALUES = st.one_of(
     st.sampled_from([None, b"messages", b"snapshot"]),
     st.booleans(),
 )
-def test_random_boxes_to_both_ends_never_raise(boxes, purpose, to_dialler):
+def test_random_amp_boxes_on_inbound_and_outbound_connections_never_raise(
+    boxes, purpose, to_dialler
+):
     world = World().start()
     one, two = world.members
     if to_dialler:
@@ -333,7 +335,7 @@ def test_random_boxes_to_both_ends_never_raise(boxes, purpose, to_dialler):
 
 @given(st.lists(st.binary(min_size=1, max_size=300), max_size=20), st.randoms())
 @settings(max_examples=100, deadline=None)
-def test_reassembler_recovers_messages_from_arbitrary_chunks(messages, chance):
+def test_messages_are_reassembled_from_arbitrarily_split_chunks(messages, chance):
     stream = b"".join(map(frame, messages))
     reassembly = MessageReassembler(1000)
     got = []
@@ -363,7 +365,7 @@ def test_reassembler_recovers_messages_from_arbitrary_chunks(messages, chance):
     st.randoms(),
 )
 @settings(max_examples=100, deadline=None)
-def test_batch_fast_path_matches_twisteds_amp_parser(boxes, chance):
+def test_fast_parser_for_message_batches_matches_twisteds_amp_parser(boxes, chance):
     stream = b"".join(boxes)
     cuts = sorted(chance.randint(0, len(stream)) for _ in range(chance.randint(0, 6)))
     chunks = [
@@ -394,7 +396,7 @@ def test_batch_fast_path_matches_twisteds_amp_parser(boxes, chance):
     assert found[0] == found[1]
 
 
-def test_reassembler_rejects_an_invalid_length_immediately():
+def test_message_reassembly_rejects_an_invalid_length_immediately():
     reassembly = MessageReassembler(1000)
     assert reassembly.add(struct.pack(">I", 1000)) == []
     with pytest.raises(PeerError):
@@ -403,7 +405,7 @@ def test_reassembler_rejects_an_invalid_length_immediately():
         MessageReassembler(1000).add(struct.pack(">I", 0))
 
 
-def test_reassembler_buffer_stays_bounded_on_random_input():
+def test_message_reassembly_buffer_stays_bounded_on_random_input():
     rng = random.Random(5)
     for _ in range(200):
         reassembly = MessageReassembler(500)
@@ -429,7 +431,7 @@ def test_uint64_argument_must_be_eight_bytes():
         UInt64().fromString(b"12")
 
 
-def test_box_connection_hooks_are_abstract():
+def test_amp_connection_base_class_leaves_its_hook_methods_abstract():
     class Bare(BoxConnection):
         pass
 

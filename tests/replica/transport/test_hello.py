@@ -83,13 +83,13 @@ def test_unauthenticated_peer_cannot_change_the_raft_term():
     assert one.messages == [vote()]
 
 
-def test_planted_bug_accepting_every_hello_is_caught(monkeypatch):
+def test_planted_bug_accepting_every_handshake_is_caught(monkeypatch):
     monkeypatch.setattr(PeerListener, "check_hello", lambda self, hello: None)
     with pytest.raises((AssertionError, KeyError)):
         test_unauthenticated_peer_cannot_change_the_raft_term()
 
 
-def test_planted_bug_skipping_the_hello_is_caught(monkeypatch):
+def test_planted_bug_skipping_the_handshake_is_caught(monkeypatch):
     was = InboundConnection.command_received
 
     def command_received(self, name, box):
@@ -111,7 +111,7 @@ def test_misaddressed_raft_message_closes_the_connection():
         assert one.messages == []
 
 
-def test_snapshot_on_a_message_connection_is_rejected():
+def test_snapshot_sent_on_a_connection_for_raft_messages_is_rejected():
     world = World().start()
     one = world.members[0]
     message = InstallSnapshot(1, 2, 8, META)
@@ -183,7 +183,7 @@ def test_joining_member_is_rejected_until_it_is_in_the_member_list(log_lines):
     assert one.transport.connected() == {2}
 
 
-def test_removed_member_is_notified_by_the_hello_rejection(log_lines):
+def test_removed_member_learns_of_its_removal_from_the_rejected_handshake(log_lines):
     world = World().start()
     one, two = world.members
     one.removed_ids.add(2)
@@ -195,7 +195,7 @@ def test_removed_member_is_notified_by_the_hello_rejection(log_lines):
     assert any("rejected a peer connection" in line for line in log_lines)
 
 
-def test_removal_report_from_the_wrong_cluster_or_member_is_ignored():
+def test_removal_notice_from_the_wrong_cluster_or_member_is_ignored():
     for lie in ({"cluster": 0xC2, "member": 2}, {"cluster": 0xC1, "member": 3}):
         world = World()
         one, two = world.members
@@ -235,7 +235,7 @@ def test_removal_report_from_the_wrong_cluster_or_member_is_ignored():
         assert one.events.removals == []
 
 
-def test_dialer_checks_the_acceptors_identity(log_lines):
+def test_connecting_member_checks_the_identity_of_the_accepting_member(log_lines):
     for wrong in ({"cluster": 0xC2}, {"member": 3}, {"version": 99}):
         world = World()
         one, two = world.members
@@ -267,7 +267,7 @@ def test_dialer_checks_the_acceptors_identity(log_lines):
     assert "the peer chose unsupported protocol version 99" in output
 
 
-def test_hello_negotiates_a_version_or_reports_both_ranges():
+def test_handshake_negotiates_a_protocol_version_or_reports_both_supported_ranges():
     world = World().start()
     one = world.members[0]
     newer = RawPeerClient(world, one).hello(newest=7, oldest=1, later_fields=40)
@@ -285,7 +285,7 @@ def test_hello_negotiates_a_version_or_reports_both_ranges():
     assert other.hello_response()["refusal"] == RejectionCode.VERSION.value
 
 
-def test_connection_without_a_hello_times_out():
+def test_connection_without_a_handshake_times_out():
     world = World().start()
     one = world.members[0]
     raw = RawPeerClient(world, one)
@@ -304,7 +304,7 @@ def test_pending_handshakes_are_limited_by_closing_the_oldest():
     assert raws[-1].hello().hello_response()["refusal"] == b""
 
 
-def test_unknown_connection_purpose_closes_the_connection():
+def test_handshake_with_an_unknown_connection_type_closes_the_connection():
     world = World().start()
     raw = RawPeerClient(world, world.members[0]).hello(purpose=b"tea")
     assert raw.closed
@@ -319,7 +319,7 @@ def test_rejection_log_history_is_bounded():
     assert len(one.transport._listener._rejections_logged) <= 256
 
 
-def test_nothing_is_accepted_before_start_and_after_stop():
+def test_no_peer_connection_is_accepted_before_start_or_after_stop():
     world = World()
     one, two = world.members
     two.set_known_peers(one).transport.start()
@@ -333,7 +333,7 @@ def test_nothing_is_accepted_before_start_and_after_stop():
     assert two.transport.connected() == frozenset()
 
 
-def test_briefly_unknown_member_causes_no_warning(log_lines):
+def test_member_that_is_unknown_only_briefly_causes_no_warning(log_lines):
     """The members of a new cluster start one after another."""
     world = World().start()
     one, two = world.members
@@ -351,7 +351,9 @@ def test_briefly_unknown_member_causes_no_warning(log_lines):
     assert any("warn cannot connect to member 1" in line for line in log_lines)
 
 
-def test_duplicate_member_is_distinguished_from_a_restarted_one(log_lines):
+def test_second_process_with_the_same_member_id_is_distinguished_from_a_restart(
+    log_lines,
+):
     world = World()
     one = world.members[0]
     one.set_known_peers(*world.members).transport.start()

@@ -126,7 +126,7 @@ def empty_proposals(count: int) -> bytes:
 
 @pytest.mark.parametrize("make", [empty_entries, empty_proposals])
 @pytest.mark.parametrize("count", [ENTRIES_MAX, ENTRIES_MAX + 1, 2_000_000])
-def test_a_message_has_a_limited_number_of_entries(make, count):
+def test_number_of_entries_in_one_raft_message_is_limited(make, count):
     data = as_batch_boxes(make(count))
     assert longest(data) < ITERATION_MAX_MS
     world = World().start()
@@ -136,6 +136,6 @@ def test_a_message_has_a_limited_number_of_entries(make, count):
     assert len(world.members[0].messages) == (count <= ENTRIES_MAX)
 
 
-def test_largest_proposal_batch_stays_within_the_entry_limit():
+def test_largest_proposal_batch_stays_within_the_entry_limit_of_a_raft_message():
     shortest = encode_request(Request("v2", RequestId(1, 1), 0, bytes(29)))
     assert BATCH_BYTES_MAX // len(shortest) < ENTRIES_MAX

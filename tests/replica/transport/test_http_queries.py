@@ -25,7 +25,7 @@ def get(path, members=MEMBERS, version=b"{}"):
     return parse_responses(data)[0]
 
 
-def test_peer_port_lists_members_in_etcd_format_without_directory_ids():
+def test_peer_port_lists_members_in_etcd_format_without_data_directory_ids():
     response = get("/members?x")
     assert (response.status, response["X-Etcd-Cluster-Id"]) == (200, "c1")
     assert json.loads(response.body) == [
@@ -73,7 +73,7 @@ def send_bytewise(request):
     return parse_responses(transport.value()), [event["why"] for event in events]
 
 
-def test_peer_port_responds_once_to_a_fragmented_query_and_logs_nothing():
+def test_peer_port_responds_once_to_a_fragmented_http_request_and_logs_nothing():
     responses, logged = send_bytewise(b"GET /members HTTP/1.1\r\n\r\n" * 2)
     assert (len(responses), logged) == (1, [])
 

@@ -76,7 +76,7 @@ def test_any_process_can_query_the_member_list(log_lines):
     assert client.lost and server.lost
 
 
-def test_long_member_list_is_sent_in_chunks_of_one_consistent_version():
+def test_long_member_list_is_sent_in_chunks_that_all_come_from_one_version_of_it():
     urls = tuple(f"http://host-{number}.example:2380" for number in range(5000))
     records = (MemberRecord(1, "one", urls, ()),)
     world = cluster_with_records(records)
@@ -92,7 +92,7 @@ def test_long_member_list_is_sent_in_chunks_of_one_consistent_version():
     assert MemberQuery(world, "http://m2:2380").result.members == records
 
 
-def test_member_query_tries_each_url_with_its_own_timeout():
+def test_member_list_query_tries_each_url_with_its_own_timeout():
     world = cluster_with_records()
     world.network.unreachable.add("http://dark:2380")
     query = MemberQuery(world, "no url", "http://dark:2380", "http://m2:2380")
@@ -157,7 +157,9 @@ def test_member_query_connection_cannot_deliver_raft_messages():
     assert one.messages == []
 
 
-def test_planted_bug_admitting_a_querying_process_is_caught(monkeypatch):
+def test_planted_bug_treating_a_member_list_query_as_a_peer_connection_is_caught(
+    monkeypatch,
+):
     was = InboundConnection.dispatch
 
     def dispatch(self, box):
@@ -178,7 +180,7 @@ def test_member_query_connection_times_out():
     assert raw.closed
 
 
-def test_member_query_connections_are_limited():
+def test_number_of_member_list_query_connections_is_limited():
     world = cluster_with_records()
     one = world.members[0]
     first = RawPeerClient(world, one).write(members_request())
@@ -195,7 +197,7 @@ def test_malformed_member_query_closes_the_connection():
     assert RawPeerClient(world, one).write(b"\0\x08_command\0\x07Members\0\0").closed
 
 
-def test_member_query_with_no_common_version_gets_an_empty_response():
+def test_member_list_query_with_no_common_protocol_version_gets_an_empty_response():
     world = cluster_with_records()
     raw = RawPeerClient(world, world.members[0]).write(
         members_request(newest=9, oldest=9)
@@ -228,7 +230,7 @@ def test_malformed_member_list_response_is_a_peer_error(monkeypatch, changes, pr
     assert problem in MemberQuery(world, "http://m1:2380").problem
 
 
-def test_command_in_place_of_a_member_list_response_is_rejected(monkeypatch):
+def test_amp_command_sent_in_place_of_a_member_list_response_is_rejected(monkeypatch):
     world = cluster_with_records()
 
     def dispatch(self, box):

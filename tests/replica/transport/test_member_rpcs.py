@@ -50,7 +50,7 @@ def test_declined_rpc_keeps_the_connection_open():
     assert one.transport.connected() == {2}
 
 
-def test_rpc_uses_the_inbound_connection_without_an_outbound_one():
+def test_rpc_uses_the_inbound_connection_if_there_is_no_outbound_connection():
     world = World()
     one, two = world.members
     world.network.unreachable.add(two.url)
@@ -94,7 +94,7 @@ def test_rpc_error_of_any_length_and_text_is_delivered(reason):
     assert one.transport.connected() == {2}
 
 
-def test_rpcs_in_flight_are_limited_on_both_sides():
+def test_number_of_rpcs_in_flight_is_limited_by_both_sender_and_receiver():
     world, one, two = connected()
     waiting = []
 

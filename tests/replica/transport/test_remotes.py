@@ -81,7 +81,7 @@ def test_outbound_connection_is_preferred_once_the_peer_is_known():
     assert len(server.written) == before
 
 
-def test_peer_with_an_outdated_url_gets_responses_on_its_own_connection():
+def test_peer_with_an_outdated_url_gets_responses_on_the_connection_that_it_opened():
     # Member 2 has not applied the change of its leader's URL yet.
     world = World()
     one, two = world.members
@@ -94,7 +94,7 @@ def test_peer_with_an_outdated_url_gets_responses_on_its_own_connection():
     assert one.messages == [HEARTBEAT_RESPONSE]
 
 
-def test_member_with_a_leader_rejects_unknown_members(log_lines):
+def test_member_that_has_a_leader_rejects_connections_from_unknown_members(log_lines):
     # P02: only a member that may be out of date accepts an unknown peer.
     world = World().start()
     one, _two = world.members
@@ -112,7 +112,7 @@ def test_member_with_a_leader_rejects_unknown_members(log_lines):
     assert one.messages == [vote, vote]
 
 
-def test_hello_with_member_id_zero_is_rejected():
+def test_handshake_with_member_id_zero_is_rejected():
     # A connection with ID 0 would count as neither verified nor awaiting a handshake.
     world = leader_and_newcomer()
     stranger = RawPeerClient(world, world.members[1]).hello(member=NOBODY, expected=2)
@@ -132,7 +132,7 @@ def test_removed_member_is_rejected_even_without_a_leader():
     assert one.messages == []
 
 
-def test_peer_is_told_of_its_removal_only_once_that_is_durable_on_a_quorum():
+def test_peer_is_told_of_its_removal_only_once_the_removal_is_durable_on_a_quorum():
     # Until then, the removed member is treated as a peer or as an unknown member.
     world = World(3).start()
     one, two, three = world.members
@@ -234,7 +234,7 @@ def test_send_queue_of_an_inbound_connection_is_bounded():
     assert send_queue.waiting_bytes == 0
 
 
-def test_dialer_that_sends_pings_without_reading_is_dropped():
+def test_connecting_peer_that_sends_pings_without_reading_responses_is_disconnected():
     world = leader_and_newcomer(PeerSettings(silent_pings_max=1000))
     one, two = world.members
     (client, server) = world.streams(one, two)[0]
@@ -297,7 +297,7 @@ def test_wrong_url_of_a_new_member_does_not_disturb_other_peers(log_lines):
     assert len(output) < 3 * 8 * len(wrong)
 
 
-def test_snapshot_chunk_on_a_message_connection_closes_it():
+def test_snapshot_chunk_on_a_connection_for_raft_messages_closes_the_connection():
     world = leader_and_newcomer()
     one, two = world.members
     (client, server) = world.streams(one, two)[0]

@@ -21,7 +21,7 @@ def connected():
     return world, two, *world.streams(one, two)[0]
 
 
-def test_requests_responses_and_errors_have_the_bytes_of_release_1_0():
+def test_rpc_requests_responses_and_errors_keep_the_wire_format_of_release_1_0():
     world, two, client, server = connected()
     two.events.rpc_received = lambda _, body: (
         succeed(body) if body else fail(PeerError("no"))
@@ -57,7 +57,9 @@ def test_requests_responses_and_errors_have_the_bytes_of_release_1_0():
         ({"_error_description": b"x" * 5000}, "x" * 300),
     ],
 )
-def test_any_error_box_reaches_a_caller_that_adds_its_errback_late(fields, message):
+def test_any_amp_error_response_reaches_a_caller_that_adds_its_errback_late(
+    fields, message
+):
     world, two, client, server = connected()
     two.events.rpc_received = lambda *_: Deferred()
     client.written.clear()

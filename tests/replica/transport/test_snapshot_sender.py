@@ -96,7 +96,7 @@ def chunks_in_flight_when_the_disk_stalls(world, one, two):
     return (len(client.written) - len(two.disk.writers[0].content)) // CHUNK_BYTES
 
 
-def test_snapshot_chunks_in_flight_are_limited_by_the_window():
+def test_number_of_unacknowledged_snapshot_chunks_is_limited():
     in_flight = chunks_in_flight_when_the_disk_stalls(
         *cluster_with_snapshot(bytes(20 << 20))
     )
@@ -129,7 +129,7 @@ def test_duplicate_snapshot_request_during_a_transfer_is_ignored():
     assert one.events.snapshots == [(2, True)] * 2
 
 
-def test_snapshot_result_is_never_reported_synchronously():
+def test_snapshot_transfer_result_is_never_reported_synchronously():
     world, one, _two = cluster_with_snapshot()
     one.disk.snapshot = None
     one.transport.send([INSTALL_SNAPSHOT])
@@ -185,7 +185,7 @@ def test_snapshot_transfer_aborts_when_the_receiver_stalls(log_lines):
     assert two.disk.writers[0].state == "aborted"
 
 
-def test_sender_waits_for_a_slow_snapshot_commit():
+def test_sender_waits_while_the_receiver_slowly_makes_the_snapshot_durable():
     world, one, two = cluster_with_snapshot()
     one.transport.send([INSTALL_SNAPSHOT])
     while not two.disk.writers or two.disk.writers[0].state != "committing":
@@ -197,7 +197,9 @@ def test_sender_waits_for_a_slow_snapshot_commit():
     assert two.messages == [INSTALL_SNAPSHOT]
 
 
-def test_snapshot_that_does_not_fit_is_declined_and_can_be_retried(log_lines):
+def test_snapshot_that_does_not_fit_on_the_disk_is_declined_and_can_be_retried(
+    log_lines,
+):
     world, one, two = cluster_with_snapshot(bytes(10 << 20))
     two.disk.full = True
     for _ in range(3):
@@ -221,7 +223,7 @@ def test_snapshot_that_does_not_fit_is_declined_and_can_be_retried(log_lines):
     assert two.messages == [INSTALL_SNAPSHOT]
 
 
-def test_snapshot_is_declined_if_the_disk_fills_up_at_commit():
+def test_snapshot_is_declined_if_the_disk_fills_up_while_it_is_being_finalized():
     world, one, two = cluster_with_snapshot()
     one.transport.send([INSTALL_SNAPSHOT])
     while not two.disk.writers or len(two.disk.writers[0].content) < len(CONTENT):
@@ -281,7 +283,7 @@ def end_box(checksum, tag=b"9"):
 GOOD = hashlib.sha256(b"0123456789").digest()
 
 
-def test_handcrafted_snapshot_transfer_is_accepted():
+def test_valid_snapshot_transfer_built_by_hand_in_the_test_is_accepted():
     world, one, _two = cluster_with_snapshot()
     raw = RawPeerClient(world, one).hello(purpose=b"snapshot")
     raw.write(start_box()).write(chunk_box(b"01234")).write(chunk_box(b"56789", b"4"))
@@ -400,7 +402,7 @@ def test_stop_aborts_inbound_and_outbound_snapshot_transfers():
 
 
 @pytest.mark.parametrize("when", [0.0, 0.0005, 0.0015, 0.0025])
-def test_snapshot_canceled_while_connecting_closes_its_reader(when):
+def test_snapshot_transfer_canceled_while_connecting_closes_the_snapshot_file(when):
     world, one, two = cluster_with_snapshot()
     world.network.unreachable.add(two.url)
     one.transport.send([INSTALL_SNAPSHOT])
@@ -425,7 +427,7 @@ def test_rpc_on_a_closed_connection_fails():
     assert ends == [None]
 
 
-def test_snapshot_is_discarded_if_the_connection_is_lost_during_commit():
+def test_snapshot_is_discarded_if_the_connection_is_lost_while_it_is_finalized():
     world, one, two = cluster_with_snapshot()
     one.transport.send([INSTALL_SNAPSHOT])
     while not two.disk.writers or two.disk.writers[0].state != "committing":

@@ -40,7 +40,7 @@ def test_members_connect_and_exchange_messages_both_ways():
     assert one.messages == [heartbeat(2, to=1, sender=2)]
 
 
-def test_traffic_is_counted_per_peer():
+def test_traffic_statistics_are_kept_per_peer():
     world = World(3).start()
     one, two, three = world.members
     one.transport.send([append(b"x" * 1000), append(b"", to=3)])
@@ -105,7 +105,7 @@ def test_flush_writes_queued_messages_immediately():
     assert two.messages == [append(b"early")]
 
 
-def test_batch_box_matches_twisteds_amp_serialization():
+def test_encoded_message_batch_matches_twisteds_amp_serialization():
     chunk = bytes(range(256)) * 3
     box = Batch.makeArguments({"piece": chunk}, None)
     box[b"_command"] = b"Batch"
@@ -125,7 +125,7 @@ def test_append_larger_than_an_amp_box_is_chunked():
     assert two.messages == [heartbeat(1), message, heartbeat(2)]
 
 
-def test_batch_box_rejects_a_payload_over_the_amp_limit():
+def test_message_batch_encoder_rejects_a_payload_over_the_amp_size_limit():
     # P01: without chunking, the length would not fit in AMP's two-byte prefix.
     world = World().start()
     one, two = world.members
@@ -345,7 +345,7 @@ def test_planted_bug_with_an_unbounded_send_queue_is_caught(monkeypatch):
         test_memory_for_a_peer_that_does_not_read_is_bounded()
 
 
-def test_empty_send_queue_accepts_one_message_over_its_limit():
+def test_empty_send_queue_accepts_one_message_larger_than_its_size_limit():
     world = World(settings=PeerSettings(queue_bytes_max=1000)).start()
     one, two = world.members
     one.transport.send([append(bytes(5000)), append(bytes(5000), index=2)])
@@ -378,7 +378,7 @@ def test_messages_to_unknown_and_unconnected_members_are_dropped():
     assert one.events.unreachable_ids == [2]
 
 
-def test_reconnect_backs_off_with_jitter_and_up_to_a_bound():
+def test_reconnect_delay_grows_with_jitter_up_to_a_maximum():
     world = World()
     one, two = world.members
     chances = iter([0.0, 1.0] * 1000)
@@ -443,7 +443,7 @@ def test_short_lived_connections_do_not_cause_a_reconnect_storm():
     assert len(world.streams(one, two)) < 40
 
 
-def test_peer_url_update_reconnects():
+def test_x():
     # Covers failure scenario M18.
     world = World().start()
     one, two = world.members
@@ -571,7 +571,7 @@ def test_unexpected_endpoint_error_counts_as_a_failed_attempt(log_lines):
     assert one.transport.connected() == frozenset()
 
 
-def test_stopped_peer_drops_messages_and_closing_twice_is_safe():
+def test_stopped_peer_link_drops_messages_and_can_be_closed_twice():
     world = World().start()
     one, two = world.members
     peer = one.transport._peers[2]
