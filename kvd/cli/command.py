@@ -47,7 +47,7 @@ def main() -> None:
     sys.argv[1:] = [
         "--nodaemon",
         "--pidfile=",
-        "--logger=kvd.base.process.logs.standard_error",
+        "--logger=kvd.base.process.logs.stderr_log_observer",
         "kvd",
         *sys.argv[1:],
     ]

@@ -60,6 +60,6 @@ BUGS = {
     "set-aside-without-leader": _replace(
         Surveyor, "survey_all", _take_any_member_for_a_leader
     ),
-    "delete-data": _replace(set_aside, "_move", _delete_the_identity),
+    "delete-data": _replace(set_aside, "_move_member_data", _delete_the_identity),
     "ignore-secret": _replace(autopilot, "read_key", lambda *_: bytes(32)),
 }
