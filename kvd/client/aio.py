@@ -163,7 +163,7 @@ class Stream(proxies.BaseStream[T], _Resource[Any]):
 
         :raises kvd.client.Closed: the stream or its client was closed.
         """
-        return await _run(self._pop_queued_event(timeout))
+        return await _run(self._next(timeout))
 
     def __aiter__(self) -> Self:
         return self
