@@ -162,7 +162,9 @@ class Keys:
             return self._failure_response(error, method)
         finally:
             self._scheduler.timing = None
-        write.response = PendingResponse(partial(self._member.forget, proposal))
+        write.response = PendingResponse(
+            partial(self._member.abandon_proposal, proposal)
+        )
         return write.response
 
     def _authenticate(

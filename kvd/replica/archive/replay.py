@@ -84,7 +84,7 @@ class RecoveryTarget:
     field: str = ""
     value: int = 0
 
-    def of(self, point: RestorePoint) -> int:
+    def value_at(self, point: RestorePoint) -> int:
         """Return the time, revision or index of ``point``, as this target requires."""
         return int(getattr(point, self.field))
 
@@ -122,17 +122,20 @@ def choose_timeline(timelines: Sequence[Timeline], target: RecoveryTarget) -> Ti
         rivals = [
             it
             for it in timelines
-            if it.chain and target.of(it.start) <= target.value <= target.of(it.end)
+            if it.chain
+            and target.value_at(it.start) <= target.value <= target.value_at(it.end)
         ]
         if not rivals:
             ends = [it.chain[-1].point for it in timelines if it.chain]
-            earlier = [end for end in ends if target.of(end) < target.value]
-            last = max(earlier, key=target.of, default=None)
+            earlier = [end for end in ends if target.value_at(end) < target.value]
+            last = max(earlier, key=target.value_at, default=None)
             raise ArchiveError(
                 f"the archive does not cover {target}; "
                 + (f"the last point before it is {last}" if last else "it starts later")
             )
-        best = max(rivals, key=lambda it: (target.of(it.chain[-1].point), it.start))
+        best = max(
+            rivals, key=lambda it: (target.value_at(it.chain[-1].point), it.start)
+        )
     for one, other in permutations(rivals, 2):
         if _are_different_histories(one, other):
             raise ArchiveError(
@@ -215,7 +218,7 @@ def _has_reached_target(point: RestorePoint, target: RecoveryTarget) -> bool:
     """
     if target.field == "revision" and point.revision > target.value:
         raise ArchiveError(f"the cluster never had {target}")
-    return target.of(point) >= target.value
+    return target.value_at(point) >= target.value
 
 
 def _must_stop_before_entry(

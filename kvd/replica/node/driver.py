@@ -334,7 +334,7 @@ class Driver:
         if ready.committed:
             self._apply_committed(ready.committed)
         for context in ready.dropped_reads:
-            self._reads.drop(context)
+            self._reads.requeue_round(context)
         for read in ready.reads:
             self._reads.confirm(read.context, read.index)
 

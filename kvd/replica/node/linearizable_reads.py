@@ -116,7 +116,7 @@ class LinearizableReads:
                 queue = self._confirmed if waiter.needs_apply else self._releasable
                 queue.append((index, waiter))
 
-    def drop(self, context: int) -> None:
+    def requeue_round(self, context: int) -> None:
         """Requeue the reads of a ReadIndex round that will never be confirmed."""
         found = self._rounds.pop(context, None)
         if found is not None:
@@ -126,7 +126,7 @@ class LinearizableReads:
         """Retry the unconfirmed ReadIndex requests sent before ``requested_before``."""
         for context, lost in list(self._rounds.items()):
             if lost.requested_at <= requested_before:
-                self.drop(context)
+                self.requeue_round(context)
 
     def release(self, applied_index: int) -> None:
         """

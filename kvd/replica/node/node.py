@@ -352,7 +352,7 @@ class Node:
 
         This is for hot paths, since a Deferred costs ten times as much as a listener.
 
-        :returns: a handle for :meth:`forget`.
+        :returns: a handle for :meth:`abandon_proposal`.
         :raises RequestError: the request is too large.
         :raises Unavailable: the request was rejected before it was proposed.
         """
@@ -364,9 +364,9 @@ class Node:
         self._enqueue_proposal(request_id, machine, body)
         return request_id.sequence
 
-    def forget(self, proposal: int) -> None:
+    def abandon_proposal(self, proposal: int) -> None:
         """Stop waiting for a proposal, which may still take effect."""
-        self.proposals.forget(proposal)
+        self.proposals.abandon_proposal(proposal)
 
     def _admit_proposal(self, machine: str, body: bytes) -> None:
         """

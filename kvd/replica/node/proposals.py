@@ -175,7 +175,9 @@ class ProposalTracker:
         :raises Unavailable: too many proposals are already pending.
         """
         sequence = request_id.sequence
-        result: Deferred[AppliedResult] = Deferred(lambda _: self.forget(sequence))
+        result: Deferred[AppliedResult] = Deferred(
+            lambda _: self.abandon_proposal(sequence)
+        )
         self.listen(request_id, _DeferredListener(result), now=now)
         return result
 
@@ -210,7 +212,7 @@ class ProposalTracker:
             del observers[next(iter(observers))]
         observers[request_id.sequence] = observer
 
-    def forget(self, sequence: int) -> None:
+    def abandon_proposal(self, sequence: int) -> None:
         """Stop waiting for a proposal's result. The proposal may still take effect."""
         self._waiters.pop(sequence, None)
 

@@ -141,7 +141,7 @@ class PeerListener:
             if connection.member_id == member_id
         )
 
-    def forget(self, member_id: int) -> None:
+    def forget_member(self, member_id: int) -> None:
         """Close the inbound connections of a removed member and discard its state."""
         self._received_bytes.pop(member_id, None)
         self._processes.pop(member_id, None)
@@ -268,14 +268,14 @@ class PeerListener:
             and self._may_lead(hello.member_id)
         )
 
-    def incoming(self, member_id: int) -> InboundConnection | None:
+    def inbound_connection(self, member_id: int) -> InboundConnection | None:
         """Return a peer's inbound connection for Raft messages, or None."""
         connection = self._incoming.get(member_id)
         return None if connection is None or connection.closed else connection
 
     def inbound_send_queue(self, member_id: int) -> SendQueue | None:
         """Return the send queue of a peer's inbound connection, or None."""
-        connection = self.incoming(member_id)
+        connection = self.inbound_connection(member_id)
         return None if connection is None else connection.send_queue
 
     def peers_changed(self) -> None:
@@ -285,7 +285,7 @@ class PeerListener:
         self._remotes -= self._peers.keys()
         for member_id in tuple(self._remotes):
             if self._is_removed(member_id):
-                self.forget(member_id)
+                self.forget_member(member_id)
         for connection in tuple(self._connections):
             if self._has_other_directory_id(
                 connection.member_id, connection.directory_id

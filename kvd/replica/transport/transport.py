@@ -183,7 +183,7 @@ class AmpTransport:
         peer = self._peers.get(member_id)
         connection: MessageConnection | None = None
         if peer is not None:
-            connection = peer.connection or self._listener.incoming(member_id)
+            connection = peer.connection or self._listener.inbound_connection(member_id)
         if connection is None:
             missing = PeerError("there is no connection to the member")
             result: Deferred[bytes] = Deferred()
@@ -246,7 +246,7 @@ class AmpTransport:
         sender = self._senders.get(member_id)
         if sender is not None:
             sender.cancel()
-        self._listener.forget(member_id)
+        self._listener.forget_member(member_id)
 
     # -- Work deferred to the end of the reactor iteration -----------------------------
 

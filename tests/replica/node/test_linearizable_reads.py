@@ -109,8 +109,8 @@ def test_pending_read_index_requests_are_dropped_on_leader_change(core, reads):
     """R23: the reads of a dropped round are retried in a new round."""
     read_result = reads.wait(now=0.0)
     reads.start_round(now=0.0)
-    reads.drop(1)
-    reads.drop(1)
+    reads.requeue_round(1)
+    reads.requeue_round(1)
     assert reads.has_queued_reads
     reads.start_round(now=0.0)
     reads.confirm(2, 1)

@@ -1465,7 +1465,7 @@ def test_proposal_listener_receives_the_result_unless_it_was_unregistered():
     listener, nobody = RecordingListener(), RecordingListener()
     follower = world.followers[0]
     propose_with_listener(follower, listener, "1")
-    follower.node.forget(propose_with_listener(follower, nobody, "2"))
+    follower.node.abandon_proposal(propose_with_listener(follower, nobody, "2"))
     assert listener.notified == [], "in a later reactor iteration"
     world.run(1.0)
     assert listener.notified == ["1"]
@@ -1493,7 +1493,7 @@ def test_observers_get_the_results_of_proposals_that_nobody_waits_for():
     world = World(3).start()
     node, results = world.followers[0].node, []
     body = encode_command(Command(Op.SET, "/a", "1"))
-    node.forget(
+    node.abandon_proposal(
         node.propose_with_listener(RecordingListener(), "v2", body, results.append)
     )
     removal = ConfigChange(ChangeKind.REMOVE, world.followers[1].node.member_id, b"")
