@@ -101,9 +101,9 @@ class SignedTokens:
             )
         except self._failure:
             return None
-        return self._principal_from_token(claims)
+        return self._principal_from_claims(claims)
 
-    def _principal_from_token(self, claims: Mapping[str, object]) -> Principal | None:
+    def _principal_from_claims(self, claims: Mapping[str, object]) -> Principal | None:
         user, revision, end = map(claims.get, ("username", "revision", "exp"))
         if (
             not isinstance(user, str)

@@ -65,10 +65,10 @@ class UnappliedLeases:
         for index, body in member.unapplied_requests(
             "v3", _LEASE_REQUEST_TAGS, after=self._scanned_index
         ):
-            self._scan_log(index, body)
+            self._scan_log_entry(index, body)
         self._scanned_index = member.last_index
 
-    def _scan_log(self, index: int, body: bytes) -> None:
+    def _scan_log_entry(self, index: int, body: bytes) -> None:
         try:
             request = pb.Request.FromString(body)
         except pb.DecodeError:
