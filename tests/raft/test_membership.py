@@ -1001,5 +1001,5 @@ def test_log_tail_by_byte_size_is_consistent_with_the_applied_byte_count():
     core = make_ready_leader().raft
     last = core.applied_index
     assert core.applied_bytes(last) == 0
-    assert core.log.tail(last, 0) == last
-    assert core.log.tail(last, core.applied_bytes(0)) == 0
+    assert core.log.start_of_tail_within(last, 0) == last
+    assert core.log.start_of_tail_within(last, core.applied_bytes(0)) == 0

@@ -964,8 +964,8 @@ def test_simulator_finds_watch_from_future_index_that_gets_earlier_events():  # 
 
 def test_simulator_finds_event_history_lost_in_a_snapshot():  # W04
     class Forgetful(V2):
-        def _replace(self, replace_store):
-            super()._replace(replace_store)
+        def _install_snapshot(self, replace_store):
+            super()._install_snapshot(replace_store)
             for _ in range(1000):
                 self._store.history.append(None)
 

@@ -570,12 +570,12 @@ def test_recreating_a_user_invalidates_the_identity_authenticated_as_the_old_use
     guarded,
 ):
     ann = Principal("ann", guarded.v3.accounts.revision)
-    assert guarded.v3.accounts.is_current(ann)
+    assert guarded.v3.accounts.is_credential_valid(ann)
     guarded.submit(user_delete=pb.AuthUserDeleteRequest(name="ann"))
-    assert not guarded.v3.accounts.is_replaced(ann)
+    assert not guarded.v3.accounts.is_user_recreated(ann)
     guarded.add_user("ann")
-    assert guarded.v3.accounts.is_replaced(ann)
-    assert not guarded.v3.accounts.is_current(ann)
+    assert guarded.v3.accounts.is_user_recreated(ann)
+    assert not guarded.v3.accounts.is_credential_valid(ann)
 
 
 def test_permissions_are_listed_in_key_order(guarded):

@@ -72,8 +72,8 @@ def ttl_once(make_subject, make) -> None:
 
 
 class ForgetsExpiriesAtRestart(V2):
-    def _replace(self, replace_store):
-        super()._replace(replace_store)
+    def _install_snapshot(self, replace_store):
+        super()._install_snapshot(replace_store)
         self._store.expiries = ExpiryIndex()
 
 

@@ -142,8 +142,8 @@ def history_survives(make_subject, make) -> None:
 
 
 class ForgetsHistory(V2):
-    def _replace(self, replace_store):
-        super()._replace(replace_store)
+    def _install_snapshot(self, replace_store):
+        super()._install_snapshot(replace_store)
         self._store.history = EventHistory(1000)
 
 
@@ -212,17 +212,17 @@ class CallsBackAtOnce(V2):
 
 
 class SkipsOnSnapshot(V2):
-    def _replace(self, replace_store):
+    def _install_snapshot(self, replace_store):
         watchers_before = self._store.hub
         self._store.hub = watchers.WatcherHub(self._store.stats)
-        super()._replace(replace_store)
+        super()._install_snapshot(replace_store)
         self._store.hub = watchers_before
 
 
 class SkipsWhatHistoryLacks(V2):
-    def _replace(self, replace_store):
+    def _install_snapshot(self, replace_store):
         self._store.hub.drop_watchers_before = lambda index: None
-        super()._replace(replace_store)
+        super()._install_snapshot(replace_store)
 
 
 def test_events_are_neither_early_nor_skipped_across_a_snapshot_install(make_subject):
