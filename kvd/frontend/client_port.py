@@ -192,8 +192,8 @@ class ClientPort(HttpPort):
         their Klein routes directly. ``docs/design/http.rst`` has the measurements.
         """
         path = line.path
-        # Test any_host inline, because it is usually true and a method call would cost
-        # as much as the rest of the routing.
+        # Test the any_host flag (all Host headers are allowed) inline. It is usually
+        # true, and a method call would cost as much as the rest of the routing.
         rejecting_handler = (
             None if self.any_host else self.disallowed_host_handler(line, fields)
         )
@@ -235,7 +235,8 @@ class ClientPort(HttpPort):
         if handler is self._render_audited:
             handler = self._audited(render)
         elif handler is self.keys or (self.gateway and handler == self.gateway.handle):
-            # The keys API and the JSON gateway write their own audit records.
+            # Requests to the keys API and the JSON gateway are not audited here,
+            # because their handlers write their own audit records.
             handler = render
         return path, handler, limit
 

@@ -43,9 +43,9 @@ WAITING_BYTES_MAX: Final = 16 << 20
 
 BACKLOG_BYTES_MAX: Final = 256 << 20
 """
-Memory limit for multi-line changes that are waiting to enter the audit buffer.
+Memory limit for writes that need several audit lines and wait for buffer space.
 
-A change that exceeds the limit is still accepted if no other change is waiting.
+A write that exceeds the limit is still accepted if no other write is waiting.
 """
 
 ERROR_BYTES_MAX: Final = 1 << 20
@@ -97,7 +97,8 @@ LINE_BYTES_MAX: Final = 48 << 10
 """The largest audit line that the limits above allow. journald accepts no more."""
 
 _LINE_BYTES: Final = 49  # memory overhead of a buffered line
-_OTHER_FIELDS_BYTES: Final = 100  # size of a line without request fields and user
+# size of an audit line without its request fields and user
+_OTHER_FIELDS_BYTES: Final = 100
 _FLUSH_BYTES: Final = 1 << 20
 _DRAIN_SECONDS: Final = 0.005
 WRITE_SECONDS: Final = 0.1
@@ -191,14 +192,14 @@ class AuditLog:
         self._lines: list[bytes] = []
         self._new_bytes = 0  # size of self._lines
         self._batch = b""  # the lines that are being written
-        # Buffered bytes for successful and for unsuccessful requests, counted first for
-        # the batch being written and then for the whole buffer.
+        # Bytes of audit lines for successful and for unsuccessful requests. One pair of
+        # counters covers the batch being written, and the other the whole buffer.
         self._batch_bytes = self._batch_error_bytes = 0
         self._waiting_bytes = self._error_bytes = 0
         self._errors: dict[_ErrorKey, _ErrorLineRateLimit] = {}
         self._summary_call: IDelayedCall | None = None
-        # Multi-line changes waiting to enter the buffer, oldest first. Each item holds
-        # the arguments of a write_remaining() call.
+        # Writes that need several audit lines and wait for buffer space, oldest first.
+        # Each item holds the arguments of a write_remaining() call.
         self._backlog: deque[tuple[Iterator[str], int, str, str]] = deque()
         self._backlog_bytes = 0
         self._drain_call: IDelayedCall | None = None
@@ -304,9 +305,12 @@ class AuditLog:
             self._call.reset(0)
 
     def _may_log_error_line(self, client: _ErrorKey, size: int) -> bool:
-        """True if an unsuccessful request gets a line; otherwise it is only counted."""
+        """
+        Return whether a failed request may be logged, given its client's rate limit.
+        """
         if client not in self._errors and len(self._errors) >= ERROR_CLIENTS_MAX:
-            # Too many clients are tracked, so all further ones share one rate limit.
+            # Too many clients have their own audit rate limit, so all further clients
+            # share one.
             client = ("", "", client[2])
         if self._summary_call is None and not self._is_closed:
             self._summary_call = self._clock.callLater(
@@ -357,7 +361,9 @@ class AuditLog:
         self._drain_backlog()
 
     def _drain_backlog(self) -> None:
-        """Move lines of large changes into the write buffer until it is half full."""
+        """
+        Move waiting audit lines of large writes into the buffer until it is half full.
+        """
         deadline = self._clock.seconds() + _DRAIN_SECONDS
         delay = WRITE_SECONDS
         while self._backlog and self._waiting_bytes < self._waiting_bytes_max // 2:
@@ -401,11 +407,12 @@ class AuditLog:
             if timer is not None:
                 timer.cancel()
         self._log_suppressed_counts()
-        # Raise the buffer limit, so that all waiting lines of large changes fit.
+        # Raise the buffer limit, so that all audit lines that are still waiting fit.
         self._waiting_bytes_max += 2 * BACKLOG_BYTES_MAX
         self._drain_backlog()
         last = b"".join(self._lines)
-        # Without a pending timer, the worker thread is already writing the batch.
+        # If no flush timer is pending, the worker thread is already writing the
+        # buffered lines.
         if self._call is not None:
             self._call.cancel()
             last = self._batch + last
@@ -486,7 +493,7 @@ class AuditLog:
 
     def _append_to_file(self, lines: bytes) -> None:
         """
-        Append all lines or none, because a partial line would corrupt the next one.
+        Append all lines to the file or none, since a partial line corrupts the next.
         """
         before = os.fstat(self._descriptor).st_size
         left = memoryview(lines)

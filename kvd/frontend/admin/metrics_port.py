@@ -16,8 +16,8 @@ from kvd.net.http.request_line import RequestLine
 
 PATHS = frozenset(("/metrics", "/health", "/livez", "/readyz"))
 _CHECKS = ("/livez/", "/readyz/")
-# Metrics connections use file descriptors from the member's reserve, so their limit is
-# low.
+# The limit on metrics connections is low, because they use the few file descriptors
+# that the member sets aside for purposes other than client connections.
 _CONNECTIONS_MAX = 100
 
 
@@ -31,7 +31,8 @@ def handle_while_starting(request: Request) -> Response:
     """
     Handle a request to a member that is still reading its WAL or waiting to join.
 
-    Such a member is live, because a restart would only repeat the wait.
+    Such a member passes the liveness probe, because a restart would only repeat the
+    wait.
     """
     if f"{request.path}/".startswith("/livez/"):
         return sniffed_text(b"ok\n")

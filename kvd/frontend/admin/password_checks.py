@@ -135,7 +135,8 @@ class PasswordChecks:
         self._shares.update(_address_and_user_keys(key))
         self._start_pending_checks()
         if dropped is not None:
-            # Fail the evicted check last, because its errback may queue another check.
+            # Fail the password check that was dropped from the full queue only now,
+            # because its errback may queue another check.
             dropped.deferred.errback(_queue_full_error())
         return deferred
 
@@ -155,7 +156,8 @@ class PasswordChecks:
 
     def _start_pending_checks(self) -> None:
         while self._running < self._running_max and self._queues:
-            # Pick the first queue without a failed login, or else the first queue.
+            # Serve the first queue whose client has no recent failed login, or else the
+            # first queue.
             key = min(self._queues, key=self._had_recent_failure)
             waiting = self._queues[key][0]
             self._dequeue_check(key, waiting)
@@ -181,21 +183,24 @@ class PasswordChecks:
             del self._queues[key]
 
     def _eviction_rank(self, key: QueueKey) -> tuple[bool, int]:
-        """Rank a password-check queue. The highest-ranked one loses a check first."""
+        """
+        Rank a client's queue for eviction. The highest rank has a check dropped first.
+        """
         return self._had_recent_failure(key), max(
             self._shares[identity] for identity in _address_and_user_keys(key)
         )
 
     def _evict_pending_check(self, key: QueueKey) -> _PendingCheck | None:
         """
-        Evict a waiting password check to make space for a new one from ``key``.
+        Drop a waiting password check to make space for a new one from ``key``.
 
-        Return None instead if the new check's own queue would be the first to lose one.
+        Return None instead if the queue to drop from would be that of ``key`` itself.
         """
         suspected, share = self._eviction_rank(key)
         if suspected and share + 1 >= max(self._shares.values()):
-            # Reject the new check without scanning all queues: its client had a failed
-            # login and already has about the most waiting checks.
+            # Reject the new password check without scanning all queues. Its client
+            # recently failed to log in, and already has about as many waiting checks as
+            # any other.
             return None
         worst = max(self._queues, key=self._eviction_rank)
         if self._eviction_rank(worst) <= (suspected, share + 1):

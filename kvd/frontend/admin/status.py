@@ -67,7 +67,8 @@ class StatusEndpoints:
         return read_index.addCallbacks(self._healthy_response, self._on_read_failed)
 
     def _healthy_response(self, _index: int) -> Response:
-        # Count a v2 get, because etcd's health check reads a key.
+        # Count the health check as a read in the v2 store statistics, because etcd's
+        # health check reads a key.
         self._member.v2.stats.count_get(ok=True)
         self._counts.healthy += 1
         return common_responses.sniffed_text(b'{"health":"true"}')
@@ -108,7 +109,8 @@ def handle_readyz(
     """
     status = member.node.status()
     differs = any(ALARMS.get(kind) == "CORRUPT" for _, kind in member.v3.alarms)
-    # Autopilot keeps surplus members as learners, and they serve all requests.
+    # Autopilot keeps members beyond the wanted number of voters as learners. They serve
+    # all requests, so they count as ready.
     learners = status.raft.configuration.learners
     is_learner = member.node.member_id in learners and not member.config.autopilot
     checks = {

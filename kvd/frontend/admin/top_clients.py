@@ -15,15 +15,16 @@ ROWS_MAX: Final = 10
 """Number of clients that a report lists for each resource."""
 
 _RESOURCES: Final = ("cpu", "memory_bytes", "requests_per_second", "watchers")
-_WINDOW_SECONDS: Final = 2.0  # least time between two retained samples
-_SAMPLE_SECONDS_MAX: Final = 120.0  # An older sample says little about the present.
+_WINDOW_SECONDS: Final = 2.0  # minimum time between two stored usage samples
+# Usage samples older than this are not used to compute current rates.
+_SAMPLE_SECONDS_MAX: Final = 120.0
 _STEP_PRINCIPALS: Final = 200
 
 Row: TypeAlias = dict[str, Any]  # JSON
 
 
 class _UsageSample(NamedTuple):
-    """The total CPU time and requests of each principal, by name, at one time."""
+    """Each client's cumulative CPU time and request count at one moment, by name."""
 
     at_seconds: float
     totals: dict[str, tuple[float, int]]
@@ -33,8 +34,8 @@ class TopClients:
     """
     Reports the clients that use the most CPU time, memory, requests and watchers.
 
-    Rates are measured from the sample of an earlier report, so nothing is spent while
-    nobody looks. The first report has no rates.
+    Rates are computed from the counters saved by an earlier report, so no background
+    sampling is needed. The first report has no rates.
     """
 
     def __init__(self, admission: AdmissionControl, clock: IReactorTime) -> None:
@@ -46,10 +47,10 @@ class TopClients:
 
     def report(self) -> Generator[None, None, Row]:
         """
-        Build a report in steps; ``docs/monitoring.rst`` describes its fields.
+        Build the client usage report incrementally; see ``docs/monitoring.rst``.
 
-        While one is being built, other callers get the previous one. Concurrent
-        requests therefore cannot multiply the memory of a sample.
+        While one report is being built, other callers get the previous one, so that
+        concurrent requests do not each allocate a copy of all clients' counters.
         """
         if not self._is_sampling:
             self._is_sampling = True
@@ -77,7 +78,8 @@ class TopClients:
             sample.totals[principal.name] = cpu, requests
             row = _client_usage_row(principal)
             if seconds > 0:
-                # The totals restart if an idle principal was forgotten meanwhile.
+                # A client's counters restart at zero if it was idle and its record was
+                # dropped since the last sample.
                 row["cpu"] = max(cpu - cpu_before, 0) / seconds
                 row["requests_per_second"] = (
                     max(requests - requests_before, 0) / seconds
@@ -104,7 +106,7 @@ def _client_usage_row(principal: Principal) -> Row:
 
 
 def _heaviest_clients(rows: list[Row]) -> list[Row]:
-    """Keep the rows that are among the largest for any resource, ordered by CPU."""
+    """Keep the clients that are among the top users of any resource, ordered by CPU."""
     kept = {
         row["name"]: row
         for resource in _RESOURCES

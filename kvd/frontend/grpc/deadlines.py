@@ -46,7 +46,8 @@ class Deadlines:
         self._ticks: list[int] = []  # a heap of the keys of _due
         self._tick_call: IDelayedCall | None = None
         self._next = 0  # the tick for which _tick_call is scheduled
-        # Calls whose tick has passed. Some may have been removed from _calls since.
+        # gRPC calls that are due to expire. Some may have completed since, and are then
+        # no longer in _calls.
         self._overdue: deque[ExpiringCall] = deque()
 
     def add(self, call: ExpiringCall, seconds: float) -> None:
@@ -93,7 +94,8 @@ class Deadlines:
             self._overdue += self._due.pop(heappop(self._ticks))
         if not is_expiring:
             self._expire_batch()
-        # Ticks whose calls have all completed need not wake the process.
+        # Skip timer ticks whose gRPC calls have all completed, to avoid needless
+        # wakeups.
         while self._ticks and not self._due[self._ticks[0]]:
             del self._due[heappop(self._ticks)]
         if self._ticks:

@@ -92,8 +92,8 @@ class StreamingCall(StreamReceiver):
         self._stream = stream
         self._reader = MessageReader(method.bytes_max, stream.head)
         self._requests: RequestStream | None = None
-        # A large request that the service still uses. A call's only request is in use
-        # until the call ends.
+        # The memory reserved for a large request that the service is still using. If
+        # the call has only one request, it stays reserved until the call ends.
         self._request_memory: Reservation | None = None
         self._headers_sent = False
         self._has_ended = False
@@ -233,11 +233,14 @@ class StreamingCall(StreamReceiver):
             self._requests.half_closed()
 
     def _admit_request(self, body: bytes) -> Deferred[Any] | None:
-        """Charge a request, and deliver it once its credentials have been checked."""
+        """
+        Reserve memory for a request, check its credentials, and pass it to the service.
+        """
         stream = self._stream
         if len(body) > STREAM_BYTES:
             self._request_memory = stream.layer.bodies.hold(stream, len(body))
-        # A stream may outlive its token, so a connection with a user is not checked.
+        # Skip the credential check if the connection already has an authenticated user,
+        # because a stream may outlive its auth token.
         if not stream.layer.flow.user:
             caller = cast(Caller, stream.head.context)
             checked = self._method.rpc.check_credentials(caller, len(body))

@@ -137,7 +137,9 @@ class UnaryMethod(StreamReceiver):
         request = self._parse(body)
         self.counts.received += 1
         self.counts.received_bytes += len(body)
-        if not self.counts.is_patient:  # Otherwise the call would retain its padding.
+        # Without this, the pending call would keep any unknown fields of its request in
+        # memory.
+        if not self.counts.is_patient:
             timing.request = body
         scheduler.timing = timing
         try:

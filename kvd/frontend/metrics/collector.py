@@ -333,7 +333,8 @@ def call_samples(counts: Sequence[CallCounts]) -> Iterator[Sample]:
         yield Sample("grpc_server_started_total", calls.started, labels)
         yield Sample("grpc_server_msg_received_total", calls.received, labels)
         yield Sample("grpc_server_msg_sent_total", calls.sent, labels)
-        # Without a series for some server error, etcd's error rates would have no data.
+        # Always export a series for one server error code. Without it, error-rate
+        # queries written for etcd would return no data.
         handled = {Status.OK: calls.succeeded, Status.UNAVAILABLE: 0, **calls.failed}
         for status, count in handled.items():
             code = _STATUS_WORDS[Status(status)]

@@ -48,14 +48,16 @@ from kvd.store.v2.history import HistoryEvent
 _log: Final = Logger(__name__)
 DRAIN_INTERVAL_SECONDS: Final = 0.1
 DRAIN_CHANGES_MAX: Final = 2000
-"""Maximum number of changes drained per reactor iteration (about 3 ms)."""
+"""
+Maximum number of key changes added to the history per reactor iteration (about 3 ms).
+"""
 
 TOP: Final = "/"
 _DIRECTORY_BYTES: Final = 1200  # memory overhead of an empty directory queue
 # Maximum number of bytes that one eviction frees beyond what the history's size limit
 # requires.
 _EVICTION_BYTES_MAX: Final = 1 << 20
-_STEP_CHANGES: Final = 512  # changes that a query scans per scheduler step
+_STEP_CHANGES: Final = 512  # changes that a query scans before it yields to the reactor
 _SHORT_QUEUE_LENGTH: Final = 64
 
 FeedItem: TypeAlias = HistoryEvent | RevisionSummary | MissedChanges
@@ -120,8 +122,8 @@ class StoreHistory:
         self.queues: dict[str, _DirectoryQueue] = {}
         self.evicted_until_ms = 0
         self.lost = 0
-        # The time at which the next index-to-time pair is recorded. It starts at 1, so
-        # that an unknown time (0) is never recorded.
+        # When to add the next entry to the table that maps store indexes to times. It
+        # starts at 1, so that an unknown time (0) is never added.
         self._due_ms = 1
         self._is_after_gap = False
 
@@ -229,7 +231,8 @@ class ChangeHistory:
         self._clock = clock
         self._bytes_max = bytes_max
         self._timers = Timers(clock, self._on_error)
-        # The timer that continues processing the feed if one batch was not enough.
+        # The timer that continues recording the stores' new changes if one batch was
+        # not enough.
         self._call: IDelayedCall | None = None
         self._listener: Listener | None = None
         self._stores: dict[Root, StoreHistory] = {
@@ -391,7 +394,10 @@ class ChangeHistory:
     # -- Draining the feed -------------------------------------------------------------
 
     def flush(self) -> None:
-        """Record and deliver all pending changes, before a new subscriber joins."""
+        """
+        Record pending key changes and send them to the listener, before a new
+        subscriber joins.
+        """
         while self.feed:
             self._drain_batch()
         self._notify_listener()

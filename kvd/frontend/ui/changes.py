@@ -46,7 +46,10 @@ IS_DIRECTORY: Final = 1
 WAS_DIRECTORY: Final = 2
 """Change flag: the path was a directory before the change."""
 REFRESHED: Final = 4
-"""Change flag: only the TTL changed. It is sent to the key's viewers but not stored."""
+"""
+Change flag: only the key's TTL changed. Such a change is sent to browsers that display
+the key, but is not kept in the history.
+"""
 
 LONG_BYTES: Final = 16 << 10
 """For values above this size, a change stores only the size."""

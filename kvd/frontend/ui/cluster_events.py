@@ -157,8 +157,8 @@ def _longest_duration_near(time: int, samples: Samples, metric: SampledMetric) -
     step_ms = samples.step_seconds * 1000
     slowest = 0.0
     for slot, duration_ms in enumerate(samples.column(metric), samples.first):
-        # The fsync or stall ended within this sample's interval, so at the latest at
-        # the end of that interval.
+        # The slow fsync or event-loop stall ended during this metric sample's interval,
+        # so the end of the interval is the latest time at which it can have ended.
         end = (slot + 1) * step_ms
         if (
             duration_ms > slowest

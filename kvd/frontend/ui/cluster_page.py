@@ -191,10 +191,11 @@ class ClusterPage:
 
     def _summarize_health(self, seen: ClusterOverview) -> HealthSummary:
         """
-        Summarize the cluster's health. If it looks healthy, report any failed check.
+        Summarize the cluster's health, including any failed ``kvctl check`` check.
 
-        A slow disk is not reported here, because that check covers all fsyncs since the
-        member started and the cluster still works.
+        Failed checks are reported only if the cluster otherwise looks healthy. The
+        slow-disk check is left out, because it covers all fsyncs since the member
+        started and the cluster still works.
         """
         verdict = summarize_health(
             seen.cluster_state(self._member.config.disk_reserve_bytes)

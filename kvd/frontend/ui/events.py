@@ -26,7 +26,7 @@ LINES_PER_SECOND: Final = 10
 _LIMIT_MAX: Final = 200
 _TEXT_MAX: Final = 1 << 20  # approximate limit on value characters per response
 _DIRECTORIES_MAX: Final = 8
-# Pending changes are merged into summary lines once there are this many.
+# Key changes are merged into summary lines once this many have been collected.
 _WAITING_MAX: Final = 1000
 
 
@@ -202,7 +202,9 @@ class LineCollector:
         self._has_more = False
 
     def add(self, changes: list[Change]) -> bool:
-        """Add a batch of older changes. Return False once there are enough lines."""
+        """
+        Add a batch of older key changes. Return False once the page has enough lines.
+        """
         for change in changes:
             if self._kinds and classify_change(change) not in self._kinds:
                 continue
@@ -223,7 +225,7 @@ class LineCollector:
         return True
 
     def complete(self) -> bool:
-        """Finish the list of lines, and return whether any lines were left out."""
+        """Finish the page of event lines, and return whether any lines did not fit."""
         self._finish_current_second()
         found = self.found
         count = count_names_that_fit((len(path_of(line)) for line in found), len(found))

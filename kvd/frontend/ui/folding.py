@@ -16,7 +16,8 @@ from typing import Final, TypeAlias
 
 from kvd.frontend.ui.changes import Change, Root, change_json, classify_change
 
-# Maximum number of directory levels that changes are moved up to be summarized.
+# Maximum number of times that changes are regrouped under the next higher directory to
+# reduce the number of summary lines.
 LEVELS_MAX: Final = 6
 
 

@@ -10,7 +10,8 @@ PAIRS_MAX: Final = 2048
 """Maximum number of 16-byte (index, time) pairs per table, or 64 KB for both stores."""
 
 STEP_MS: Final = 60_000
-# Old (index, time) pairs are thinned to a spacing of their age divided by this.
+# When the table is thinned, the time between two retained entries is their age divided
+# by this number.
 _AGE_DIVISOR: Final = 128
 
 

@@ -81,7 +81,9 @@ class KeyCounter:
 
 
 def _iter_key_counts(directory: Directory) -> Iterator[int | Directory]:
-    """Yield a directory's subdirectories, and its key count in several parts."""
+    """
+    Yield a directory's subdirectories and its number of keys, one batch at a time.
+    """
     for part in directory.parts():
         nodes = [
             expand_node(node) for node in part.values() if not isinstance(node, bytes)

@@ -30,7 +30,9 @@ KEYS_EXAMINED_MAX: Final = 100
 QUEUE_MAX: Final = 1_000
 """The holder of a lock is determined only if its queue has at most this many keys."""
 LISTING_BYTES: Final = 1 << 20
-"""Approximate memory of a listing at these limits, while it is being collected."""
+"""
+Approximate peak memory needed to build the largest allowed list of leases and locks.
+"""
 _KEY_BYTES_MAX: Final = 512  # Leased keys that are longer than this are not shown.
 _STEP_LEASES: Final = 8
 _KEYS_SHOWN: Final = 3

@@ -29,9 +29,9 @@ class Incident(Enum):
     """
 
     SNAPSHOT = "snapshot"  # the snapshot's size in bytes
-    LOW_SPACE = "no-room"  # the number is the free disk space in bytes
-    SPACE_RECOVERED = "room"  # the number is the free disk space in bytes
-    NO_VOTES = "no-votes"  # the number is the Raft term
+    LOW_SPACE = "no-room"  # recorded with the free disk space in bytes
+    SPACE_RECOVERED = "room"  # recorded with the free disk space in bytes
+    NO_VOTES = "no-votes"  # recorded with the Raft term
     RECONNECTED = "back"  # the follower's lag in entries when it reconnected
     CAUGHT_UP = "caught-up"
     REMOVED = "removed"

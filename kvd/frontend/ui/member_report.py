@@ -90,7 +90,9 @@ class MemberReport:
         return None if value is None else int(value)
 
     def adjust_for_clock_offset(self, ahead: int) -> MemberReport:
-        """Convert all times to the local clock. The sender's is ``ahead`` ms ahead."""
+        """
+        Convert the report's times to the local clock, subtracting ``ahead`` ms of skew.
+        """
         if not ahead:
             return self
         return attrs.evolve(

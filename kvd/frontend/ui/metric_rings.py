@@ -30,7 +30,7 @@ class SampledMetric(IntEnum):
     SYNC_MS = 1  # slowest WAL fsync
     LOOP_MS = 2  # longest event-loop delay
     BEHIND = 3  # lag of the slowest follower in entries; only set on the leader
-    BEHIND_MEMBER = 4  # identifies the slowest follower; see truncate_member_id
+    BEHIND_MEMBER = 4  # the slowest follower's truncated member ID
     LEADS = 5  # 1 if the member was the leader
     REQUESTS = 6  # successful client requests per second
     REQUEST_MS = 7  # mean latency of successful client requests

@@ -29,8 +29,8 @@ from kvd.store.v2.tree import Directory, expand_node
 HITS_MAX: Final = 200
 _STEP_WORK: Final = 2048
 _DIRECTORY_WORK: Final = 16
-# The work, in units of one scanned name, of scanning one hash bucket of a v2 directory
-# for subdirectories.
+# The cost of scanning one hash bucket of a v2 directory for subdirectories, as a
+# multiple of the cost of matching one key name.
 _PASSED_WORK: Final = 512
 _BATCH_KEYS: Final = 256
 _PATHS_SIZE_MAX: Final = 1 << 20
@@ -56,7 +56,7 @@ One unit of work is the cost of scanning a typical name in a large directory.
 @attrs.frozen
 class SearchEndpoint:
     """
-    Searches the key names of one store in scheduler steps, as the client reads results.
+    Searches the key names of one store incrementally, as the client reads results.
     """
 
     v2: V2
@@ -82,7 +82,7 @@ class SearchEndpoint:
 
 
 def encode_search_events(found: SearchSteps, total: int | None) -> Iterator[bytes]:
-    """Encode search results as server-sent events, one chunk per scheduler step."""
+    """Encode search results as server-sent events, one chunk per batch of names."""
     searched = count = reported = work = 0
     left = _PATHS_SIZE_MAX
     has_more = False
@@ -179,9 +179,10 @@ def _directories_in(
     directory: Directory, visible: VisibleNames
 ) -> Iterator[tuple[str, Directory | None]]:
     """
-    Yield the subdirectories that the viewer may see.
+    Yield the subdirectories that the user may see.
 
-    A None directory follows each batch of children, so that the caller can pause.
+    After each batch of children, None is yielded in place of a directory, so that the
+    caller can let the reactor run.
     """
     for part in directory.parts():
         for name, kept in part.items():

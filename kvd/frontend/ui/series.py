@@ -75,8 +75,8 @@ def build_chart_series(
             continue
         at = worst.index(peak)
         member_id = next(item for item in known if known[item][at] == peak)
-        # The leader measures follower lag, so look up which follower its sample is
-        # about.
+        # The leader's sample holds the slowest follower's lag, so look up which
+        # follower that was.
         if metric is SampledMetric.BEHIND:
             code = samples[member_id].column(SampledMetric.BEHIND_MEMBER)[at]
             member_id = next(

@@ -190,7 +190,10 @@ class UiApi:
         )
 
     async def _top_clients(self, query: Query) -> EndpointResult:
-        """Rank the clients, for the same root users as ``/debug/clients``."""
+        """
+        List the clients with the highest usage. Like ``/debug/clients``, this needs
+        root.
+        """
         viewer = query.viewer
         if not (viewer.is_root if self._member.auth.enabled else viewer.is_v3_root):
             raise forbidden(viewer, "the list of clients", read=())
@@ -272,7 +275,7 @@ class UiApi:
         self, status: int, headers: bytes, body: Value
     ) -> AnyResponse:
         """
-        Stream a large body, charging its size to the client until it has been read.
+        Stream a large body, counting it against the client's memory budget until read.
         """
         size = len(body)
         headers = b"%bContent-Length: %d\r\n" % (headers, size)

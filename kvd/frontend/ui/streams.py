@@ -90,7 +90,10 @@ class TabStream:
         return True
 
     def send_changes(self, message: bytes, *, index: int, count: int) -> None:
-        """Send a message with ``count`` changes, or count them as missed if blocked."""
+        """
+        Send ``count`` key changes to the tab, or count them as missed if it is not
+        reading.
+        """
         self._index = index
         if not self.try_send(message):
             self._missed += count
@@ -268,8 +271,9 @@ class LiveUpdateStreams:
         """Send a store's new changes to the subscribed tabs."""
         self._close_all_if_permissions_changed()
         index = self._memory.store_history(root).index
-        # Most subscribed paths have no new changes. Joining the changed paths lets one
-        # substring search rule that out for each subscription.
+        # Most subscribed paths have no new changes. The changed paths are joined into
+        # one string, so that a single substring search shows whether a subscription is
+        # affected.
         paths = "\n".join(["", *[change[3] for change in changes]])
         for scope, (live, tabs) in list(self._groups.items()):
             if scope.root != root:

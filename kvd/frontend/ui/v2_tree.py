@@ -21,7 +21,9 @@ from kvd.store.v2.text import Value
 from kvd.store.v2.tree import Directory, Node, decode_file
 
 _STEP_NAMES: Final = 2048
-"""Number of directory entries scanned per scheduler step, in about 0.25 ms."""
+"""
+Number of directory entries scanned before yielding to the reactor (about 0.25 ms).
+"""
 
 
 @attrs.frozen
@@ -203,7 +205,7 @@ class _PageSelector:
 
     def first(self) -> list[str]:
         """
-        Return the names that sort first so far, and discard those beyond the page.
+        Sort the candidate names, and keep and return only those that fit on the page.
         """
         self._names.sort()
         del self._names[self._limit :]

@@ -36,7 +36,7 @@ HISTORY_MAX: Final = 50
 """Maximum number of past revisions of a key that are shown."""
 
 _STEP_KEYS: Final = 4096
-"""Number of v3 keys scanned per scheduler step, which takes about 0.5 ms."""
+"""Number of v3 keys scanned before yielding to the reactor (about 0.5 ms)."""
 
 
 @attrs.frozen

@@ -137,7 +137,9 @@ class Viewer:
 
     @property
     def is_v3_root(self) -> bool:
-        """Whether the viewer has full v3 access. With v3 auth disabled, v2 root has."""
+        """
+        Whether the user has full v3 access, which v2 root has if v3 auth is disabled.
+        """
         if not self._v3.accounts.enabled:
             return self.is_root
         permissions_v3 = self._v3_permissions

@@ -68,8 +68,9 @@ class AuthApi:
     """
     The Klein application mounted at ``/v2/auth``.
 
-    etcd keeps users, roles and the enabled flag in its v2 store. For compatible
-    statistics, each read that etcd would make is counted as a get.
+    etcd keeps users, roles and the auth-enabled flag in its v2 store. To match its
+    ``/v2/stats/store``, each read that etcd would make there is added to the read
+    counters.
     """
 
     app = Klein()
@@ -81,7 +82,9 @@ class AuthApi:
     _scheduler: Scheduler
 
     def resource(self, request: server.Request) -> IResource:
-        """Return the application. Its routes fail without a cluster version."""
+        """
+        Return the Klein resource. Its routes fail until the cluster version is decided.
+        """
         path = request.postpath or [b""]
         is_known = path == [b"enable"] or path[0] in {b"users", b"roles"}
         if is_known and not self._member.cluster.version:

@@ -142,7 +142,8 @@ class Authentication:
 
         def forget(waiter: Deferred[Principal | None]) -> None:
             if check.waiters.pop(waiter, None) is None:
-                return  # The check has finished.
+                # Remove the finished password check from the table of checks in flight.
+                return
             if not check.waiters and check.result is not None:
                 self._in_flight.pop(field, None)
                 check.result.cancel()
@@ -176,7 +177,10 @@ class Authentication:
     def _on_check_done(
         self, result: Principal | Failure | None, field: bytes, check: _PendingCheck
     ) -> None:
-        """Resume the waiting requests in their flows. There may be thousands."""
+        """
+        Resume the requests that waited for this password check. There may be thousands,
+        so each is scheduled as work of its own client connection.
+        """
         self._in_flight.pop(field, None)
         user = result.user if isinstance(result, Principal) else ""
         password_hash, scheduler = self._password_hash_of(user), self._scheduler

@@ -39,8 +39,9 @@ class Authorization:
     """
     Checks the permissions of v2 requests.
 
-    While only v3 authentication is enabled, it restricts v2 writes to v3 root users.
-    Reads of the enabled flag, users and roles are counted as gets, as in etcd.
+    While only v3 authentication is enabled, it restricts v2 writes to v3 root users. As
+    in etcd, looking up a user, a role or the auth-enabled flag counts as a read in
+    ``/v2/stats/store``.
     """
 
     def __init__(

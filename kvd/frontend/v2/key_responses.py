@@ -24,10 +24,10 @@ from kvd.store.v2.events import Event
 
 FROZEN_BYTES: Final = 1 << 20
 """
-Memory that is charged to a client while it receives a long directory listing.
+Bytes counted against a client's memory budget while it receives a long listing.
 
-It is an estimate of the nodes that writes replace meanwhile, whose old versions the
-listing keeps alive.
+The listing keeps the old versions of nodes in memory if writes replace them meanwhile.
+This is an estimate of their size.
 """
 
 UNAUTHORIZED = 110

@@ -118,7 +118,8 @@ class Keys:
         except RequestError as error:
             return self._responses.error(error)
         auth = self._auth
-        # etcd reads its auth flag for every keys request, and counts that as a get.
+        # etcd reads its auth-enabled flag from the store for every keys request, so
+        # count one read in the store statistics.
         self._store.stats.count_get(ok=auth.written)
         if method == "GET" and not (auth.enabled or params.quorum or params.wait):
             self._received["GET"] += 1  # fast path for a plain read
@@ -140,8 +141,7 @@ class Keys:
         self, request: Request, parsed: _KeysRequest, principal: Principal | None
     ) -> _KeysResult:
         """
-        Propose a write. A pending response is used instead of a Deferred, which is
-        slow.
+        Propose a write to Raft. Return a lightweight result, since a Deferred is slow.
 
         :param principal: None if authentication is disabled.
         """
@@ -213,8 +213,8 @@ class Keys:
         if method == "GET":
             if params.quorum:
                 if principal is not None and not params.wait:
-                    # Count the request only now, because denied requests must not be
-                    # counted.
+                    # Add the request to the metrics only after authorization, because
+                    # they exclude denied requests.
                     self._received["QGET"] += 1
                 return self._read("QGET", path, params, timing.started_at, timing)
             if params.wait:
@@ -263,7 +263,7 @@ class Keys:
         started_at: float,
         timing: RequestTiming | None,
     ) -> AnyResponse | Deferred[AnyResponse]:
-        """Return a response, and log its request if it is slow to be ready."""
+        """Return a response unchanged, and log the request if it took too long."""
         timing = timing or RequestTiming(self._scheduler.flow, started_at)
         if isinstance(response, Deferred):
             return response.addCallback(

@@ -157,8 +157,8 @@ class Watch:
         self._chunks: Iterator[bytes] | None = None
         # Total size of the event that is being sent in chunks.
         self._chunked_event_bytes = 0
-        self._is_scheduled = False  # a write is queued in the scheduler
-        self._is_ending = False  # end once the large event has been sent
+        self._is_scheduled = False  # a write to the client is already scheduled
+        self._is_ending = False  # end the watch once the large event has been sent
 
     def begin(self, outlet: BodySink) -> Watch:
         """Start sending events, after the response headers have been sent."""
@@ -277,7 +277,9 @@ class Watch:
         return rendered
 
     def _write(self) -> None:
-        """Write part of a large event or of the queued events, for one time slice."""
+        """
+        Send part of a large event or of the queued events, then yield to the reactor.
+        """
         self._is_scheduled = False
         outlet = self._outlet
         if outlet is None or outlet.blocked:

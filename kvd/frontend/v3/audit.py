@@ -50,7 +50,8 @@ _REVOKE: Final = "/etcdserverpb.Lease/LeaseRevoke"
 _IMPORT: Final = "/kvdpb.Migration/ImportKeys"
 # Memory used by a change that is queued for the audit log, excluding its key.
 _CHANGE_BYTES: Final = 200
-# Calls to methods with these traits are recorded only if they are denied.
+# Calls to RPC methods with these annotations (``traits.proto``) are audited only if
+# they are denied.
 _UNAUDITED_TRAITS: Final = frozenset(("reads", "of-others"))
 _DENIED_STATUSES: Final = frozenset((Status.PERMISSION_DENIED, Status.UNAUTHENTICATED))
 # Authentication failures that etcd reports with the status INVALID_ARGUMENT.
@@ -159,8 +160,8 @@ class Audit:
             call.failed(error)
             raise
         if call.proposal_reports_failure:
-            # Add no callback to the response, which would be a quarter of the cost of
-            # auditing a put.
+            # Avoid adding a callback to the response, because that would account for a
+            # quarter of the cost of auditing a put.
             return response
         result = as_callback_result(response)
         if not isinstance(result, Deferred):
@@ -240,7 +241,10 @@ class AuditedCall(Caller):
         self.user = "" if principal is None else principal.user
 
     def set_request(self, request: Message) -> None:
-        """Use this version of the request, as completed by the member, for auditing."""
+        """
+        Audit this request instead of the original, after the server has filled in
+        fields.
+        """
         self.request_fields = _format_request_fields(request)
 
     def on_applied(self, result: object) -> None:

@@ -98,7 +98,7 @@ class Authorization:
         self, caller: Caller, deny: Callable[[], UnaryResult]
     ) -> Deferred[Encoded] | None:
         """
-        Call ``deny`` if the credentials are invalid even once this member is current.
+        Call ``deny`` if the credentials are still invalid after a linearizable read.
         """
         if not self.is_anonymous(caller):
             return None
@@ -262,8 +262,9 @@ class _AuthorizedStream:
     def received(self, request: Message) -> Deferred[None] | None:
         if self._authorization.denial_for(self._caller, request) is None:
             return self._stream.received(request)
-        # This member may be lagging, so check again after it has applied all committed
-        # entries. If that wait fails, its current state decides.
+        # This member may be lagging, so check permissions again after it has applied
+        # all committed entries. If that wait fails, check against the local state as it
+        # is.
         caught_up = self._member.read_index()
         return caught_up.addBoth(lambda _: self._reauthorize_request(request))
 

@@ -63,7 +63,8 @@ class CallCounts:
         self.failed_durations.observe(seconds)
         if seconds >= self._slow_seconds:
             self._log_slow_call(timing, seconds)
-        # Raft may still refer to the timing, but the request is no longer charged.
+        # Raft may keep the timing object after the call has ended. It must not keep the
+        # request alive, since that no longer counts against the client's memory budget.
         timing.request = None
 
     def _log_slow_call(self, timing: RequestTiming, seconds: float) -> None:

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 READ_ONLY_TRAITS: Final = frozenset(("reads", "signs-in"))
 """
-The traits (``traits.proto``) that mark an RPC method as changing no state.
+The annotations (``traits.proto``) that mark an RPC method as read-only.
 
 Cross-origin requests may call such methods.
 """
@@ -77,7 +77,8 @@ class BadBodyError(RequestRejected):
     """
     A JSON request body is not a valid message. The error text is sent to the client.
 
-    This class is defined here because it must be compiled, like its base class.
+    This class is defined here because its base class is compiled to C, so it must be in
+    a compiled module too.
     """
 
     def __init__(self, text: str) -> None:

@@ -63,8 +63,9 @@ class Cluster:
                 "{member_id:x}",
                 member_id=added.member_id,
             )
-        # Automatic promotion is not the caller's concern. etcdctl would report "added
-        # as learner", and scripts would try to promote the member.
+        # Do not report the new member as a learner if it will be promoted
+        # automatically. etcdctl would print "added as learner", and scripts would try
+        # to promote it.
         member = _member_message(attrs.evolve(added, learner=stays_learner))
         return self._respond(pb.MemberAddResponse, member=member)
 

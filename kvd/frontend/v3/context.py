@@ -43,7 +43,7 @@ class ServiceContext:
 
     @property
     def scheduler(self) -> Scheduler:
-        """The scheduler that runs long tasks in steps."""
+        """The scheduler that interleaves long tasks in short steps on the reactor."""
         return self.admission.scheduler
 
     @cached_property

@@ -15,13 +15,15 @@ from kvd.store.mvcc.store import GC_STEP_CHANGES
 _log: Final = Logger(__name__)
 POLL_SECONDS: Final = 1.0
 STALLED_WATCHER_POLLS: Final = 30
-"""Number of polls for which compacted history is kept for a stalled watcher."""
+"""
+Number of garbage collector runs that keep compacted history for a stalled watcher.
+"""
 
 
 @attrs.define(eq=False, slots=False)
 class GarbageCollector:
     """
-    Frees compacted history in scheduler steps.
+    Frees compacted history in small batches, without blocking the reactor.
 
     The store frees some garbage with each write. A store that has reached its quota
     accepts no writes, however, and can regain space only through this collector.

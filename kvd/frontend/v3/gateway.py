@@ -185,7 +185,9 @@ class Gateway:
         return rpc
 
     def _upgrade_to_websocket(self, method: Method, request: Request) -> AnyResponse:
-        """Open a WebSocket, whose first message starts the call as a body would."""
+        """
+        Open a WebSocket, and treat its first message as the request body of the call.
+        """
         from kvd.net.http.websocket import WebSocket  # noqa: PLC0415 -- a late import
 
         # Browsers do not apply CORS to WebSockets, so even reads are checked here.
@@ -293,8 +295,8 @@ class Gateway:
                 return Response(200, _HEADERS, response_json(kind, response))
         else:
             # A chunked response shares its records with the store, so only one chunk
-            # counts as memory. A nested response counts fully, because it is parsed all
-            # at once.
+            # counts against the client's memory budget. If a field spans several
+            # chunks, the whole response counts, because it is parsed all at once.
             size = response.size if response.is_nested else CHUNK_BYTES
             if response.is_nested and response.size > NESTED_BYTES_MAX:
                 raise RequestRejected(
@@ -370,10 +372,10 @@ def _strip_prefix(path: str) -> str:
 
 def _identify_client(request: Request) -> Client:
     """
-    Return a request's client, dropping its certificate's names unless it opts in.
+    Return a request's client, without its TLS certificate identity by default.
 
     As in etcd, a client certificate alone does not authenticate a gateway request. The
-    client opts in with an option in its ``Connection`` header.
+    client can request that with an option in its ``Connection`` header.
     """
     client = request.client
     names = (
@@ -463,14 +465,15 @@ def _read_first_request(body: JsonBody, method: Method) -> Message | None:
 
 def _parse_in_steps(kind: type[Message], data: bytes) -> Generator[None, None, Message]:
     """
-    Parse a JSON request incrementally, yielding to the scheduler between steps.
+    Parse a JSON request incrementally, yielding to the reactor between steps.
 
-    This is used if the request is large, or if this reactor iteration has no CPU time
-    left for clients.
+    This is used if the request is large, or if client requests have used up their CPU
+    time for this reactor iteration.
     """
     is_long = len(data) > LONG_BYTES
     body = (yield from extract_long_strings(data)) if is_long else JsonBody(data)
-    # The body, except for its long values, is parsed in one step.
+    # Only long string values are decoded incrementally. The rest of the body is parsed
+    # at once.
     return (yield from body.next_in_steps(kind)) or kind()
 
 

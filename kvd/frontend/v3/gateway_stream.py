@@ -82,7 +82,8 @@ class GatewayStream:
         self._memory: Final = admission.ledger.reserve(
             self._flow, self._abort_to_free_memory, is_response=True
         )
-        # The requests that have not been delivered, or else the call's only request.
+        # The parser of requests not yet passed to the service, or the request itself if
+        # the method takes only one.
         self._request_memory: Final = admission.ledger.reserve(
             self._flow, self._end_call_to_free_memory
         )
@@ -304,7 +305,9 @@ class GatewayStream:
             self._schedule_chunk_render(self._line)
 
     def _schedule_chunk_render(self, line: Iterator[bytes]) -> None:
-        """Render and send the next chunk of a JSON response once memory is granted."""
+        """
+        Render and send the next chunk of JSON, once the client's memory budget allows.
+        """
         # JSON takes about twice as many bytes as protobuf.
         granted = self._memory.acquire(min(2 * self._line_bytes, HTTP_CHUNK_BYTES))
         self._rendering = rendering = granted.addCallback(

@@ -228,7 +228,7 @@ def _normalize_base64(data: bytes) -> bytes:
 
 
 def _decode_base64_in_steps(data: bytes) -> Generator[None, None, bytes]:
-    """Decode a long base64 string, one scheduler step at a time."""
+    """Decode a long base64 string in slices, yielding to the reactor between them."""
     values = []
     at, rest = 0, b""
     while at < len(data):

@@ -27,7 +27,8 @@ Total record size above which a response is encoded over several reactor iterati
 
 SCARCE_SHORT_BYTES: Final = 64 << 10
 """
-Total record size above which a response is chunked while client memory is scarce.
+While the memory budget for clients is nearly used up, responses whose records exceed
+this size are sent in chunks.
 
 A chunked response itself retains about this much memory.
 """

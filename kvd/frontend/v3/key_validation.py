@@ -54,8 +54,8 @@ def check_put(request: pb.PutRequest) -> None:
     """
     Validate a put request.
 
-    :raises RequestRejected: the put has an empty key, or a value or lease that it also
-        ignores.
+    :raises RequestRejected: the key is empty, or a value or lease is given together
+        with ``ignore_value`` or ``ignore_lease``.
     """
     if not request.key:
         raise RequestRejected(rpc_errors.EMPTY_KEY)

@@ -166,8 +166,9 @@ class Keys:
         cost = put_cost(request, self._store)
         proposal = _Proposal(self._quota, cost, self._put_response, None, audit_record)
         self._submit_proposal(proposal, _PUT, caller, _encode_known_fields(request))
-        # Let the proposal report failures to the audit log only after it was submitted,
-        # because an error raised above never reaches the proposal.
+        # Attach the audit record only after the proposal was submitted. An error raised
+        # during submission never reaches the proposal, so it could not audit that
+        # error.
         if audit_record is not None:
             audit_record.proposal_reports_failure = True
         return proposal
@@ -187,8 +188,8 @@ class Keys:
     def txn(self, caller: Caller, request: pb.TxnRequest) -> UnaryResult:
         """Execute a transaction. A read-only transaction needs no Raft log entry."""
         encoded = request.SerializeToString()
-        # Plain puts have no unknown fields, so check_txn could reject them only for
-        # their number or for a duplicate key.
+        # The transaction has only simple puts without unknown fields, so check_txn
+        # could reject it only for too many operations or a duplicate key.
         plain = parse_put_txn(encoded)
         puts = [] if plain is None else plain.puts
         if 0 < len({key for key, _, _ in puts}) == len(puts) <= self._operations_max:
@@ -344,9 +345,11 @@ class Keys:
         """
         Propose a request that may be slow to apply, once ``LogBudget`` admits it.
 
-        :param least_seconds: a lower bound for its apply time. A request that copies
-            values claims the whole budget and so runs alone, which lets its quota check
-            see the space that the previous request has used.
+        ``LogBudget`` limits the expected apply time of the proposals in flight.
+
+        :param least_seconds: a lower bound for the request's apply time. A request that
+            copies values claims the whole budget and so runs alone, which lets its
+            quota check see the space that the previous request has used.
         :param size: the memory that the request takes while it waits.
         """
         scheduler = self._scheduler
@@ -390,7 +393,9 @@ class Keys:
         return self._pinned.track(response, oldest, error)
 
     def _start_range_reads(self, selected: list[PendingRange]) -> Iterator[_RangeSteps]:
-        """Pin the revisions of all ranges now, however long the first range takes."""
+        """
+        Protect all ranges' revisions from compaction before the first range is read.
+        """
         return iter([self._store.find(item.request, item.view) for item in selected])
 
     def _estimate_result_bytes(self, ranges: list[pb.RangeRequest]) -> int:
@@ -646,7 +651,7 @@ class _Proposal(PendingResponse):
 
     def _release_reservations(self) -> ResponseCallbacks | None:
         """
-        Release the quota and the ``LogTicket``. Return the response callbacks, if any.
+        Release the reserved quota and Raft log budget. Return any response callbacks.
         """
         self._quota.release(self.cost)
         if self._ticket is not None:

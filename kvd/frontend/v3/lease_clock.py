@@ -57,7 +57,8 @@ Maximum number of leases revoked in ten consecutive ticks, the same limit as etc
 REVOKE_RETRY_SECONDS: Final = 3.0
 PAUSE_THRESHOLD_SECONDS: Final = 1.5
 """
-A longer gap between ticks is a process pause, which does not count against leases.
+A longer gap between timer ticks means that the process was paused. That time is not
+deducted from lease TTLs.
 """
 
 DEADLINE_BATCH_MAX: Final = 1000
@@ -119,7 +120,8 @@ class LeaseClock:
         self._final: FormerLeaderDeadlines | None = None
         # The previous leader's ID, or 0 if no lease deadlines can be fetched from it.
         self._former_leader = 0
-        # Leases whose deadlines are being fetched, and that we have not renewed since.
+        # Leases whose deadlines are being fetched from the previous leader, and that
+        # this member has not renewed in the meantime.
         self._inheriting: set[int] = set()
         # The term that the deadlines belong to, or 0 if this member is not the leader.
         self._term = 0
@@ -175,8 +177,9 @@ class LeaseClock:
             index = await self._confirm_leadership()
             applied = self._wait_for_lease_entries(lease_ids, index)
             if applied is not None:
-                # Wait only briefly for the entries to be applied, because this also
-                # delays the renewals of the batch's other leases.
+                # Wait only briefly for pending lease entries in the Raft log to be
+                # applied, because the wait also delays the other renewals in this
+                # batch.
                 with suppress(Unavailable, DeferredTimeoutError):
                     await applied.addTimeout(self._election_seconds / 4, self._clock)
                 await self._confirm_leadership()
@@ -228,7 +231,8 @@ class LeaseClock:
         self, lease_ids: Sequence[int], index: int
     ) -> Deferred[AppliedResult] | Deferred[int] | None:
         """
-        Clear these leases' checkpoints, and wait until their log entries are applied.
+        Clear the leases' TTL checkpoints, and wait for their Raft entries to be
+        applied.
 
         Only entries up to ``index`` are waited for.
 
@@ -340,7 +344,9 @@ class LeaseClock:
         return self._final.respond(body)
 
     async def _inherit_deadlines(self, lease_ids: list[int]) -> None:
-        """Replace these leases' full TTLs with the time left at the former leader."""
+        """
+        Fetch the leases' remaining TTLs from the former leader, to replace full TTLs.
+        """
         term, inheriting = self._term, self._inheriting
         inheriting.update(lease_ids)
         left: dict[int, float] = {}
@@ -368,7 +374,8 @@ class LeaseClock:
 
     async def _confirm_leadership(self) -> int:
         """
-        Wait until a quorum confirms that no other member led when this was called.
+        Wait until a quorum confirms that this member was leader at the time of the
+        call.
 
         A confirmation cannot be reused for a later request: another member may lead a
         moment later, after a leadership transfer or the restart of a follower.

@@ -1,4 +1,4 @@
-"""Builds large v3 responses incrementally, and charges their memory to the client."""
+"""Builds large v3 responses incrementally, within each client's memory budget."""
 
 from __future__ import annotations
 
@@ -41,8 +41,8 @@ class RetainedMemory:
         self._clock = clock
 
     def __del__(self) -> None:
-        # Release the memory in a later reactor iteration, because the garbage collector
-        # may call this in the middle of an update to the memory ledger.
+        # Release the memory in a later reactor iteration, because Python's garbage
+        # collector may call this while the clients' memory counters are being updated.
         self._clock.callLater(0, self._reservation.release)
 
 
@@ -117,7 +117,7 @@ class LongResponses:
 
     def charge(self, size: int, result: Deferred[T]) -> Deferred[T]:
         """
-        Charge ``size`` bytes to the current client until ``result`` fires.
+        Count ``size`` bytes against the client's memory budget until ``result`` fires.
 
         If the memory must be freed earlier to stay within the budget, ``result`` is
         canceled.

@@ -54,8 +54,8 @@ class Maintenance:
     def __attrs_post_init__(self) -> None:
         # Only one hash is computed at a time, because each one scans all keys.
         self._hashes = DeferredLock()
-        # One lock per client (principal). Each client then has at most one request
-        # waiting for _hashes, so clients take turns.
+        # One lock per client. Each client then has at most one request waiting for the
+        # shared hash lock, so clients take turns.
         self._hashes_of: WeakKeyDictionary[Principal, DeferredLock] = (
             WeakKeyDictionary()
         )
@@ -123,9 +123,9 @@ class Maintenance:
         flow = scheduler.flow
         own_hashes = self._hashes_of.setdefault(flow.principal, DeferredLock())
         async with own_hashes, self._hashes:
-            # Always hash in a later scheduler task, even if the request is invalid and
-            # fails at once. Otherwise, each release of a lock would run the next
-            # waiting request recursively.
+            # Always compute the hash in a separately scheduled task, even if the
+            # request is invalid and fails at once. Otherwise, each release of a lock
+            # would run the next waiting request recursively.
             return await scheduler.run_later(self._hash(max(request.revision, 0)), flow)
 
     def _hash(self, revision: int) -> Generator[None, None, Encoded]:
@@ -182,6 +182,9 @@ class Maintenance:
         )
 
     def _track_snapshot(self, finished: Deferred[None]) -> Deferred[None]:
-        """Abort a snapshot only if the history that it pins threatens the quota."""
+        """
+        Abort a snapshot only if the old revisions that it keeps in memory risk
+        exceeding the storage quota.
+        """
         oldest = self._context.store.compacted_revision
         return self._pinned.track(finished, oldest, _SNAPSHOT_ABORTED, inf)

@@ -15,7 +15,7 @@ from kvd.store.mvcc.rpc_errors import RequestRejected
 
 @attrs.frozen
 class Migration:
-    """Serves imports. Like every request without an RBAC rule, they need root."""
+    """Serves requests that import keys from etcd. Only the root user may make them."""
 
     _context: ServiceContext
     _quota: Quota

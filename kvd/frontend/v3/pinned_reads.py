@@ -41,12 +41,12 @@ class _PinnedRead:
 
 class PinnedReads:
     """
-    Tracks the reads that pin a revision.
+    Tracks the reads in flight that keep an old revision from being freed.
 
-    The store keeps all history after a pinned revision, even if it is compacted. The
-    client controls how long that lasts, so a read whose revision was compacted is
-    aborted after a grace period, or immediately if history takes more of the quota
-    than is still free.
+    The store keeps all history after such a revision, even if it is compacted, and the
+    client controls how long the read lasts. A read whose revision was compacted is
+    therefore aborted after a grace period. It is aborted immediately if the history is
+    larger than the unused part of the quota.
     """
 
     def __init__(self, context: ServiceContext) -> None:

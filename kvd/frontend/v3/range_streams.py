@@ -65,7 +65,8 @@ class RangeStream(StepStream):
         result: tuple[tuple[bytes, RangeResult], RetainedMemory],
     ) -> Iterator[None]:
         """
-        Send one chunk per step. The memory is released when this generator is freed.
+        Send one chunk of records per step. Their memory reservation ends with this
+        generator.
         """
         (header, found), _memory = result
         at, count = 0, FIRST_RECORDS

@@ -22,8 +22,8 @@ Maximum number of tokens. The least recently used are evicted, and their clients
 authenticate again.
 """
 
-# How often per token TTL this member confirms that it has applied all committed
-# entries.
+# Number of read index requests per token TTL, by which this member confirms that it has
+# applied all committed entries.
 _FRESHNESS_CHECKS_PER_TTL: Final = 3
 _LETTERS: Final = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ"
 _SECRET_LETTERS: Final = 16

@@ -64,7 +64,9 @@ class SnapshotStream(StepStream):
 
     def _send_file(self, file: BoltFile) -> Iterator[None]:
         """
-        Send one batch of pages per step, in fixed-size blobs. The last may be shorter.
+        Send one batch of database pages per step, split into equal-sized messages.
+
+        The last message of the file may be shorter.
         """
         left, unsent, checksum = file.size, b"", hashlib.sha256()
         for pages in file.pages():

@@ -36,7 +36,7 @@ class StepStream:
     def __attrs_post_init__(self) -> None:
         self._preparing: Deferred[None] | None = None
         self._steps: Iterator[None] | None = None
-        self._is_scheduled = False  # a step is queued in the scheduler
+        self._is_scheduled = False  # the next batch of responses is already scheduled
         self._is_closed = False
 
     # The request type depends on the method.

@@ -62,8 +62,10 @@ Maximum number of changes encoded in one step with ``prev_kv``, which may be lar
 
 PROGRESS_SECONDS: Final = 0.01
 """
-Interval between checks of pending progress requests. It is also the delay after a
-watcher is canceled, because etcd's Go client fails on an earlier progress response.
+Interval between checks of pending watch progress requests.
+
+A progress response is also delayed this long after a watcher is canceled, because
+etcd's Go client fails if it arrives sooner.
 """
 
 WATCHER_BATCH_MAX: Final = 1000
@@ -263,9 +265,9 @@ class WatchCall:
         self._next_id = 0
         self._cancelled_at = float("-inf")
         self._owes_progress = False
-        # Watchers not yet confirmed as synced for a progress request; empty means all
-        # of them. Confirmed watchers stay synced unless one falls behind, which resets
-        # this list.
+        # Watchers that must still be checked for being up to date before a progress
+        # request is answered; empty means all of them. The list is reset if a watcher
+        # falls behind.
         self._unconfirmed: list[_OpenWatcher] = []
         # Fires when the client reads responses again, so that its next request can be
         # handled.
@@ -392,8 +394,8 @@ class WatchCall:
         self._cancelled_at = self.service.clock.seconds()
         self.service.release_watcher(watcher, self._address)
         self.flow.watchers -= 1
-        # The size is already 0 if the call was canceled to free memory, so do not let
-        # it go negative.
+        # The call's reserved memory is already 0 if it was canceled to free memory, so
+        # do not let the amount go negative.
         self._memory.resize(
             max(self._memory.size - _watcher_bytes(watcher.key_range), 0)
         )
@@ -439,7 +441,7 @@ class WatchCall:
 
     def on_watcher_fell_behind(self) -> None:
         """
-        Restart progress confirmation, because a synced watcher may have fallen behind.
+        Recheck all watchers for the pending progress request, since one may now lag.
         """
         self._unconfirmed = []
 
@@ -510,7 +512,7 @@ class _OpenWatcher:
         service.notify_unsynced()
 
     def resume(self) -> None:
-        """Resume receiving changes after the client has unblocked."""
+        """Resume receiving changes, now that the client is reading responses again."""
         if self._watcher is None:
             return
         if self._encoding is not None:
@@ -549,7 +551,8 @@ class _OpenWatcher:
         service, call = self._service, self._call
         self._permissions_stamp = service.store.accounts.stamp
         # Rebuild the create request for the permission check. A watcher keeps only its
-        # key range, since only that is charged to the client.
+        # key range, because the rest of the request is not counted against the client's
+        # memory budget.
         key, end = self.key_range
         request = WatchCreateRequest(key=key, range_end=end or FROM_KEY)
         rejection = service.authorization.recheck_permission(call.caller, request)
