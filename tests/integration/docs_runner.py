@@ -133,7 +133,7 @@ class DocsRunner:
             assert self.terminal.status == 0 or "$?" in line.command, line
             output = trimmed(self.terminal.type(line.command))
             assert line.pattern().fullmatch(output), (
-                f"$ {line.command}\n{output}\ninstead of\n{line.display_name}"
+                f"$ {line.command}\n{output}\ninstead of\n{line.shown}"
             )
         assert self.terminal.status == 0, lines
 
@@ -169,7 +169,7 @@ class DocsRunner:
         return running
 
     def _remap_line(self, line: Line) -> Line:
-        return Line(self.remap_ports(line.command), self.remap_ports(line.display_name))
+        return Line(self.remap_ports(line.command), self.remap_ports(line.shown))
 
     def _run(self, line: Line, environment: dict[str, str]) -> BackgroundProcess:
         log = self._log()

@@ -116,10 +116,10 @@ class Line:
     """
 
     command: str
-    display_name: str = ""
+    shown: str = ""
 
     def pattern(self) -> re.Pattern[str]:
-        return re.compile("".join(map(_pattern, self.display_name.splitlines())))
+        return re.compile("".join(map(_pattern, self.shown.splitlines())))
 
 
 def _pattern(line: str) -> str:
@@ -198,12 +198,10 @@ def parse_console_block(text: str) -> tuple[Line, ...]:
     for line in text.splitlines():
         if line.startswith("$ "):
             found.append(Line(line[2:]))
-        elif not found[-1].display_name and found[-1].command.endswith("\\"):
+        elif not found[-1].shown and found[-1].command.endswith("\\"):
             found[-1] = Line(f"{found[-1].command}\n{line}")
         else:
-            found[-1] = attrs.evolve(
-                found[-1], display_name=f"{found[-1].display_name}{line}\n"
-            )
+            found[-1] = attrs.evolve(found[-1], shown=f"{found[-1].shown}{line}\n")
     return tuple(found)
 
 

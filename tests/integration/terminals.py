@@ -44,9 +44,7 @@ class BackgroundProcess:
         pattern = self.line.pattern()
         until(
             lambda: pattern.fullmatch(trimmed(self.output())) is not None,
-            lambda: (
-                f"$ {self.line.command}\n{self.output()}\nnot\n{self.line.display_name}"
-            ),
+            lambda: f"$ {self.line.command}\n{self.output()}\nnot\n{self.line.shown}",
         )
 
 

@@ -30,7 +30,7 @@ class Terminal:
     """A program running on a pseudo-terminal."""
 
     def __init__(self, words):
-        self.display_name = ""
+        self.shown = ""
         self._file, theirs = pty.openpty()
         self._process = subprocess.Popen(
             ["setsid", "--ctty", *words],
@@ -44,17 +44,17 @@ class Terminal:
     def wait_for_documented_output(self, text):
         """Wait for ``text`` to appear. Fail if the program exits first."""
         deadline = time.monotonic() + END_SECONDS
-        while text not in self.display_name:
-            assert time.monotonic() < deadline, self.display_name
+        while text not in self.shown:
+            assert time.monotonic() < deadline, self.shown
             if not self._read(1.0):
                 break
-        assert text in self.display_name, self.display_name
+        assert text in self.shown, self.shown
 
     def wait_hidden(self):
         """Wait until terminal echo is disabled."""
         deadline = time.monotonic() + END_SECONDS
         while self.shows_what_is_typed():
-            assert time.monotonic() < deadline, self.display_name
+            assert time.monotonic() < deadline, self.shown
             time.sleep(0.01)
 
     def shows_what_is_typed(self):
@@ -67,8 +67,8 @@ class Terminal:
         """Wait for the program to exit, and return its output and exit status."""
         deadline = time.monotonic() + END_SECONDS
         while self._read(1.0):
-            assert time.monotonic() < deadline, self.display_name
-        return self.display_name, self._process.wait(END_SECONDS)
+            assert time.monotonic() < deadline, self.shown
+        return self.shown, self._process.wait(END_SECONDS)
 
     def __enter__(self):
         return self
@@ -86,7 +86,7 @@ class Terminal:
             data = os.read(self._file, 4096)
         except OSError:  # the program has ended
             return False
-        self.display_name += data.decode()
+        self.shown += data.decode()
         return bool(data)
 
 

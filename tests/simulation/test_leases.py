@@ -160,24 +160,24 @@ class UnconfirmedLeaderClock(LeaseClock):
 class IgnoresOldLeasesClock(LeaseClock):
     """A buggy lease clock that never expires leases from before its election."""
 
-    def _schedule_batch(self):
+    def _compute_deadline_batch(self):
         self._unscheduled = None
 
 
 class EarlyDeadlineClock(LeaseClock):
     """A buggy lease clock that ignores earlier renewals after an election."""
 
-    def _first_deadline(self, _lease_id, lease):
+    def _initial_deadline(self, _lease_id, lease):
         return self._elected_at + lease.ttl / 2
 
 
 class StaleTransferClock(LeaseClock):
     """A buggy lease clock that sends outdated deadlines in a leadership transfer."""
 
-    def _serve_final_deadlines(self, body):
+    def _serve_deadline_transfer(self, body):
         return (
             super()
-            ._serve_final_deadlines(body)
+            ._serve_deadline_transfer(body)
             .addCallback(lambda left: bytes(len(left)))
         )
 

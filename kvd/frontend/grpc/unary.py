@@ -137,8 +137,8 @@ class UnaryMethod(StreamReceiver):
         request = self._parse(body)
         self.counts.received += 1
         self.counts.received_bytes += len(body)
-        # Without this, the pending call would keep any unknown fields of its request in
-        # memory.
+        # Keep the raw request for the slow-request log, unless the call may wait
+        # indefinitely. It would then keep any padding in the request in memory.
         if not self.counts.is_patient:
             timing.request = body
         scheduler.timing = timing

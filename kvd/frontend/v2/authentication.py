@@ -142,7 +142,7 @@ class Authentication:
 
         def forget(waiter: Deferred[Principal | None]) -> None:
             if check.waiters.pop(waiter, None) is None:
-                # Remove the finished password check from the table of checks in flight.
+                # The password check has finished, so there is nothing to cancel.
                 return
             if not check.waiters and check.result is not None:
                 self._in_flight.pop(field, None)

@@ -82,8 +82,8 @@ class GatewayStream:
         self._memory: Final = admission.ledger.reserve(
             self._flow, self._abort_to_free_memory, is_response=True
         )
-        # The parser of requests not yet passed to the service, or the request itself if
-        # the method takes only one.
+        # Memory reserved for requests not yet passed to the service. If the method
+        # takes only one request, its memory stays reserved for the whole call.
         self._request_memory: Final = admission.ledger.reserve(
             self._flow, self._end_call_to_free_memory
         )
