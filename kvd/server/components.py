@@ -428,7 +428,7 @@ class Components:
             auth=self.auth,
             cluster=self.cluster,
             diagnostics=ProcessDiagnostics(
-                metrics=lambda: self.exposition.web_ui(),  # noqa: PLW0108 -- defer creation
+                metrics=lambda: self.exposition.page(),  # noqa: PLW0108 -- defer creation
                 set_log_level=self.process.set_log_level,
                 load=self.storage.load,
                 stuck_seconds=self.settings.request_timeout_seconds,

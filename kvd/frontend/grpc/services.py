@@ -127,6 +127,6 @@ class _RejectingReceiver(StreamReceiver):
     def __init__(self, rejection: Rejection) -> None:
         self._head = trailers_only_error(rejection)
 
-    def opened(self, stream: Stream) -> None:
+    def on_open(self, stream: Stream) -> None:
         """Send the error as soon as the request headers arrive."""
         stream.layer.send_headers(stream, self._head)

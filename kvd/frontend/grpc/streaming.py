@@ -65,7 +65,7 @@ class StreamingMethod(StreamReceiver):
         self.counts = counts
         self.is_client_streaming = counts.method.client_streams
 
-    def opened(self, stream: Stream) -> None:
+    def on_open(self, stream: Stream) -> None:
         """Start a new streaming call, which receives the stream's further events."""
         call = StreamingCall(self, stream)
         stream.receiver = call
@@ -128,14 +128,14 @@ class StreamingCall(StreamReceiver):
 
     # -- StreamReceiver ----------------------------------------------------------------
 
-    def received(self, stream: Stream, data: bytes, ended: bool) -> None:
+    def on_data(self, stream: Stream, data: bytes, ended: bool) -> None:
         """Buffer request data, and pass each complete message to the service."""
         self._reader.feed(data)
         self._input_ended = ended
         self._read_requests()
         if self._reader.unread and not self._has_ended:
             missing = 0 if self._is_waiting else self._reader.missing
-            stream.layer.bodies.received(
+            stream.layer.bodies.on_data(
                 stream, size=len(data), buffered=self._reader.unread, missing=missing
             )
 
@@ -157,12 +157,12 @@ class StreamingCall(StreamReceiver):
         """
         self._abort(rpc_errors.STOPPED)
 
-    def resumed(self, stream: Stream) -> None:  # noqa: ARG002
+    def on_resume(self, stream: Stream) -> None:  # noqa: ARG002
         """Notify the service that the client accepts responses again."""
         if self._requests is not None:
             self._requests.resume()
 
-    def closed(self, stream: Stream) -> None:  # noqa: ARG002
+    def on_close(self, stream: Stream) -> None:  # noqa: ARG002
         """Cancel the call, because its HTTP/2 stream was reset or lost."""
         if not self._has_ended:
             self._has_ended = True

@@ -68,11 +68,11 @@ class UnaryMethod(StreamReceiver):
         self.counts = counts
 
     # The ``stream`` argument is unused, because this only updates a counter.
-    def opened(self, stream: Stream) -> None:  # noqa: ARG002
+    def on_open(self, stream: Stream) -> None:  # noqa: ARG002
         """Count a new call."""
         self.counts.started += 1
 
-    def received(self, stream: Stream, data: bytes, ended: bool) -> None:
+    def on_data(self, stream: Stream, data: bytes, ended: bool) -> None:
         """Handle request data. A request in a single frame takes a fast path."""
         size = len(data) - PREFIX_BYTES
         if (
@@ -85,10 +85,10 @@ class UnaryMethod(StreamReceiver):
             self.call(stream, data[PREFIX_BYTES:])
         else:
             stream.receiver = _MultiFrameRequest(self, stream)
-            stream.receiver.received(stream, data, ended)
+            stream.receiver.on_data(stream, data, ended)
 
     # The ``stream`` argument is unused, because this only updates a counter.
-    def closed(self, stream: Stream) -> None:  # noqa: ARG002
+    def on_close(self, stream: Stream) -> None:  # noqa: ARG002
         """Count a call that was canceled before its request was complete."""
         self.counts.count_failed(Status.CANCELLED)
 
@@ -200,7 +200,7 @@ class _MultiFrameRequest(StreamReceiver):
         self._reader = MessageReader(method.bytes_max, stream.head)
         self._body: bytes | None = None
 
-    def received(self, stream: Stream, data: bytes, ended: bool) -> None:
+    def on_data(self, stream: Stream, data: bytes, ended: bool) -> None:
         """Buffer request data, and start the call once the request is complete."""
         reader = self._reader
         reader.feed(data)
@@ -213,7 +213,7 @@ class _MultiFrameRequest(StreamReceiver):
         if self._body is not None and reader.unread:
             self._method.reject(stream, TRUNCATED_MESSAGE)
         elif not ended:
-            stream.layer.bodies.received(
+            stream.layer.bodies.on_data(
                 stream,
                 size=len(data),
                 buffered=reader.unread + len(self._body or b""),
@@ -239,9 +239,9 @@ class _MultiFrameRequest(StreamReceiver):
         """Reject the call to free the memory of its incomplete request."""
         self._method.reject(stream, SHED_ERROR)
 
-    def closed(self, stream: Stream) -> None:
+    def on_close(self, stream: Stream) -> None:
         """Count the call as canceled."""
-        self._method.closed(stream)
+        self._method.on_close(stream)
 
 
 class _PendingCall(StreamReceiver):
@@ -331,7 +331,7 @@ class _PendingCall(StreamReceiver):
         self._response = None
         self._method.deadlines.remove(self)
 
-    def closed(self, stream: Stream) -> None:  # noqa: ARG002
+    def on_close(self, stream: Stream) -> None:  # noqa: ARG002
         """Stop waiting for the response, because the stream was reset or lost."""
         response = self._response
         self._end_failed_call()
