@@ -55,7 +55,10 @@ T = TypeVar("T")
 _REJECTION: Final = re.compile(
     "certificate|unknown ca|handshake|version|unsupported protocol|http request"
 )
-"""Matches lowercased OpenSSL errors that occur before any request is sent."""
+"""
+Matches the lowercased messages of OpenSSL errors that can occur only before the request
+is sent.
+"""
 
 
 class RequestNotSentError(KvdError):

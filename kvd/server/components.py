@@ -227,7 +227,7 @@ class Components:
 
     @property
     def machines(self) -> list[StateMachine]:
-        """All state machines except the one for cluster membership."""
+        """The state machines for stored data: v2 keys, v2 users and the v3 store."""
         return [self.auth, self.v2, self.v3]
 
     @cached_property

@@ -113,9 +113,9 @@ class KvdService(PortService):
         self._components: Components | None = None
         self._autopilot: Autopilot | None = None
         tls = self._tls
-        # The client ports, the WAL and the peer ports share one scheduler for the work
-        # that runs after the reactor has read its sockets, because every write passes
-        # through all three.
+        # The client ports, the WAL and the peer ports share one queue of work to run
+        # after the reactor has read its sockets, because every write passes through all
+        # three.
         self._after_reading = after_reading = AfterReading(reactor)
         self._client_ports = ListenerGroup(
             reactor,
@@ -170,8 +170,8 @@ class KvdService(PortService):
         try:
             components = await self._create_components(*await self._recover_or_join())
         finally:
-            # Close the probes' keep-alive connections, so that their next request
-            # reaches the started member. No new one can reach the startup handler,
+            # Close the health probes' keep-alive connections, which still reach the
+            # temporary startup handler. No new connection can reach that handler,
             # because the code below hands over the ports without yielding.
             self._startup_probes.drain(0)
         components.create_all()

@@ -1,5 +1,5 @@
 """
-A member's admission control: its client identities, CPU scheduler and memory ledger.
+Admission control: identifies a member's clients and limits their CPU and memory use.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ SHED: Final = (
 _UNAUTHENTICATED_PRICE: Final = 4.0
 _IDLE_PRINCIPALS_MAX: Final = 1024
 _NAME_LENGTH_MAX: Final = 256
-_LOG_SECONDS: Final = 1.0  # least time between two log messages
+_LOG_SECONDS: Final = 1.0  # minimum seconds between log messages
 _MESSAGES: Final = {
     "throttled": "throttling {principal}: it waits for memory or for the Raft log",
     "stream-limited": (
@@ -49,7 +49,7 @@ class AdmissionControl:
     """
     Assigns each connection to a client identity, and reports throttled clients.
 
-    CPU time and memory are charged to that identity (a *principal*).
+    CPU time and memory use are counted against that identity (a *principal*).
 
     :param cost_seconds: the clock that measures work; by default that of ``clock``.
     :ivar events: how often requests were ``throttled``, ``stream-limited``, ``stalled``
@@ -91,7 +91,8 @@ class AdmissionControl:
     @property
     def principals(self) -> list[Principal]:
         """
-        The users and client addresses with open connections, plus some recent ones.
+        The tracked users and client addresses: all connected ones, and some recent
+        ones.
         """
         return list(self._principals.values())
 
@@ -116,7 +117,7 @@ class AdmissionControl:
         )
 
     def identify(self, flow: Flow | None, user: str) -> None:
-        """Charge a connection's work to the user who has authenticated on it."""
+        """Attribute a connection's resource use to the user who authenticated on it."""
         if flow is not None and flow.user != user:
             flow.user = user
             flow.move_to(self._principal_for(f"user {user}", self.scheduler.root))

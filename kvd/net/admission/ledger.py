@@ -29,9 +29,8 @@ from kvd.net.admission.scheduler import Scheduler
 
 Cancel: TypeAlias = Callable[[bool], None]
 """
-A callback that ends the request or connection that owns a memory reservation.
-
-The argument is True if the goal is to free memory, and False if the client has stalled.
+A callback that ends the request or connection that owns a memory reservation. The
+argument is True if the goal is to free memory, and False if the client has stalled.
 """
 
 SMALL_BYTES: Final = 16 << 10
@@ -42,11 +41,15 @@ BACKLOG_BYTES_MAX: Final = 8 << 20
 
 SCARCE_BACKLOG_BYTES_MAX: Final = 64 << 10
 """
-Replaces ``BACKLOG_BYTES_MAX`` while more than half of the memory budget is in use.
+The lower limit on a connection's unsent response bytes that applies while more than
+half of the memory budget is in use.
 """
 
 SCARCE_PROGRESS_SECONDS: Final = 5.0
-"""How long a client may stall while memory is scarce, or while it waits for memory."""
+"""
+How long a client may stop sending or reading before its request is canceled, if memory
+is scarce or the same client is waiting for more memory.
+"""
 
 # A pending request for memory: its size, and the callback to run once it is granted.
 _Request: TypeAlias = tuple[int, Task]
@@ -55,7 +58,7 @@ _Request: TypeAlias = tuple[int, Task]
 _Queue: TypeAlias = tuple[Principal, bool]
 
 _SWEEP_SECONDS: Final = 1.0
-# Time limit for canceling reservations in one reactor iteration.
+# The most time to spend on canceling memory reservations in one reactor iteration.
 _CANCEL_SECONDS: Final = 0.005
 # To count as making progress, a client must transfer 1/128 of the memory that is held
 # for it, or _PROGRESS_BYTES_MAX if that is less. Otherwise, sending or reading a byte
@@ -66,7 +69,7 @@ _PROGRESS_BYTES_MAX: Final = 64 << 10
 
 class Reservation:
     """
-    An amount of memory that is charged to a client for one stream or connection.
+    Memory that counts against a client's memory budget, for one stream or connection.
 
     :param cancel: ends the owning request or connection. None if the owner cannot be
         canceled, as with a write in the Raft log.
@@ -75,7 +78,7 @@ class Reservation:
     :param is_response: whether the memory is for a response. Responses wait for memory
         in their own queue, because a request keeps the memory of its body until it has
         a response.
-    :ivar size: the bytes that are charged.
+    :ivar size: the reserved bytes.
     :ivar closes_flow: whether canceling this reservation also ends the connection's
         other requests. It is then canceled after theirs, so that they get an error that
         explains why.
@@ -103,7 +106,7 @@ class Reservation:
         self._progress_bytes = 0
 
     def resize(self, size: int) -> None:
-        """Charge memory that is already in use, even if that exceeds the budget."""
+        """Set the reserved size for memory already in use, even beyond the budget."""
         if size != self.size:
             self._ledger.resize(self, size)
 
@@ -129,7 +132,9 @@ class Reservation:
         return granted
 
     def notify(self) -> None:
-        """Tell the owner that its memory was granted, unless it was released since."""
+        """
+        Tell the requester that its memory was granted, unless it has given up since.
+        """
         granted, self.granted = self.granted, None
         if granted is not None:
             granted()
@@ -156,7 +161,9 @@ class Reservation:
                 self._ledger.start_stall_timer(self)
 
     def stop_awaiting(self) -> None:
-        """Stop timing the client's stall, because it is now waiting for the member."""
+        """
+        Stop the stalled-client timeout, because the client now waits for the server.
+        """
         if self.progress_at is not None:
             self._ledger.stop_stall_timer(self)
 
@@ -170,10 +177,10 @@ class Reservation:
 
     def close(self) -> None:
         """
-        Release the reservation for good, and drop its reference to its owner.
+        Release the memory permanently, and drop the reference to the owning request.
 
-        Full garbage collections are rare, so an owner in a reference cycle would keep
-        its memory long after the ledger has stopped counting it.
+        Full garbage collections are rare, so a request in a reference cycle would keep
+        its memory long after that memory has stopped counting against the budget.
         """
         self.cancel = None
         self._ledger.release(self)
@@ -203,18 +210,19 @@ class Ledger:
         self._progress_seconds: Final = progress_seconds
         self._report: Final = report
         self._by_flow: dict[Flow, dict[Reservation, None]] = {}
-        # Pending requests for memory, by queue and then by connection (flow). The
-        # connections in a queue take turns.
+        # Pending requests for memory, grouped by client and kind, and then by
+        # connection. The connections in a group are served round-robin.
         self._waiting: dict[_Queue, dict[Flow, dict[Reservation, _Request]]] = {}
-        # The queue of each reservation whose request for memory is pending or was
-        # granted.
+        # Maps each reservation that has requested memory to the wait queue that it
+        # used.
         self._requesters: dict[Reservation, _Queue] = {}
         self._granted_counts: dict[_Queue, int] = {}
-        # Reservations that wait for their client, the longest stalled first.
+        # Memory reservations whose client has yet to send or read data, longest wait
+        # first.
         self._watched: dict[Reservation, None] = {}
         self._sweep_call: IDelayedCall | None = None
         self._is_shedding = False
-        self._released_bytes = 0  # since the ledger last ran the garbage collector
+        self._released_bytes = 0  # bytes released since the last gc run
 
     @property
     def used_bytes(self) -> int:
@@ -265,7 +273,7 @@ class Ledger:
 
     def _collect_garbage(self) -> None:
         """
-        Free released memory that recent reference cycles still hold.
+        Run the garbage collector, to free request memory held by reference cycles.
 
         The traceback of a failed request puts its body into a cycle inside Twisted.
         Python starts a collection after a number of objects, however large they are.
@@ -320,8 +328,9 @@ class Ledger:
         is certain to wake it.
         """
         free_bytes = self.budget_bytes - self._root.reserved_bytes - size
-        # Use the connection's current principal, which differs from the queue's if the
-        # client has authenticated since it was queued.
+        # Check the memory use of the connection's current client identity. That
+        # identity changes if the client authenticates while its request for memory is
+        # queued.
         return (
             queue not in self._granted_counts
             or flow.principal.account.reserved_bytes + size <= free_bytes
@@ -345,7 +354,8 @@ class Ledger:
             reservation, (size, granted) = next(iter(flows[flow].items()))
             if not self._may_reserve(queue, flow, size):
                 return
-            # Move this connection to the back, so that connections take turns.
+            # Move this connection to the back of the wait queue, so that memory is
+            # granted round-robin.
             flows[flow] = flows.pop(flow)
             self._withdraw_request(queue, reservation)
             self._granted_counts[queue] = self._granted_counts.get(queue, 0) + 1
@@ -414,8 +424,8 @@ class Ledger:
             self.is_scarce
             or (principal, False) in waiting
             or (principal, True) in waiting
-            # The reservation may be queued under a previous principal, if its client
-            # has authenticated since requesting the memory.
+            # The request for memory may be queued under the client's previous identity,
+            # if the client has authenticated since making it.
             or self._requesters.get(reservation) in waiting
         )
         return now - since >= self._progress_seconds or (
@@ -445,8 +455,9 @@ class Ledger:
         for flow in flows:
             for reservation in sorted(self._by_flow.get(flow, ()), key=_shed_order):
                 if reservation.cancel is None:
-                    # This memory cannot be canceled but will be released soon. Count it
-                    # as freed, so that smaller consumers are not canceled in its place.
+                    # This reservation's request cannot be canceled, but will finish
+                    # soon. Count its memory as freed, so that smaller requests are not
+                    # canceled instead.
                     target_bytes += reservation.size
                 elif reservation.size:
                     self._cancel_reservation(reservation, is_shed=True)

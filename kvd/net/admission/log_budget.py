@@ -14,7 +14,8 @@ LOG_SECONDS: Final = 0.01
 """Maximum total expected apply time of the unapplied expensive Raft entries."""
 
 _ENTRIES_MAX: Final = 16
-# The factor by which a client's estimated apply time decays with each of its entries.
+# A client's estimated apply time is multiplied by this factor after each of its Raft
+# entries, so that old measurements fade.
 _DECAY: Final = 0.9
 
 
@@ -36,7 +37,8 @@ class LogBudget:
     ) -> None:
         self.scheduler: Final = scheduler
         self._report: Final = report
-        # The tickets of the entries in flight, with their expected apply times.
+        # Maps the permit (ticket) of each expensive Raft entry in flight to the entry's
+        # expected apply time.
         self._admitted: dict[LogTicket, float] = {}
         self._waiting: dict[Principal, dict[LogTicket, None]] = {}
 
@@ -59,7 +61,9 @@ class LogBudget:
         return ticket.admitted
 
     def release(self, ticket: LogTicket) -> None:
-        """Return a ticket's share of the budget, and admit waiting entries that fit."""
+        """
+        Stop counting a Raft entry's apply time, and admit waiting entries that fit.
+        """
         self._admitted.pop(ticket, None)
         self._dequeue_ticket(ticket)
         while self._waiting:
@@ -69,9 +73,9 @@ class LogBudget:
                 return
             self._waiting[principal] = self._waiting.pop(principal)
             self._dequeue_ticket(ticket)
-            # Notify the ticket as background work. Its own connection may have many
-            # tasks queued, which would delay it while other clients wait for the
-            # budget.
+            # Wake the admitted request from the background task queue. Its own
+            # connection's queue may be long, and other clients' expensive entries would
+            # have to wait meanwhile.
             self.scheduler.later(ticket.notify, self.scheduler.background)
 
     def _try_admit_ticket(self, ticket: LogTicket) -> bool:
@@ -90,7 +94,7 @@ class LogBudget:
 
 
 class LogTicket:
-    """The right to have one expensive entry in the Raft log."""
+    """A permit to propose one Raft entry that may be slow to apply."""
 
     def __init__(self, budget: LogBudget, flow: Flow, least_seconds: float) -> None:
         self._budget: Final = budget
@@ -103,7 +107,9 @@ class LogTicket:
         self._budget.release(self)
 
     def notify(self) -> None:
-        """Tell the ticket's owner that it may propose its entry, unless it canceled."""
+        """
+        Tell the waiting request that it may propose its Raft entry, unless canceled.
+        """
         if not self.admitted.called:
             scheduler = self._budget.scheduler
             previous = scheduler.switch(self.flow)
@@ -111,7 +117,7 @@ class LogTicket:
             scheduler.switch(previous)
 
     def release(self) -> None:
-        """Record the measured apply time of the entry, and admit the next ones."""
+        """Record how long the Raft entry took to apply, and admit waiting entries."""
         principal = self.principal
         principal.entry_seconds = max(
             self.flow.apply_seconds, principal.entry_seconds * _DECAY

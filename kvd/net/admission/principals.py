@@ -1,17 +1,4 @@
-"""
-The parties that CPU time and memory are charged to.
-
-::
-
-    root --+-- principal "user app" ------+-- flow (one connection)
-           |                              `-- flow
-           +-- principal "address 10.0.0.7" --- flow
-           +-- principal "member" --- flow (work that no client has asked for)
-           `-- unauthenticated --+-- principal "unauthenticated 10.0.0.8" --- flow
-                                 `-- principal "unauthenticated 10.0.0.9" --- flow
-
-Siblings in this tree get equal shares of the CPU.
-"""
+"""-KEEP"""
 
 from __future__ import annotations
 
@@ -47,7 +34,9 @@ class Share:
         self.reserved_bytes = 0
 
     def add_bytes(self, size: int) -> None:
-        """Charge memory to this node and its ancestors; ``size`` may be negative."""
+        """
+        Add ``size`` bytes (may be negative) to this node's and its ancestors' usage.
+        """
         share: Share | None = self
         while share is not None:
             share.reserved_bytes += size
@@ -56,7 +45,7 @@ class Share:
 
 class Principal(Share):
     """
-    A client identity that resources are charged to: a user, certificate or address.
+    A client identity whose resource use is tracked: a user, certificate or address.
 
     :ivar name: the kind of principal and its name, such as ``user root``.
     :ivar flows: its open connections.
@@ -80,16 +69,16 @@ class Principal(Share):
     @property
     def account(self) -> Share:
         """
-        The top-level node that this principal's memory use is limited by.
+        The client or group whose memory limit applies to this client.
 
-        That is the principal itself, or the group of all unauthenticated clients.
+        That is the client itself, or the group of all unauthenticated clients.
         """
         parent = self.parent
         return self if parent is None or parent.parent is None else parent
 
     @property
     def cpu_seconds(self) -> float:
-        """Total CPU time charged to the principal, including apply time."""
+        """Total CPU time used for this client, including applying its Raft entries."""
         return self._cpu_seconds + sum([flow.cpu_seconds for flow in self.flows])
 
     @property
@@ -147,9 +136,7 @@ class Flow(Share):
         principal.flows[self] = None
 
     def move_to(self, principal: Principal) -> None:
-        """
-        Charge this connection's memory and future work to another client identity.
-        """
+        """Count this connection's memory and future CPU time against another client."""
         is_open = self in self.principal.flows
         self.principal.remove(self)
         self.principal.add_bytes(-self.reserved_bytes)

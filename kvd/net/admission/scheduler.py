@@ -1,11 +1,11 @@
 """
-Measures the CPU time of client work, and shares it fairly when there is too much.
+Measures the CPU time of client requests, and shares it fairly under overload.
 
 Clients together get one time slice (the *quantum*) in each reactor iteration. While
-some of it is left and nothing is queued, work runs at once and is charged afterward.
-Otherwise it is queued, and the connection (*flow*) that has used the least CPU time
-runs first (start-time fair queuing; Goyal, Vin and Cheng, 1996). Raft ticks, peer
-traffic and timers run between quanta.
+some of it is left and nothing is queued, work runs at once and its CPU time is recorded
+afterward. Otherwise it is queued, and the connection (*flow*) that has used the least
+CPU time runs first (start-time fair queuing; Goyal, Vin and Cheng, 1996). Raft ticks,
+peer traffic and timers run between quanta.
 """
 
 # Twisted's Failure has no annotations.
@@ -48,8 +48,8 @@ SHORT_BYTES: Final = 1 << 10
 # client that was busy while the member was otherwise idle would starve once a second
 # client appears.
 _DEBT_SECONDS_MAX: Final = 0.1
-# The minimum CPU time charged for a queued task, so that a time slice ends even if the
-# clock does not advance.
+# Each queued task counts as using at least this much CPU time, so that a time slice
+# ends even if the clock does not advance.
 _TASK_SECONDS_MIN: Final = 0.000_01
 # The most generator steps that run() executes before queuing the rest. Most responses
 # need no more.
@@ -93,27 +93,34 @@ class Scheduler:
         self.waited_seconds = 0.0
         self.timing: RequestTiming | None = None
         self._left_seconds = QUANTUM_SECONDS
-        # The value of after_reading.read_count when the current time slice started.
+        # How many times the reactor had read input when the current time slice started.
         self._read_count = 0
         self._background_until = 0.0
         self._is_scheduled = False
-        # A tie-breaker for queued nodes that have the same virtual time.
+        # A sequence number that orders queued clients and connections whose
+        # fair-queuing virtual times are equal.
         self._sequence = 0
 
     @property
     def flow(self) -> Flow:
-        """The connection whose work is running, or else the background flow."""
+        """
+        The connection whose work is running, or a placeholder for background work.
+        """
         return self.current or self.background
 
     def cpu_seconds_of(self, flow: Flow) -> float:
-        """Return a flow's CPU time, including the unit of work that is running."""
+        """
+        Return the CPU time that a connection has used, including its running task.
+        """
         running = self._seconds() - self.since if flow is self.current else 0.0
         return flow.cpu_seconds + running
 
     # -- Running work at once ----------------------------------------------------------
 
     def may_run(self) -> bool:
-        """Return whether new work may run now instead of being queued."""
+        """
+        Return whether new client work may run now, instead of queuing for CPU time.
+        """
         if self.root.queue:
             return False
         if self._read_count != self._after_reading.read_count:
@@ -125,7 +132,7 @@ class Scheduler:
 
     def switch(self, flow: Flow | None, used_seconds: float = 0.0) -> Flow | None:
         """
-        Charge the running connection for its CPU time, and switch to ``flow``.
+        Record the running connection's CPU time, and start timing another (``flow``).
 
         :param used_seconds: CPU time that was already spent for ``flow`` outside the
             clients' time slice.
@@ -147,11 +154,11 @@ class Scheduler:
 
     def enter(self, flow: Flow) -> bool:
         """
-        Start charging CPU time to ``flow``, or return False if it cannot run at once.
+        Start timing a connection's work, or return False if that work must be queued.
 
-        It cannot if another flow is current. :meth:`leave` stops the charging. This
-        combines :meth:`may_run` and :meth:`switch` for the common case. In pure Python,
-        calling those instead adds 3 % to a v2 GET.
+        It must be queued if another connection is running. :meth:`leave` stops the
+        timing. This combines :meth:`may_run` and :meth:`switch` for the common case. In
+        pure Python, calling those instead adds 3 % to a v2 GET.
         """
         if self.root.queue or self.current is not None:
             return False
@@ -162,7 +169,7 @@ class Scheduler:
         return False
 
     def leave(self, flow: Flow) -> None:
-        """Charge a connection for the CPU time that it has used since :meth:`enter`."""
+        """Add the CPU time since :meth:`enter` to the connection's total."""
         seconds = self._seconds() - self.since
         self.current = None
         flow.cpu_seconds += seconds
@@ -288,8 +295,8 @@ class Scheduler:
         while share.parent is not None and not share.is_queued:
             parent = share.parent
             floor = parent.floor_seconds
-            # Advance an idle node's virtual time, so that being idle earns it no extra
-            # CPU time.
+            # Advance an idle client's or connection's fair-queuing clock, so that being
+            # idle earns it no extra CPU time.
             seconds = min(max(share.virtual_seconds, floor), floor + _DEBT_SECONDS_MAX)
             share.virtual_seconds, share.is_queued = seconds, True
             self._sequence += 1
@@ -299,8 +306,8 @@ class Scheduler:
     def _schedule_time_slice(self) -> None:
         if not self._is_scheduled:
             self._is_scheduled = True
-            # Run the time slice through after_reading.read(), so that the client writes
-            # in it are batched into one WAL write.
+            # Run the queued tasks as if they were socket input, so that all client
+            # writes among them are batched into one WAL write.
             self._clock.callLater(0, self._after_reading.read, self._run_time_slice)
 
     def _run_time_slice(self) -> None:

@@ -7,7 +7,9 @@ from collections import Counter
 
 class SharedLimit:
     """
-    A resource limit shared by clients. No address may use more than it leaves free.
+    A resource limit that clients share, such as the maximum number of watchers.
+
+    A client address may hold at most as much of the resource as remains unused.
 
     :ivar used: the amount that all clients together are using.
     """
@@ -19,9 +21,10 @@ class SharedLimit:
 
     def acquire(self, address: str, amount: int) -> bool:
         """
-        Use part of the limit; return False if too little is left.
+        Take an amount of the limited resource; return False if too little is left.
 
-        :param address: the client's address. A local client has none, and may use all.
+        :param address: the client's address. A local client has none, and may take all
+            that is left.
         """
         if self.used + self._by_address[address] + amount > self._limit:
             return False

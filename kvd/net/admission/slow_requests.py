@@ -24,7 +24,9 @@ _FORMAT: Final = (
 
 class SlowRequestLog:
     """
-    Counts slow requests, and logs one per second for each of a few principals.
+    Counts slow requests and logs them, at most once a second for each client.
+
+    Only a few clients are logged in any one second.
 
     :param threshold_ms: 0 to log and count nothing.
     :ivar threshold_seconds: callers compare this with a duration that they have
@@ -37,7 +39,7 @@ class SlowRequestLog:
         self.count = 0
         self._omitted = 0
         self._second = 0
-        self._logged: set[str] = set()  # the principals logged during ``_second``
+        self._logged: set[str] = set()  # clients logged in the current second
 
     def add(
         self,

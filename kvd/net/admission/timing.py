@@ -54,7 +54,8 @@ class RequestTiming:
         executing = cpu_seconds - self.cpu_mark
         if self.confirmed_at >= 0:
             replicating = self.confirmed_at - self.submitted_at
-        elif self.submitted_at >= 0:  # It timed out or was canceled while it waited.
+        # The request timed out or was canceled while it waited for Raft.
+        elif self.submitted_at >= 0:
             replicating, executing = self.started_at + seconds - self.submitted_at, 0.0
         replicating = min(max(replicating, 0.0), seconds)
         executing = min(max(executing, 0.0), seconds - replicating)

@@ -27,7 +27,8 @@ from kvd.net.http.resources import ResponseResource, dispatch
 # accepts. Twisted also caches thousands of names for the life of the process, so their
 # length must be bounded.
 _HEADER_NAME: Final = re.compile(rb"[a-z0-9-]{1,64}")
-# Percent-encoding is slow, so ``request.path`` is truncated. Routing does not use it.
+# ``request.path`` is truncated to this length, because percent-encoding it is slow and
+# routing does not use it.
 _SHOWN_PATH_MAX: Final = 1024
 
 
@@ -40,7 +41,9 @@ class Bridge:
     def render(
         self, parsed: exchange.Request, request: Request | None = None
     ) -> Deferred[AnyResponse]:
-        """Render a request. ``request`` is given if it came from another ``Site``."""
+        """
+        Render the resource. Pass ``request`` if a Twisted ``Site`` already built one.
+        """
         if request is not None:
             return dispatch(self._site.resource, request, parsed)
         request = self._web_request(parsed)

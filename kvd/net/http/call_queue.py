@@ -29,7 +29,7 @@ class CallQueue:
         self._port = port
         waiting, self._waiting = self._waiting, {}
         for call in waiting:
-            # The response to an earlier call may have canceled this one.
+            # Skip a request that was canceled while an earlier one was submitted.
             if not call.is_finished():
                 port.submit(call)
 

@@ -182,7 +182,9 @@ class Call:
         self._owner = owner
 
     def begin(self, server: HttpPort) -> None:
-        """Serve the request when the scheduler allows. ``server`` must be serving."""
+        """
+        Serve the request now, or queue it if other clients are waiting for CPU time.
+        """
         if self._finished or self._flow is not None:
             return
         client = self._request.client
@@ -224,9 +226,9 @@ class Call:
 
     def drain(self) -> None:
         """
-        Wind down the call for a graceful shutdown.
+        Prepare this request for a graceful server shutdown.
 
-        A call that has not started is rejected. Streams and open-ended requests are
+        A request that has not started is rejected. Streams and open-ended requests are
         ended, and other requests may complete.
         """
         if self._server is None:
@@ -256,7 +258,7 @@ class Call:
         self._sink.finish()
 
     def abort(self) -> None:
-        """Abort the response, also if a graceful shutdown has timed out."""
+        """Abort the response, for example when a graceful shutdown has timed out."""
         if not self._finished:
             self._mark_finished()
             self._sink.abort()
@@ -314,7 +316,9 @@ class Call:
             stream.finish()
 
     def is_finished(self) -> bool:
-        """Return whether the call has finished. Any write to the sink can finish it."""
+        """
+        Return whether the request has finished, which any response write can cause.
+        """
         return self._finished
 
     def _on_handler_failure(self, failure: Failure) -> None:
@@ -328,8 +332,8 @@ class Call:
         self._log.failure("internal error after sending a response", failure)
         if not self._finished:
             self._mark_finished()
-        # Abort the sink even if the request was marked as finished partway through
-        # writing its response.
+        # Abort the response even if the request is already marked as finished, because
+        # the write may have failed partway.
         self._sink.abort()
 
     def _mark_finished(self) -> None:

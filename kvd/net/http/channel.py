@@ -87,7 +87,7 @@ class Connection:
         self._is_processing = False
         self._paused = False  # reading from the transport is paused
         self.blocked = False  # the client is not reading its responses
-        self._yielded = False  # buffered requests wait for the scheduler
+        self._yielded = False  # requests are queued for CPU time
         self._closing = False  # further input is ignored
         self._close_after_response = False
         # When closing, half-close first, so that the client can finish sending.
@@ -314,7 +314,7 @@ class Connection:
 
     def _must_yield(self) -> bool:
         """
-        Return whether a pipelined request must wait because the time slice is over.
+        Return whether a pipelined request must wait to let other clients use the CPU.
         """
         if self._request is not None or not self._parser.unread:
             return False
@@ -343,8 +343,9 @@ class Connection:
                 if parsed is None:
                     break
                 self._start_request(parsed.handler, parsed.request, unread=parsed.last)
-                # Check the time slice only for pipelined requests, which saves other
-                # clients the cost of reading the clock.
+                # Check whether to yield the CPU to other clients only between pipelined
+                # requests. Clients that do not pipeline then avoid the cost of reading
+                # the clock.
                 if is_pipelined and self._must_yield():
                     self._yield_to_other_clients()
                     break
@@ -483,7 +484,9 @@ class Connection:
                 self._cancel_pending_response()
 
     def _on_pending_response(self, response: AnyResponse) -> None:
-        """Send a delayed response. Never raises, since the caller has other clients."""
+        """
+        Send a delayed response. Never raises, as the caller also serves other clients.
+        """
         try:
             self._on_deferred_response(response)
         except Exception:  # noqa: BLE001 -- abort only this connection
@@ -577,7 +580,7 @@ class Connection:
 
     def take_input(self, on_more: Callable[[], None]) -> bytes:
         """
-        Return the bytes received since an upgrade; see ``UpgradedConnection``.
+        Return the bytes received on a connection that was upgraded to WebSocket.
 
         Reading from the socket pauses while too many bytes have not been taken.
         """

@@ -13,7 +13,7 @@ from kvd.net.admission.principals import Flow
 from kvd.net.http.headers import HeaderBlock
 
 SWITCHING_PROTOCOLS: Final = 101
-"""The status of a streamed response that takes over its HTTP/1 connection."""
+"""Status 101: a response that upgrades its HTTP/1 connection to another protocol."""
 
 
 class Client:
@@ -90,7 +90,8 @@ class Request:
         """
         if self.on_applied is None:
             return None
-        # The observer may outlive the connection, and the body may be large.
+        # Drop the request body, which may be large: the audit callback keeps the
+        # request alive, possibly after the connection has closed.
         self.body, self.form = b"", None
         return partial(self.on_applied, self)
 
@@ -212,26 +213,26 @@ class PendingResponse:
         self._on_cancel = on_cancel
         self._listener: Callable[[AnyResponse], None] | None = None
         self._observer: ResponseObserver | None = None
-        # The request that is passed to the observer along with the response.
+        # The HTTP request to pass to the observer callback along with the response.
         self._request: Request | None = None
 
     def observe(self, observer: ResponseObserver, request: Request) -> None:
         """
-        Register an observer, which receives the response before the listener does.
+        Register a callback that sees the response before it is sent to the client.
         """
         self._observer = observer
         self._request = request
 
     def listen(self, listener: Callable[[AnyResponse], None]) -> None:
         """
-        Set the listener, which must not raise.
+        Set the callback that sends the response to the client. It must not raise.
 
         Call this in the reactor iteration that created the pending response.
         """
         self._listener = listener
 
     def deliver(self, response: AnyResponse) -> None:
-        """Pass the response to the observer and the listener, unless canceled."""
+        """Pass the response to the registered callbacks, unless it was canceled."""
         listener, self._listener = self._listener, None
         if listener is not None:
             if self._request is not None and self._observer is not None:
@@ -239,7 +240,10 @@ class PendingResponse:
             listener(response)
 
     def cancel(self) -> None:
-        """Stop waiting for the response, and notify its producer and the observer."""
+        """
+        Stop waiting for the response, and notify its producer and any observer
+        callback.
+        """
         if self._listener is not None:
             self._listener = None
             self._on_cancel()

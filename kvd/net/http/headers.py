@@ -36,7 +36,8 @@ _CREDENTIALS_LINE = re.compile(
 _TOKENS_MAX = 1000
 _CACHE_ENTRIES_MAX = 1024
 _CACHED_BLOCK_BYTES_MAX = 2048
-# Maximum size of a header block that is cached without its ``Authorization`` line.
+# Maximum size of a header block that may be cached after its ``Authorization`` line has
+# been removed.
 _CREDENTIALS_BYTES_MAX = 16384
 
 
@@ -137,7 +138,10 @@ class HeaderBlock(ValueClass):
         return b""
 
     def claims_certificate(self) -> bool:
-        """Return whether ``Connection`` lists :data:`CLIENT_CERTIFICATE_OPTION`."""
+        """
+        Return whether the ``Connection`` header says that the client's TLS certificate
+        is its own, rather than presented by a browser or proxy for someone else.
+        """
         values = [value for name, value in self.fields if name == b"connection"]
         return CLIENT_CERTIFICATE_OPTION.encode("ascii") in _parse_tokens(values)
 
@@ -186,7 +190,7 @@ class HeaderBlockCache:
 
     def lookup_ignoring_credentials(self, block: bytes) -> HeaderBlock | None:
         """
-        Look up a header block that is cached apart from its ``Authorization`` line.
+        Find a header block in the cache, ignoring its ``Authorization`` line.
 
         Credentials are never stored in the cache, which all connections share.
         """

@@ -15,8 +15,8 @@ _EPOCH = datetime(1970, 1, 1)  # noqa: DTZ001 -- naive on purpose: printed with 
 # Bytes to escape per chunk. Each byte can expand to six, and the last chunk stays in
 # memory while a client is not reading.
 _ESCAPED_BYTES = 8 << 10
-# Maximum number of short strings per chunk. They take as long to process as one long
-# string.
+# Maximum number of short strings to join into one output chunk, which bounds the time
+# that a chunk takes to encode.
 _CHUNK_TEXTS_MAX = 256
 # Characters that Go escapes although JSON does not require it.
 _ESCAPES = {

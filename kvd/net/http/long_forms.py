@@ -18,7 +18,7 @@ LONG_BYTES: Final = 4 * STEP_BYTES
 
 def read_long_form(scheduler: Scheduler, request: Request) -> Deferred[Request]:
     """
-    Parse a request's form body in scheduler steps.
+    Parse a request's form body in short steps, letting other clients run in between.
 
     :returns: a Deferred that fires with the request, whose body has been replaced by
         ``form`` or ``form_problem``. Canceling it stops the parsing.
@@ -68,8 +68,8 @@ def _unescape_in_steps(data: bytes, at: int, end: int) -> Generator[None, None, 
         cut = at + STEP_BYTES
         escape = data.find(b"%", cut - 2, cut)
         cut = cut if escape < 0 else escape  # do not split a percent escape
-        # The error for a bad escape quotes the next two bytes, which may be past the
-        # cut.
+        # Include two bytes beyond this chunk, because the error message for an invalid
+        # percent escape quotes them.
         original = data[at : min(cut + 2, end)]
         parts.append(strings.unescape_query(data[at:cut], original))
         at = cut

@@ -1,4 +1,4 @@
-"""Renders large responses in scheduler steps, as fast as the client reads them."""
+"""Renders large responses chunk by chunk, no faster than the client reads them."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def incremental_response(
     bodiless: bool = False,
 ) -> Deferred[AnyResponse]:
     """
-    Build a response from an iterator, rendering one chunk per scheduler step.
+    Build a response from an iterator, letting other clients run between chunks.
 
     As in Go, a short body is sent with ``Content-Length`` and a longer one with chunked
     encoding.
@@ -67,10 +67,10 @@ def whole_or_incremental_response(
     on_incremental: Callable[[], None] = lambda: None,
 ) -> Response | Deferred[AnyResponse]:
     """
-    Render a small response immediately, or else fall back to scheduler steps.
+    Render a small response immediately, or a large one incrementally.
 
-    The response is immediate if it takes about two chunks at most, and this reactor
-    iteration has rendering budget left.
+    The response is immediate if it takes about two chunks at most, and clients have not
+    used up their CPU time for this reactor iteration.
 
     :param on_incremental: called before returning if rendering will continue later.
     """
@@ -93,7 +93,7 @@ def whole_or_incremental_response(
 
 class BodyWriter:
     """
-    Writes one chunk of a large body per scheduler step, while the client keeps reading.
+    Writes a large response body one chunk at a time, while the client keeps reading.
 
     :ivar held_bytes: the memory that stays in use until the last chunk is written.
     """

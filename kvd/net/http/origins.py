@@ -32,7 +32,7 @@ class OriginPolicy:
         self, origin: bytes, host: bytes, fields: Collection[tuple[bytes, bytes]]
     ) -> bool:
         """
-        Return whether a request comes from another origin that ``cors`` omits.
+        Return whether a request is cross-origin and not allowed by the ``cors`` option.
 
         ``Sec-Fetch-Site`` takes precedence over comparing the origin with the host. A
         proxy may rewrite ``Host``, and ``http://kvd`` is a different origin from

@@ -33,7 +33,11 @@ class BlockedClient(Protocol):
     """An HTTP/1 connection or an HTTP/2 stream whose client is not reading."""
 
     def track_unsent_bytes(self, now: float) -> bool:
-        """Charge the data that is queued; return False if the client reads again."""
+        """
+        Count unsent response data against the client's memory budget.
+
+        Return False if the client has resumed reading.
+        """
 
 
 _SWEEP_SECONDS = 1.0
@@ -89,7 +93,8 @@ class HttpPort(Factory):
         # Limits concurrent in-process, embedded and HTTP/2 requests, with a fair share
         # for each client address.
         self._call_quota = SharedLimit(config.connections_max)
-        # Connections that were rejected or evicted at the limit, but are still open.
+        # Connections that were rejected or evicted because of ``connections-max``, but
+        # have not closed yet.
         self._rejected: set[PortConnection] = set()
         self._rejections_max = REJECTIONS_MAX
         self._by_address = ConnectionsByAddress()
@@ -153,7 +158,10 @@ class HttpPort(Factory):
         self._rejections_max = min(self._rejections_max, max(connections // 4, 1))
 
     def start_serving(self) -> None:
-        """Start serving requests, once the member has a leader and is published."""
+        """
+        Start serving requests, once the member has a leader and has published its
+        attributes to the cluster.
+        """
         self.is_open = True
         for connection in list(self.connections):
             connection.resume()

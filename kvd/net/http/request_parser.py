@@ -85,8 +85,8 @@ class RequestParser:
         self.secure = False
         self._data: bytes | bytearray = b""
         self._position = 0  # offset of the first unparsed byte
-        self._scanned = 0  # bytes after _position already searched for the header end
-        self._line_bytes = -1  # length of the request line on the slow path, once known
+        self._scanned = 0  # unparsed bytes already searched for the blank line
+        self._line_bytes = -1  # length of the current request line, once known
         self._first = True  # no request has been parsed yet
         self._credentials_block = b""
         self._credentials_fields: HeaderBlock | None = None
@@ -185,7 +185,7 @@ class RequestParser:
 
     def _lookup_with_credentials(self, block: bytes) -> HeaderBlock | None:
         """
-        Look up a header block that is cached apart from its ``Authorization`` line.
+        Find a header block in the shared cache, ignoring its ``Authorization`` line.
 
         The client will send the same credentials again, so the result is also cached,
         but only for this connection.

@@ -145,8 +145,9 @@ def parsed(request: Request) -> exchange.Request:
     """
     Return the request as kvd parsed it, with its client and its size-limited body.
 
-    Authentication, the audit log and the operations that the fast path shares use this
-    form, which follows Go's rules for paths, queries and forms.
+    This form follows Go's rules for paths, queries and forms. It is used by
+    authentication, the audit log, and the handlers that can also be called without
+    Klein.
     """
     return cast(_Exchange, request.getComponent(_IExchange)).parsed
 

@@ -66,7 +66,9 @@ class ResponseEncoder:
         }
 
     def encode_keep_alive(self, response: Response, origin: bytes) -> bytes:
-        """Encode the common case: an HTTP/1.1 keep-alive response, not to HEAD."""
+        """
+        Encode the common case: a keep-alive response to a non-HEAD HTTP/1.1 request.
+        """
         body = response.body
         size = len(body)
         if (
@@ -100,7 +102,8 @@ class ResponseEncoder:
         # HTTP/1.0 has no chunked encoding, so closing the connection ends a large body.
         endless = request.is_http10 and len(response.body) > LENGTH_MAX
         last = last or endless or response.last
-        # A response with ``last`` set already has its own Connection header.
+        # A response that is marked as the connection's last already has its own
+        # Connection header.
         connection = (
             b""
             if response.last

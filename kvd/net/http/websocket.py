@@ -51,7 +51,10 @@ _BAD_HANDSHAKE: Final = Response(
 MessageHandler: TypeAlias = Callable[
     ["WebSocket", bytes], AnyResponse | Deferred[AnyResponse]
 ]
-"""Handles the first message of a socket. Only the body of its response is sent."""
+"""
+Handles a WebSocket's first message as a request. Only the body of the resulting
+response is sent back.
+"""
 
 
 class UpgradedConnection(BodySink, Protocol):
@@ -172,7 +175,8 @@ class WebSocket:
         self._scheduler.start_later(self._flow, self._read)
 
     def _may_read(self) -> bool:
-        # A client that does not read must not make pongs pile up.
+        # Stop reading while the client is not reading, or replies to its pings would
+        # pile up in memory.
         if self._is_closed or self._connection.blocked:
             return False
         return self._wanted is not None or not self._is_duplex

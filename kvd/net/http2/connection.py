@@ -37,8 +37,8 @@ WAITING_FRAMES_MAX: Final = 10_000
 """Maximum number of control frames to queue for a client that is not reading."""
 
 _READ_AHEAD_MAX: Final = 16 << 10  # pause the transport beyond this many unparsed bytes
-# The memory of open streams is charged to the client in multiples of this size, so that
-# a connection with few streams never has to update the memory ledger.
+# The memory of open streams counts against the client's memory budget in multiples of
+# this size, so that a connection with few streams never has to update its count.
 _CHARGE_BYTES: Final = 64 << 10
 
 
@@ -125,8 +125,7 @@ class Http2Connection:
         self._is_paused = False  # reading from the transport is paused
         # Streams whose bodies were incomplete when the body timeout last expired.
         self._overdue_streams: set[Stream] = set()
-        # The number of frames that had been received completely when the timeout
-        # started.
+        # The number of complete frames received when the request timeout started.
         self._completed = 0
 
     # -- Called by the transport -------------------------------------------------------
@@ -224,8 +223,8 @@ class Http2Connection:
             self._layer.send_goaway(final=True)
             self._close(linger=True)
         elif not (arriving or self._layer.has_partial_frame):
-            # No request is incomplete anymore, because the memory ledger has already
-            # canceled the stalled ones.
+            # No request is incomplete anymore: the stalled ones were already canceled
+            # to free their memory.
             self._set_deadline()
         else:
             late = self._overdue_streams.intersection(arriving)
@@ -395,7 +394,7 @@ class Http2Connection:
 
     def _send_queued_data(self) -> None:
         """
-        Send a batch of queued stream data if the scheduler allows, and defer the rest.
+        Send a batch of queued stream data if CPU time is left, and defer the rest.
         """
         scheduler = self._scheduler
         if scheduler.current is self._flow or scheduler.may_run():

@@ -486,7 +486,7 @@ class FrameLayer(FrameSender):
         self._output.append(frames.reset(stream_id, code))
 
     def _rate_limit_frame(self, cost: int) -> None:
-        """Charge a frame that carries no request data against the rate limit."""
+        """Count a frame without request data against the rate limit for such frames."""
         self._allowance -= cost
         if self._allowance < 0:
             now = self._seconds()

@@ -45,7 +45,7 @@ class FrameSender:
     """
     Turns the responses of an HTTP/2 connection's streams into frames.
 
-    :param flow: what the connection's memory and CPU time are charged to.
+    :param flow: tracks the connection's memory use and CPU time.
     :param flush: called, possibly very often, when output is produced outside
         :meth:`kvd.net.http2.frame_layer.FrameLayer.receive`.
     :ivar streams: the open streams, by ID.
@@ -72,7 +72,7 @@ class FrameSender:
         # appended to it, otherwise 0. That frame's header is written once its length is
         # known.
         self._growing_id = 0
-        # The index range of that DATA frame in _output.
+        # Where the unfinished DATA frame starts and ends in the output list.
         self._growing_from = self._growing_to = 0
         self._growing_bytes = 0
         self._burst_bytes = _BURST_BYTES
@@ -254,7 +254,9 @@ class FrameSender:
         receiver.on_close(stream)
 
     def resume_later(self, stream: Stream) -> None:
-        """Resume a stream without queued data once the connection is no longer full."""
+        """
+        Schedule a paused stream to resume once its connection has less unsent data.
+        """
         stream.resume_task = task = partial(self._resume_stream, stream)
         self.scheduler.start_later(self.flow, task)
 
@@ -265,9 +267,7 @@ class FrameSender:
             stream.receiver.on_resume(stream)
 
     def add_stream_memory(self, stream: Stream, size: int) -> None:
-        """
-        Count ``size`` more bytes of memory for this connection until a stream ends.
-        """
+        """Add ``size`` bytes to the connection's memory use until this stream ends."""
         stream.size += size
         self.stream_bytes += size
 
@@ -322,7 +322,7 @@ class FrameSender:
 
     def _send_data(self, stream: Stream, size: int) -> int:
         """
-        Send one DATA frame for a stream. Return how much of the batch limit it used.
+        Send one DATA frame, and return the bytes to count against the per-write limit.
         """
         try:
             data = stream.take(size)
@@ -379,7 +379,7 @@ class FrameSender:
         self._track_unsent_bytes(stream, 0)
 
     def _track_unsent_bytes(self, stream: Stream, sent: int) -> None:
-        """Update the memory that is charged for a stream's unsent response data."""
+        """Count a stream's unsent response data against the client's memory budget."""
         memory = stream.response_memory
         if not stream.unsent_bytes:
             stream.response_memory = None
@@ -421,8 +421,9 @@ class FrameSender:
             self._scheduled.extend(left)
 
     def _release_stream(self, stream: Stream) -> None:
-        # Most receivers refer to their stream. Full garbage collections are rare, so
-        # that cycle would retain the request long after the ledger has released it.
+        # Break the reference cycle between the stream and its receiver. Full garbage
+        # collections are rare, so the cycle would keep the request in memory long after
+        # it has stopped counting against the memory budget.
         stream.receiver = _RESPONSE_COMPLETE
         self.stream_bytes -= stream.size
         if stream.request_memory is not None:

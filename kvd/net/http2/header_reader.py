@@ -48,7 +48,7 @@ class HeaderReader:
         self._decoder = HeaderDecoder(HEADER_LIST_BYTES_MAX)
         self.timeout = b""
         self._cache: dict[bytes, tuple[RequestHeaders, bytes]] = {}
-        # the decoder's change count when the cache was filled
+        # HPACK table version that the cache is valid for
         self._cache_table_version = 0
         self._cache_ignoring_timeout: dict[tuple[Field, ...], RequestHeaders] = {}
 

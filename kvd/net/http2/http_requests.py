@@ -20,8 +20,8 @@ from kvd.net.http2.stream import Stream, StreamReceiver
 if TYPE_CHECKING:
     from kvd.net.http.port import HttpPort
 
-# Fields that are not passed on, because the HTTP/1 validation has its own rules for
-# them. Host is taken from the authority instead.
+# Header fields that are dropped when an HTTP/2 request is converted to HTTP/1, whose
+# validation has its own rules for them. Host is taken from :authority.
 _HTTP1_ONLY_FIELDS: Final = frozenset((b"host", b"content-length", b"expect"))
 # Connection-specific header fields, which HTTP/2 forbids (RFC 9113 8.2.2).
 _CONNECTION_FIELDS: Final = frozenset((b"connection", b"transfer-encoding"))
@@ -31,7 +31,8 @@ _CREDENTIALS: Final = b"authorization"
 # Memory for a request body without a declared length is reserved in increments of this
 # size.
 _UNKNOWN_BYTES: Final = 64 << 10
-# What a paused producer has to itself. It shares the rest of its data with the store.
+# The most memory that a paused response producer is assumed to hold on its own. The
+# rest of its data is shared with the key-value store.
 _PRODUCER_BYTES_MAX: Final = 64 << 10
 
 
@@ -48,7 +49,7 @@ class HttpRequests(StreamReceiver):
         self.secure = False
 
     def on_open(self, stream: Stream) -> None:
-        """Give the new stream a receiver of its own."""
+        """Create a separate request handler (stream receiver) for a new stream."""
         stream.receiver = _HttpRequest(stream, self)
         stream.receiver.on_open(stream)
 
@@ -63,9 +64,10 @@ class _HttpRequest(StreamReceiver):
         self._owner = owner
         self._body = bytearray()
         self._body_max = 0
-        self._producer_bytes = 0  # charged until the stream ends
+        self._producer_bytes = 0  # reserved until the stream ends
         self._blocked_at: float | None = None
-        # The rest of a producer's memory, once its client has stalled.
+        # Reserves the response producer's memory beyond _PRODUCER_BYTES_MAX, once the
+        # client has stopped reading for a while.
         self._backlog_memory: Reservation | None = None
         self._call: Call | None = None
         self._bodiless = stream.head.method == b"HEAD"
@@ -160,7 +162,8 @@ class _HttpRequest(StreamReceiver):
 
     def write_response(self, response: Response, cors: bytes) -> None:
         """Send a complete response as HEADERS and DATA frames."""
-        self._call = None  # The call has ended, so break the reference cycle with it.
+        # The request has finished, so break the reference cycle with its Call.
+        self._call = None
         length = b""
         if response.framed:
             length = b"Content-Length: %d\r\n" % len(response.body)
@@ -192,7 +195,7 @@ class _HttpRequest(StreamReceiver):
                 self._track_producer_memory(self._call.held_bytes)
 
     def _track_producer_memory(self, held_bytes: int) -> None:
-        """Charge the state of a paused producer, such as its next chunk."""
+        """Count a paused response producer's memory against the client's budget."""
         size = min(held_bytes, _PRODUCER_BYTES_MAX)
         if size > self._producer_bytes:
             self._stream.layer.add_stream_memory(
@@ -204,7 +207,7 @@ class _HttpRequest(StreamReceiver):
             self._owner.server.client_blocked(self)
 
     def track_unsent_bytes(self, now: float) -> bool:
-        """Charge a stalled producer's whole backlog, as an HTTP/1 connection does."""
+        """Count all unsent response data against a stalled client's memory budget."""
         since, call = self._blocked_at, self._call
         if since is None or call is None:
             return False

@@ -2,7 +2,7 @@
 Reserves memory for HTTP/2 request bodies that span several frames.
 
 A client may always fill a stream's initial flow-control window. The window grows only
-after the memory ledger has granted the rest of the request.
+after the rest of the request has been reserved from the client's memory budget.
 """
 
 from __future__ import annotations
@@ -76,7 +76,9 @@ class RequestBodies:
             memory.resize(size)
 
     def hold(self, stream: Stream, size: int) -> Reservation:
-        """Charge other memory of a stream, until the caller closes the result."""
+        """
+        Reserve extra memory for a stream, until the caller closes the reservation.
+        """
         memory = self._ledger.reserve(self._flow, stream.cancel)
         memory.resize(size)
         return memory

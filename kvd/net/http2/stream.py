@@ -19,7 +19,8 @@ BLOCKED_BYTES: Final = 64 << 10
 
 # Maximum number of chunks to take from a response iterator to fill one DATA frame.
 _CHUNKS_PER_FRAME_MAX: Final = 256
-# The minimum memory that is charged for a response that an iterator produces.
+# A lazily produced response counts as at least this many bytes against the client's
+# memory budget.
 _CHUNK_BYTES: Final = 64 << 10
 
 
@@ -47,7 +48,7 @@ class StreamReceiver:
 
     def shed(self, stream: Stream) -> None:
         """
-        End a stream to free its memory. No part of the response is waiting to be sent.
+        Cancel a stream that has no unsent response data, to free its request's memory.
 
         By default, the stream is reset. As with a lost connection, the client then
         cannot tell whether its request took effect.
@@ -118,7 +119,7 @@ class Stream:
         self.was_blocked = False
         self._data = b""  # the chunk being sent
         self._at = 0
-        self._held_now = 0  # the part of held_bytes due to the current chunk
+        self._held_now = 0  # bytes of memory held for the chunk being sent
         self._queue: deque[bytes | Iterator[bytes]] | None = None
 
     @property

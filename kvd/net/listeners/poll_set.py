@@ -73,7 +73,8 @@ class PollSet:
     # -- Called by connections ---------------------------------------------------------
 
     def add_reader(self, connection: PolledServer, descriptor: int) -> None:
-        # Register with epoll first, so that a failure leaves no other state changed.
+        # Register the socket with epoll first, so that nothing needs to be undone if
+        # that fails.
         self._poller.register(descriptor, _READABLE)
         if not self._read:
             self._reactor.addReader(self)

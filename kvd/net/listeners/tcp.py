@@ -49,7 +49,8 @@ class PolledServer(tcp.Server):
     def __init__(self, poll_set: PollSet, *accepted: _Accepted) -> None:
         self._poll_set: Final = poll_set
         self._descriptor = -1  # the descriptor registered in the poll set, or -1
-        # The poll set's iteration at the last write that bypassed Twisted's buffer.
+        # The polling round in which data was last written directly to the socket,
+        # bypassing Twisted's buffer.
         self._last_write_iteration = -1
         self._waiting = b""  # a response waiting to be sent in a batch
         self._wants_write = False  # Twisted has buffered data or a pending close

@@ -172,7 +172,9 @@ class PortTls:
             own, key = port.material.chain[0], port.material.key
             is_self_signed = own.issuer == own.subject
             if not is_self_signed or not isinstance(key, EllipticCurvePrivateKey):
-                continue  # An operator has replaced the generated certificate.
+                # Do not renew a certificate that an operator has put in place of the
+                # generated one.
+                continue
             if days_left(own.not_valid_after_utc, now=self._now()) <= WARN_DAYS:
                 try:
                     # Reuse the key, so that only one file changes and the certificate

@@ -170,8 +170,8 @@ class TlsPort:
         """
         Wrap a server factory so that it accepts both TLS and plaintext connections.
         """
-        # Split the limit between connections that have sent nothing and handshakes in
-        # progress.
+        # Split the limit on pending connections between those that have sent nothing
+        # yet and those in a TLS handshake.
         rules = self._inbound_policy(max(self.pending_max // 2, 1))
         secure = self._accept(inner, rules, speaks_http2)
         return SnifferFactory(inner, secure, rules)

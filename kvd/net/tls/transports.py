@@ -101,12 +101,13 @@ class RecordTransport(TLSTransport):
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         super().connectionLost(reason)
-        # Both attributes refer back to this transport, so break the reference cycle.
+        # Clear both attributes, which refer back to this transport, to break the
+        # reference cycle.
         del self.dataReceived, self._path
 
     def receive_slow_path(self, data: bytes) -> None:
         """
-        Pass input that is not one complete data record to Twisted's implementation.
+        Let Twisted decrypt any input that is not exactly one complete TLS data record.
 
         The connection is aborted if the peer sends too many records without application
         data.

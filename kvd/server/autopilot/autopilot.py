@@ -140,8 +140,8 @@ class Autopilot:
 
         async def check(survey: Survey) -> Survey | str:
             nonlocal leaderless_at, checked_at
-            # Querying the peers can take seconds, so assume that their responses are as
-            # old as the previous call of this function.
+            # Querying the peers can take seconds, so conservatively date their
+            # responses to the previous check.
             reported_at, checked_at = checked_at, self._clock.seconds()
             leaders = [report for report in survey.reports if report.is_leader]
             if not any(cluster_id in {None, it.cluster_id} for it in leaders):
@@ -171,8 +171,8 @@ class Autopilot:
         storage, identity = opened.persistence, opened.recovered.identity
         directory = await storage.directory_identity()
         if identity is None and not directory.initial_members.directory_ids:
-            # Generate a new random ID for the data directory. No peer relies on the old
-            # one yet, and it may have been cloned with a machine image.
+            # Generate a new random ID for the data directory, because the old ID may
+            # have been cloned with a machine image. No peer relies on the old ID yet.
             directory = await storage.reset_directory_identity()
         copies = await storage.run(
             set_aside_copies, self._disk, self._settings.data_dir

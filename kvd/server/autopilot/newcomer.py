@@ -155,7 +155,8 @@ class Newcomer:
         }
         names = {record.name for record in records}
         expected = max(len(config.initial_cluster), config.intended_voters)
-        if not expected == len(records) == len(directory_ids) == len(names):  # rule 1
+        # Never bootstrap (safety rule 1).
+        if not expected == len(records) == len(directory_ids) == len(names):
             return (
                 f"a new cluster needs exactly {expected} members with distinct names "
                 f"and peer URLs, but found {', '.join(sorted(r.name for r in records))}"
@@ -172,7 +173,9 @@ class Newcomer:
         return "the initial members have not all agreed to bootstrap yet"
 
     def _is_in_initial_cluster(self, record: MemberRecord) -> bool:
-        """Return False if ``initial-cluster`` has neither a process's name nor URL."""
+        """
+        Return whether ``initial-cluster``, if set, has a process's name or peer URL.
+        """
         listed = self._config.initial_cluster
         return not listed or any(
             name == record.name or {*urls} & {*record.peer_urls}
@@ -181,7 +184,7 @@ class Newcomer:
 
     def _may_store_members(self, member_ids: Iterable[int]) -> bool:
         """
-        Return False if a different set of initial members is already on disk.
+        Return whether this set of initial members agrees with any set already on disk.
 
         A data directory may bootstrap at most one cluster (safety rule 2).
         """

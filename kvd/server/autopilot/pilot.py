@@ -114,8 +114,8 @@ class Pilot:
                     f"cluster {report.cluster_id:x} (docs/recovery.rst, Split brain)"
                 )
             elif report.has_removed_caller and (self.is_removed or is_leaderless):
-                # Give up intact data only if a leader confirms the removal (safety rule
-                # 6).
+                # Discard this member's data only if a leader confirms that the member
+                # was removed from the cluster (safety rule 6).
                 why = "this member was removed from the cluster"
                 await parts.storage.quarantine(why)
                 raise Quarantined(why)
@@ -205,7 +205,9 @@ class Pilot:
             self._wait(decision.reason)
 
     async def wait_for_demotion(self) -> None:
-        """Before a shutdown, let the leader demote this voter if it can be spared."""
+        """
+        Before a shutdown, wait to be demoted to a learner if enough voters remain.
+        """
         parts = self._parts
         clock, settings = parts.environment.reactor, parts.settings
         deadline = clock.seconds() + HANDOVER_ELECTIONS * settings.election_seconds

@@ -21,7 +21,10 @@ ABSENT_ELECTIONS: Final = 10
 """A voter that is unresponsive for this many election timeouts may be demoted."""
 
 VOTERS_MIN: Final = 3
-"""Unreachable or stopping voters are not demoted if fewer voters would remain."""
+"""
+Autopilot does not demote an unreachable or stopping voter if fewer than this many
+voters would remain.
+"""
 
 
 @attrs.frozen

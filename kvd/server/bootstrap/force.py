@@ -30,13 +30,12 @@ from kvd.store.v2.expiry import EARLIEST_NS
 
 FORCED_MARKER: Final = "force-new-cluster"
 """
-The marker that a start with ``force-new-cluster`` stores in the data directory.
-
-The next start without that option removes it.
+The marker that a start with ``force-new-cluster`` stores in the data directory. The
+next start without that option removes it.
 """
 
-# The amount by which to bump a revision that is already higher than the wall clock in
-# microseconds.
+# How much to raise a revision that cannot be derived from the wall clock, because it
+# already exceeds the current time in microseconds.
 _FALLBACK_INCREMENT: Final = 1_000_000_000
 # The latest plausible clock time (the year 2112). Revisions are derived from the clock,
 # and JSON numbers are exact only up to 2**53.

@@ -192,8 +192,9 @@ class Bootstrap:
         if was_forced and has_option:
             cluster = await read_membership(opened, self._feature_level_max)
             if len(cluster.members()) == 1:
-                # Apply force-new-cluster again. That removes no member here, and the
-                # data may be a restored copy whose revisions must be bumped.
+                # Apply force-new-cluster again. There are no other members to remove,
+                # but the data may have been restored from a copy, so its revisions must
+                # be bumped.
                 return True
             self._log.warn(
                 "force-new-cluster is ignored because it was already applied at the "

@@ -110,8 +110,8 @@ UNSUPPORTED: Final = (
             )
         ),
     ),
-    # Either value is accepted, because the first election, which this option speeds up
-    # in etcd, is over before a client can connect.
+    # Either value is accepted. In etcd, this option speeds up the first election, but
+    # in kvd that election is over before a client can connect.
     _no_op_boolean(
         "initial-election-tick-advance",
         "the first election waits for the full election timeout, or starts "

@@ -56,9 +56,9 @@ class ProxyPort(HttpPort):
         super().__init__(config=config, clock=clock, wall_time_ns=wall_time_ns)
         self._forwarder = forwarder
         self._metrics = metrics
-        # The proxy serves only the web UI's static files, and forwards its API
-        # requests. If the members run etcd, which lacks that API, the UI works without
-        # it.
+        # The proxy serves only the web UI's static files, and forwards the UI's API
+        # requests. If the members run etcd, which lacks that API, the UI falls back to
+        # working without the API.
         self._ui_files = None if config.ui == "off" else StaticFiles()
         self._readonly = config.proxy == "readonly"
         self._request_bytes_max = config.request_bytes_max
