@@ -1,4 +1,17 @@
-"""-KEEP"""
+"""
+The clients (principals) and connections (flows) whose CPU and memory use is tracked.
+
+::
+
+    root --+-- principal "user app" ------+-- flow (one connection)
+           |                              `-- flow
+           +-- principal "address 10.0.0.7" --- flow
+           +-- principal "member" --- flow (work that no client has asked for)
+           `-- unauthenticated --+-- principal "unauthenticated 10.0.0.8" --- flow
+                                 `-- principal "unauthenticated 10.0.0.9" --- flow
+
+Siblings in this tree get equal shares of the CPU.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +34,7 @@ class Share:
     :ivar floor_seconds: the virtual time of the child that ran last.
     :ivar queue: a heap of the children that have work.
     :ivar is_queued: whether the node is in its parent's queue, or running.
-    :ivar reserved_bytes: the memory that is charged to it and its descendants.
+    :ivar reserved_bytes: the memory that is reserved for it and its descendants.
     """
 
     def __init__(self, parent: Share | None, price: float = 1.0) -> None:

@@ -24,7 +24,7 @@ class Client:
     :ivar names: the common names of its verified certificate chains. Empty without TLS.
     :ivar authenticated: the credentials last accepted on this connection, and their
         user.
-    :ivar flow: what the work of its connection is charged to; None without a
+    :ivar flow: tracks its connection's CPU time and memory; None without a
         connection.
     """
 

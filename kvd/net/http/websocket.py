@@ -8,9 +8,9 @@ Carries one request and its response over a WebSocket (RFC 6455).
     client <--messages------'  `---- the response body, one message for each line
 
 The HTTP/1 connection keeps serving the socket as a streamed response. Its connection
-limit, backpressure, progress deadline and graceful shutdown therefore still apply.
-Input is read only when a message is wanted, in the scheduler, and a message that is
-being assembled or processed is charged to the memory ledger.
+limit, backpressure, stalled-client timeout and graceful shutdown therefore still apply.
+Input is read only when a message is wanted and the client's CPU share allows. A message
+that is being assembled or processed counts against the client's memory budget.
 """
 
 from __future__ import annotations

@@ -84,7 +84,7 @@ class Stream:
     :ivar is_scheduled: true while the stream is in the round-robin send queue.
     :ivar resume_task: set while the stream is paused because other streams' unsent data
         fills the connection's backlog.
-    :ivar size: the memory that is charged to the connection for this stream.
+    :ivar size: this stream's part of its connection's memory use.
     :ivar request_memory: the reservation of a request body that spans several frames.
     :ivar response_memory: the reservation of the unsent data, if there is any.
     """
