@@ -74,8 +74,8 @@ def check_addresses(
         for url in (*member.peer_urls, *member.client_urls):
             if all_addresses_are(url, "is_unspecified"):
                 yield problem(
-                    f"{member.display_name} advertises {url}, a wildcard address that others "
-                    "cannot connect to",
+                    f"{member.display_name} advertises {url}, a wildcard address that "
+                    "others cannot connect to",
                     "advertise an address that other machines can reach",
                 )
     if len(members) < 2:

@@ -206,7 +206,8 @@ def _check_leader(reachable: Sequence[Observation]) -> Iterator[Finding]:
         )
     elif len(leaders) > 1:
         views = ", ".join(
-            f"{seen.member.display_name}: {names.get(seen.leader, seen.leader) or 'none'}"
+            f"{seen.member.display_name}: "
+            f"{names.get(seen.leader, seen.leader) or 'none'}"
             for seen in reachable
             if seen.leader is not None
         )

@@ -166,9 +166,8 @@ class Keys:
         cost = put_cost(request, self._store)
         proposal = _Proposal(self._quota, cost, self._put_response, None, audit_record)
         self._submit_proposal(proposal, _PUT, caller, _encode_known_fields(request))
-        # Attach the audit record only after the proposal was submitted. An error raised
-        # during submission never reaches the proposal, so it could not audit that
-        # error.
+        # Make the proposal responsible for auditing failures only after it was
+        # submitted, because it never sees an error raised during submission.
         if audit_record is not None:
             audit_record.proposal_reports_failure = True
         return proposal
