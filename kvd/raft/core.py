@@ -58,7 +58,7 @@ class Raft(State):
 
     @property
     def is_transferring(self) -> bool:
-        """True during a leadership transfer, when the leader rejects proposals."""
+        """True during a leadership transfer; the leader rejects proposals meanwhile."""
         return self.transferring_to != NOBODY
 
     @property
@@ -174,11 +174,11 @@ class Raft(State):
     # -- Work for the driver -----------------------------------------------------------
 
     def has_ready(self) -> bool:
-        """True if :meth:`ready` would return work for the driver."""
+        """True if :meth:`ready` has messages, disk writes or entries to hand out."""
         return ready.has_ready(self)
 
     def ready(self) -> Ready:
-        """Return the pending work for the driver, and clear it from the core."""
+        """Return and clear the pending messages, disk writes and committed entries."""
         return ready.ready(self)
 
     # -- Completion reports from the driver --------------------------------------------

@@ -101,8 +101,8 @@ def step(state: State, message: Message) -> None:
         case TransferRequest():
             transfer.handle_transfer_request(state, message)
         case ChangeRejected():
-            # The core ignores a rejected membership change. Its driver handles the
-            # message, because the driver tracks the client request that is waiting.
+            # Raft itself ignores a ChangeRejected message. The node that drives Raft
+            # handles it, because the node tracks the client request that is waiting.
             pass
         case _:
             assert_never(message)
@@ -129,7 +129,7 @@ def _is_current_response(
     state: State, message: AppendResponse | HeartbeatResponse
 ) -> bool:
     """
-    True if this member is the leader of the term that a peer's response carries.
+    True if a peer's response is for the current term and this member is the leader.
 
     A response with a higher term makes this member step down, unless the sender is not
     in the configuration.

@@ -21,7 +21,8 @@ from kvd.errors import invariant
 from kvd.raft import invariants
 from kvd.raft.messages import Entry, EntryKind, new_entry
 
-UNKNOWN_TERM: Final = -1  # Never equal to a real term.
+# The term reported for a compacted or missing entry. It never equals a real term.
+UNKNOWN_TERM: Final = -1
 ENTRY_OVERHEAD_BYTES: Final = 24
 """Fixed overhead that is added to a log entry's payload length in all size limits."""
 
@@ -125,9 +126,11 @@ class Log:
 
     def last_index_within_bytes(self, first: int, last: int, bytes_max: int) -> int:
         """
-        Return the last index of a slice from ``first`` that fits in ``bytes_max``.
+        Find the longest run of entries that starts at ``first`` and fits in
+        ``bytes_max``.
 
-        The result is at most ``last``. The slice always has at least one entry.
+        :returns: the last index of that run, at most ``last``. The run always has at
+            least one entry.
         """
         start = first - self.offset - 1
         limit = self._bytes_up_to_index(first - 1) + bytes_max
@@ -136,9 +139,9 @@ class Log:
 
     def start_of_tail_within(self, last: int, bytes_max: int) -> int:
         """
-        Return the index after which the entries up to ``last`` fit in ``bytes_max``.
+        Find the longest run of entries that ends at ``last`` and fits in ``bytes_max``.
 
-        The result is the lowest index i for which the entries in (i, last] fit.
+        :returns: the index just before the first entry of that run.
         """
         threshold = self._bytes_up_to_index(last) - bytes_max
         if self._base >= threshold:

@@ -232,7 +232,8 @@ def _update_progress(state: State, member_id: int) -> None:
     progress = state.progress.get(member_id)
     if not state.is_member(member_id):
         if progress is not None and member_id != state.me:
-            # A final append tells the member that its removal is committed.
+            # Send the removed member one last AppendEntries, so that it learns that its
+            # removal is committed.
             progress.paused = False
             replication.send(state, progress)
             del state.progress[member_id]
@@ -251,11 +252,11 @@ def _update_progress(state: State, member_id: int) -> None:
 
 def advance_established_index(state: State) -> None:
     """
-    Advance ``established``, the index up to which a majority knows membership changes.
+    Advance ``established``, up to which membership changes are known to be committed.
 
     A membership change is *established* once a majority of the resulting configuration
     has recorded on disk that it is committed. The leader knows that configuration only
-    after applying the change, so the index never passes the applied index.
+    after applying the change, so ``established`` never passes the applied index.
 
     The index also advances over ordinary entries. A member that has compacted its log
     no longer knows which entries were membership changes, so it waits until the index

@@ -29,7 +29,7 @@ class EntryKind(IntEnum):
     """The type of a Raft log entry's payload."""
 
     NORMAL = 0
-    CHANGE = 1  # an encoded ConfigChange
+    CHANGE = 1  # The entry's payload is an encoded ConfigChange.
     NOOP = 2  # A new leader's empty entry (Raft paper 8).
 
 
@@ -333,7 +333,7 @@ class Read:
 @attrs.frozen
 class Notice:
     """
-    An event for the driver to log or react to.
+    A Raft event, such as a leader change, for the node to log or react to.
 
     :ivar kind: the event name, such as ``leader_changed`` or ``stepped_down``.
     :ivar fields: named values for the log line.

@@ -17,7 +17,7 @@ from kvd.raft.state import State
 
 
 def has_ready(state: State) -> bool:
-    """True if :func:`ready` would return work for the driver."""
+    """True if :func:`ready` has messages, disk writes or entries to hand out."""
     return bool(
         state.send_wanted
         or state.messages
@@ -32,7 +32,7 @@ def has_ready(state: State) -> bool:
 
 
 def ready(state: State) -> Ready:
-    """Return the pending work for the driver, and clear it from the state."""
+    """Return and clear the pending messages, disk writes and committed entries."""
     if state.role is Role.LEADER:
         if state.send_wanted:
             replication.send_to_followers(state)
@@ -126,7 +126,7 @@ def _next_committed_entries(state: State) -> tuple[Entry, ...]:
 
 
 def on_persisted(state: State, persist: Persist) -> None:
-    """Record that the disk write ``persist`` is complete, and act on what it stored."""
+    """Record that a Raft disk write is durable, and act on the state that it stored."""
     invariant(
         persist is state.persisting, "the completed Persist is not the one in progress"
     )

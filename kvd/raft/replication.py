@@ -98,7 +98,7 @@ def _is_window_full(state: State, progress: Progress) -> bool:
 
 
 def _send_entries(state: State, progress: Progress) -> bool:
-    """Send one append from ``progress.next``; return False if a snapshot is needed."""
+    """Send a follower its next entries; return False if it needs a snapshot instead."""
     log = state.log
     first = progress.next
     if first - 1 < log.offset:
@@ -217,9 +217,10 @@ def handle_heartbeat_response(state: State, message: HeartbeatResponse) -> None:
             # Heartbeats to learners carry no commit index, so resend it in an append.
             progress.sent_commit = 0
             if progress.state is ProgressState.PROBE:
-                # Reset the match index to force a probe. Otherwise a voter that was
-                # demoted to learner and has every entry would get no append, and so no
-                # commit index.
+                # Reset the learner's match index, so that the leader sends it an
+                # AppendEntries. Learners get the commit index only from AppendEntries,
+                # and a demoted voter that already has every entry would otherwise never
+                # be sent one.
                 progress.match = 0
     if not progress.stalled:
         return
@@ -300,10 +301,10 @@ def handle_append(state: State, message: AppendEntries) -> None:
     if commit > state.commit:
         state.commit_to(commit)
         if not message.entries:
-            # This empty append only advanced the commit index, so it needs no response.
-            # If the leader is missing an earlier response, it sends another empty
-            # append after the next heartbeat. That one does not advance the commit
-            # index, so it gets a response.
+            # This empty AppendEntries only advanced the commit index, so it needs no
+            # response. If an earlier response was lost, the leader sends another empty
+            # AppendEntries after the next heartbeat. That message does not advance the
+            # commit index, so the follower responds to it.
             return
     acknowledge_append(state, message.sender, last_new)
 

@@ -168,7 +168,7 @@ class State:
         self.election_timeout = ticks + self.randbelow(ticks)
 
     def notice(self, kind: str, **fields: object) -> None:
-        """Record an event for the driver to log."""
+        """Record a Raft event, such as a leader change, for the node to log."""
         self.notices.append(Notice(kind, tuple(fields.items())))
 
     def commit_to(self, index: int) -> None:
@@ -179,16 +179,17 @@ class State:
     @property
     def settled_commit(self) -> int:
         """
-        The commit index, held back before any membership change that is not settled.
+        The commit index, capped below any membership change not yet committed on disk.
 
-        A change is settled once the local disk records that it is committed. Until then
-        it is neither applied nor announced, so a power failure cannot undo a change
-        that has already had effects.
+        A change is *settled* once the local disk records that it is committed. Until
+        then it is neither applied nor announced, so a power failure cannot undo a
+        change that has already had effects.
         """
         changes = self.log.changes
         durable = self.durable_state.commit
         if self.incoming is not None or self._is_saving_snapshot:
-            # Hold the commit index back until the leader's snapshot is on disk.
+            # Do not use or announce the new commit index until the snapshot received
+            # from the leader is on disk.
             return durable
         if not changes or changes[-1] <= durable:
             return self.commit
@@ -198,12 +199,13 @@ class State:
     @property
     def is_established(self) -> bool:
         """
-        True if a majority has stored the commit of every applied membership change.
+        True if a majority has recorded each applied membership change as committed.
 
         Until then, the vote of a removed member may still be needed.
         """
         in_force = (index for index in self.log.changes if index <= self.applied_index)
-        # Any compacted entry might have been a membership change.
+        # Treat all compacted entries as possible membership changes, since their kinds
+        # are no longer known.
         return max(in_force, default=self.log.offset) <= self.established
 
     @property

@@ -81,7 +81,7 @@ class InternalWrite(NamedTuple):
     :ivar ok: False if the write would fail in etcd, which only affects the statistics.
     """
 
-    action: str  # One of create, set, update, delete and get.
+    action: str  # The v2 store operation: create, set, update, delete or get.
     key: str
     value: str
     ok: bool = True
@@ -224,7 +224,7 @@ class V2WriteEmulatorBase:
 
     def internal_writes(self, writes: Sequence[InternalWrite]) -> None:
         """
-        Do nothing. Only the v2 store emulates etcd's writes of member and auth data.
+        Ignore member and auth changes, which only the v2 store mirrors as etcd does.
         """
 
     def publish(self) -> bool:
@@ -232,7 +232,9 @@ class V2WriteEmulatorBase:
         return False
 
     def due(self, *, time_ns: int) -> Sequence[bytes]:
-        """Return no requests, because nothing in this state machine expires."""
+        """
+        Return no expiry requests to propose, since nothing in this state has a TTL.
+        """
         del time_ns
         return ()
 

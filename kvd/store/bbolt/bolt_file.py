@@ -14,7 +14,8 @@ from kvd.store.bbolt import bolt_format as bolt
 
 PAGE_BYTES: Final = 4096
 _FREE_LIST_PAGE, _ROOT_BUCKET_PAGE, _FIRST_PAGE = 2, 3, 4
-_STEP_ITEMS: Final = 256  # Items encoded between two yields, about 1 ms of work.
+# The number of key-value pairs encoded between two yields, about 1 ms of work.
+_STEP_ITEMS: Final = 256
 
 ItemBatches: TypeAlias = Callable[[], Iterator[list[tuple[bytes, bytes]]]]
 """
@@ -167,6 +168,6 @@ def _encode_meta_page(number: int, pages: int) -> bytes:
         0,  # The root bucket's sequence number, unused.
         _FREE_LIST_PAGE,
         pages,
-        number,  # The transaction ID.
+        number,  # The meta page's bbolt transaction ID.
     )
     return _encode_page(number, bolt.META, 0, meta + bolt.checksum_of(meta))

@@ -72,7 +72,7 @@ def _scan_revisions(
     database: BoltReader, leases: Mapping[int, int]
 ) -> tuple[int, int, dict[bytes, int]]:
     """
-    Scan the database for what must be known before the first record is encoded.
+    Scan an etcd database for its revision range and for keys with missing leases.
 
     :returns: the compacted revision, the last revision, and the mod revisions of the
         keys whose leases no longer exist. Such keys must be detached. Otherwise, if the
@@ -83,7 +83,8 @@ def _scan_revisions(
     compacted = max((REVISION_KEY.unpack(key)[0] for key in compactions), default=0)
     revision = 1
     detached: dict[bytes, int] = {}
-    keys: set[bytes] = set()  # Keys changed in the current revision.
+    # The keys seen so far in the revision that is being scanned.
+    keys: set[bytes] = set()
     for name, record in database.items(b"key"):
         changed = REVISION_KEY.unpack_from(name)[0]
         # An item without a value is the marker that etcdutl writes for --bump-revision.

@@ -85,8 +85,9 @@ class DirectoryIds:
         replicates the log that contains its old one.
         """
         cluster = self._cluster
-        # A leader that has been removed also has no member record. It still needs its
-        # peers' IDs, because it processes their responses until it steps down.
+        # A leader that was removed from the cluster has no member record either. It
+        # still needs its peers' data directory IDs, because it processes their
+        # responses until it steps down.
         if cluster.member(self._own_id) is None and self._own_id not in cluster.removed:
             return UNKNOWN
         record = cluster.member(member_id)

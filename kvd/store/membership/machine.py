@@ -74,7 +74,9 @@ class ClusterMachine(V2WriteEmulatorBase):
     @property
     def supported_feature_level(self) -> int:
         """
-        The highest feature level that all members support, but at least the cluster's.
+        The highest feature level that all members support.
+
+        It is never lower than the cluster's current feature level.
         """
         levels = [record.feature_level for record in self._members.values()]
         return max(self.feature_level, min(levels, default=FIRST))

@@ -34,7 +34,9 @@ Limit in bytes on the total size of all v3 users and roles.
 All members must enforce the same limit, so changing it needs a new feature level.
 """
 
-_ITEM_BYTES: Final = 64  # Overhead counted per user, role and permission.
+# Bytes that each user, role and permission adds to the total size limited by BYTES_MAX,
+# on top of its encoded length.
+_ITEM_BYTES: Final = 64
 _CACHED_PERMISSIONS_MAX: Final = 1000  # Number of users whose permissions are cached.
 _STEP_ITEMS: Final = 256
 _READ, _WRITE, _READWRITE = 0, 1, 2
@@ -325,7 +327,9 @@ class Accounts:
     def _change_password(
         self, request: pb.AuthUserChangePasswordRequest
     ) -> Rejection | None:
-        """Change a password. As in etcd, a user created without one never gets one."""
+        """
+        Change a user's password, unless the user was created without one (as in etcd).
+        """
         user = self.users.get(request.name)
         if user is None:
             return rpc_errors.USER_NOT_FOUND
@@ -375,7 +379,9 @@ class Accounts:
         self, request: pb.AuthRoleDeleteRequest
     ) -> Generator[None, None, Rejection | None]:
         """
-        Delete a role incrementally. Its users keep it until the generator finishes.
+        Delete a role and revoke it from all users, yielding between batches.
+
+        The users keep the role until the generator finishes.
         """
         name = request.role
         if self.enabled and name == ROOT:

@@ -49,8 +49,8 @@ def stored_items(
     """
     first = store.log.first
     older: list[list[tuple[int, int, bytes]]] = []
-    # (revision, key) of the compacted changes that are still in the change log and were
-    # their key's current version at revision ``live_at``.
+    # (revision, key) of each change that is compacted but not yet removed from the
+    # change log, and that was its key's latest version at revision ``live_at``.
     current: set[tuple[int, bytes]] = set()
     for batch in record_batches(store, live_at, EVERYTHING):
         run = []

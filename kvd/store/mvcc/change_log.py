@@ -90,20 +90,18 @@ class ChangeMap:
                 yield change
 
     def copy(self) -> ChangeMap:
-        """Return a copy, which stays intact when a compaction frees this map."""
+        """Copy this map of changes, so that compaction can free the original."""
         other = ChangeMap()
         other._parts = [part.copy() for part in self._parts]
         other._size = self._size
         return other
 
     def key_bytes(self) -> int:
-        """Return the total length of all keys."""
+        """Return the total length in bytes of the keys that this revision changed."""
         return sum([sum(map(len, part)) for part in self._parts])
 
     def compact_form(self) -> Changes:
-        """
-        Return what the change log stores: a sole change by itself, or else this map.
-        """
+        """Return this map, or just its change if it has only one, to save memory."""
         return next(iter(self._parts[0].values())) if self._size == 1 else self
 
     def free(self, limit: int) -> None:
@@ -138,7 +136,7 @@ OBSERVED_CHANGES_MAX: Final = 1000
 
 class RevisionSummary(ValueClass):
     """
-    A revision and its first changes, as reported to the change observer.
+    A revision and its first few changes, for ``observe_changes`` callbacks.
 
     :ivar time_ns: the proposer's clock in nanoseconds since the epoch. It is 0 for a
         revision restored from a snapshot, which stores no times.

@@ -71,9 +71,9 @@ def _checksum_steps(
             if budget < 0:
                 budget = STEP_BYTES
                 yield
-        # If the store has changed since the checksum began, each batch needs slow
-        # history lookups even if it finds no records. Yield after every batch in that
-        # case.
+        # If the store was written to since the checksum began, scanning a batch of keys
+        # needs slow lookups of their older versions. Yield after every batch then, even
+        # after one that produced no records.
         if revision != store.revision:
             yield
     for _, _, change in iter_logged_changes(

@@ -14,7 +14,8 @@ from kvd.store.mvcc.records import encode_record, lease_of
 from kvd.store.mvcc.rpc_errors import Rejection, Status
 from kvd.store.mvcc.store import KEY_BYTES, Store
 
-# All members must agree on these limits: changing one needs a new feature level.
+# Limits on key import requests. All members must enforce the same limits, so changing
+# one needs a new feature level.
 KEYS_MAX: Final = 1024
 REVISION_MAX: Final = 1 << 61
 
@@ -64,8 +65,8 @@ def import_keys(
     if kvs:
         store = Store(revision, revision)
     else:
-        # With no keys to import, this is a revision bump. Log it as an empty revision,
-        # so that a watch can start there.
+        # An import without keys only raises the store's revision. Record that as an
+        # empty revision in the change log, so that a watch can start there.
         store = Store(revision - 1, revision)
         store.finish_revision(ChangeMap(), key_set_changed=False)
     if has_readers:

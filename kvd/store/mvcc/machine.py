@@ -194,16 +194,15 @@ class V3:
         self._far = Backlog(matches_max=matches_max)
         # The two sets of lagging watchers take turns at catching up.
         self._backlogs = [self._near, self._far]
-        # The oldest revision that a slow watcher still needs. One value covers the time
-        # since the last call to release_stalled_history, and the other the interval before
-        # that call.
+        # The oldest revision that a slow watcher still needs, for two periods: since
+        # the last call to release_stalled_history, and between the last two calls.
         self._undelivered = self._undelivered_before = NEVER
         # Stores that a snapshot or key import replaced, which are freed incrementally.
         self._replaced: list[Store] = []
-        # The stores on which transactions ran since watchers were last notified, oldest
-        # first. A transaction's range reads are evaluated only after the whole batch of
-        # Raft entries, and by then a key import may have replaced the store that they
-        # must read.
+        # The MVCC stores that recent transactions ran on, oldest first. A transaction's
+        # range reads are evaluated only after the whole batch of Raft entries is
+        # applied. By then a key import may have replaced the store that they must read,
+        # so it is kept here until watchers are next notified.
         self._stores_with_pending_ranges: list[Store] = []
 
     # -- Applying log entries ----------------------------------------------------------
@@ -226,8 +225,8 @@ class V3:
         self._feature_level = feature_level
 
     def apply(self, *, index: int, time_ns: int, body: bytes) -> object:
-        # The time is used only to timestamp changes for observers. Lease expiry uses a
-        # separate clock.
+        # The entry's timestamp is only passed on to ``observe_changes`` callbacks.
+        # Lease expiry uses a separate clock.
         self._store.time_ns = time_ns
         if not (self.accounts.enabled or self._alarms):
             plain = parse_put_entry(body)
@@ -291,7 +290,9 @@ class V3:
         steps: Generator[None, None, object], keys: int, size: int = 0
     ) -> object:
         """
-        Apply a cheap request at once; return an expensive one as an IncrementalApply.
+        Apply a cheap request now, or return a generator wrapper for a slow one.
+
+        The wrapper is an :class:`IncrementalApply`, which the caller runs in steps.
         """
         if _can_apply_at_once(keys, size):
             return run_to_completion(steps)
@@ -540,11 +541,15 @@ class V3:
 
     def internal_writes(self, writes: Sequence[InternalWrite]) -> None:
         """
-        Do nothing. Only the v2 store emulates etcd's writes of member and auth data.
+        Ignore member and auth changes, which only the v2 store mirrors as etcd does.
         """
 
     def due(self, *, time_ns: int) -> Sequence[bytes]:
-        """Return no timed requests to propose. A separate timer expires v3 leases."""
+        """
+        Return no periodic requests for the leader to propose.
+
+        Unlike v2 keys, v3 leases are expired by a separate timer.
+        """
         del time_ns
         return ()
 
@@ -613,8 +618,9 @@ class V3:
         Return a copy of a revision's changes, or an empty map if it is 0 or compacted.
         """
         found = ChangeMap()
-        # Search the replaced stores too, since a key import later in the same batch of
-        # Raft entries may have replaced the one that has this revision.
+        # Also search the MVCC stores that were recently replaced. A key import later in
+        # the same batch of Raft entries may have replaced the store that has this
+        # revision.
         for store in [self._store, *reversed(self._replaced)]:
             if store.log.first <= revision < store.log.end:
                 changes = store.log.at(revision)
@@ -655,8 +661,8 @@ class V3:
                     for key, change in islice(iter_keyed_changes(changes), budget)
                 ]
             )
-            # A revision without changes is a revision bump, which discarded all earlier
-            # history.
+            # A revision without changes comes from a forced revision increase
+            # (``bump_revision``), which discarded all earlier history.
             if not noted:
                 break
             count = 1 if isinstance(changes, bytes) else len(changes)
@@ -752,7 +758,8 @@ class V3:
 
         :returns: None if the request needs the incremental :meth:`find` instead.
         """
-        # Count Range RPCs here, since each one tries this method first.
+        # Count the Range RPC in the metrics here, because every Range RPC calls this
+        # method first.
         self.ranges += 1
         return evaluate_short_range(self._store, request)
 
@@ -830,9 +837,9 @@ class V3:
 
     def backend_items(self) -> Callable[[], Iterator[list[Item]]]:
         """
-        Pin the current history, for export in the format of etcd's key bucket.
+        Protect the current history from compaction, to export it in etcd's format.
 
-        :returns: a function that iterates over the items. See
+        :returns: a function that iterates over the items of etcd's key bucket. See
             :func:`kvd.store.mvcc.backend_items.stored_items`.
         """
         store = self._store
@@ -950,7 +957,7 @@ class V3:
         except Exception as error:
             for watcher in group.reset_after_failure():
                 callback = watcher.callback
-                # Another callback may have canceled the watcher.
+                # An earlier watcher's callback may have canceled this watcher.
                 if callback is not None:
                     callback([], FAILED)
             raise WatchersFailed from error
@@ -972,7 +979,7 @@ class V3:
 
     def pin_previous_records(self, change: bytes) -> RevisionPin:
         """
-        Keep the previous records of this and later changes readable (for ``prev_kv``).
+        Protect from compaction the ``prev_kv`` records of this and later changes.
 
         They stay available to :meth:`previous_record` while the returned pin is alive.
         """
@@ -999,10 +1006,11 @@ class V3:
 
     def release_stalled_history(self) -> None:
         """
-        Stop retaining compacted changes for watchers stalled since the last call.
+        Stop keeping compacted changes for watchers whose clients have stopped reading.
 
-        Call this about twice a minute. A client that is reading has caught up by then,
-        and the watcher of a client that reads nothing is canceled.
+        This affects the watchers that have been stalled since the previous call. Call
+        this about twice a minute. A client that is reading has caught up by then, and
+        the watcher of a client that reads nothing is canceled.
         """
         self._undelivered_before, self._undelivered = self._undelivered, NEVER
 
@@ -1044,9 +1052,7 @@ def _can_apply_at_once(keys: int, size: int) -> bool:
 
 
 def _txn_cost_limit(store: Store) -> int:
-    """
-    Return the limit on a transaction's operations plus the keys that they examine.
-    """
+    """Return a transaction's maximum cost, counted as operations plus keys examined."""
     return _WEIGHT_FREE + _WALKS_MAX * len(store.live)
 
 

@@ -292,8 +292,8 @@ _RULES: Final[dict[type, _Rule]] = {
     pb.LeaseRevokeRequest: _allows_lease_use,
     pb.LeaseKeepAliveRequest: _allows_lease_use,
     pb.LeaseTimeToLiveRequest: _allows_time_to_live,
-    # Listing leases is allowed here, because the lease service checks access to the
-    # keys of all leases itself, incrementally.
+    # Allow LeaseLeases requests here. The lease service does the real permission check
+    # itself, in batches, because it must examine the keys of all leases.
     pb.LeaseLeasesRequest: lambda _permissions, _request, _leases: True,
     pb.IssueTokenRequest: lambda caller, request, _: request.user == caller.user,
     pb.AuthUserGetRequest: lambda caller, request, _: request.name == caller.user,

@@ -125,7 +125,7 @@ def parse_put_txn(txn: bytes, at: int = 0) -> PlainPuts | None:
 
 def _parse_comparison(txn: bytes, at: int, stop: int) -> Comparison | None:
     """
-    Parse a ``Compare``, or return None if the fast path does not support it.
+    Parse an encoded ``Compare``; return None if it needs the full protobuf parser.
 
     :raises IndexError: if the data is truncated.
     """
@@ -154,7 +154,8 @@ def _reads_one_key(txn: bytes, at: int) -> bool:
 
     :raises IndexError: if the data is truncated.
     """
-    # The failure branch must contain only a range request, and that only a key.
+    # The transaction's failure branch must be a single range request whose only field
+    # is the key.
     for tag in (_FAILURE, _RANGE, _KEY):
         if txn[at] != tag:
             return False

@@ -48,8 +48,8 @@ RECORD_BYTES: Final = 512
 ITEM_BYTES: Final = 16
 """Bytes of memory per returned key: one pointer each in the result and the response."""
 
-# Maximum number of its transaction's changes that a range request copies between two
-# yields.
+# A range request inside a transaction copies the transaction's earlier changes. This is
+# the most that it copies between two yields.
 _STEP_CHANGES: Final = 8192
 _UNCHANGED: Final = ChangeMap()
 # Roughly the largest value that max-request-bytes allows.
@@ -87,8 +87,8 @@ def estimate_range_size(store: Store, request: RangeRequest) -> int:
     if request.revision > 0:
         size += store.histories.count(start, end)
     if request.sort_target == _VALUE and size > 1:
-        # Sorting by value copies the values. Add that memory to the estimate, converted
-        # to a number of records.
+        # Sorting by value makes a copy of each value. Add the memory for those copies
+        # to the estimate, expressed as an equivalent number of records.
         return size + min(store.size, size * _VALUE_BYTES_MAX) // ITEM_BYTES
     limit = request.limit
     if 0 < limit < size and (limit <= STEP_KEYS or not needs_sorting(request)):
@@ -256,9 +256,9 @@ def record_batches(
             start = keys[-1] + b"\0"
             continue
         others, _ = store.histories.range_items(start, end, STEP_KEYS)
-        # The live keys and the keys with a history were each read up to a limit. Their
-        # union is complete only up to the lowest last key of a list that reached the
-        # limit.
+        # Two sorted key lists were read, each up to a limit: the live keys, and the
+        # keys with older versions. A list that hit the limit may continue past its last
+        # key, so the merged list is complete only up to the lowest such last key.
         last = min(
             [batch[-1] for batch in (keys, others) if len(batch) == STEP_KEYS],
             default=None,

@@ -60,7 +60,7 @@ class ReadView(ValueClass):
 
 
 class PendingRange(ValueClass):
-    """A range request inside a transaction, to be evaluated later on ``view``."""
+    """A transaction's range request, to be evaluated after the transaction commits."""
 
     __slots__ = ("request", "view")
 

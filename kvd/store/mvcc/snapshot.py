@@ -73,8 +73,8 @@ _NO_OP_ITEM: Final = _ITEM.pack(_CHANGE_COUNT_KIND, _COUNT.size) + _COUNT.pack(0
 # Precomputed snapshot item headers for changes under 1 KiB, indexed by their length.
 _CHANGE_HEADERS: Final = [_ITEM.pack(_CHANGE_KIND, size) for size in range(1024)]
 _STEP_ITEMS: Final = 256
-# List slots for one batch of changes (a header and a body each), plus two for the items
-# that can follow the last change.
+# Length of the preallocated list that holds one batch of encoded changes: a header and
+# a body per change, plus two slots for the snapshot items after the last change.
 _PARTS_MAX: Final = 2 * _STEP_ITEMS + 2
 _STEP_BYTES: Final = 1 << 20
 
@@ -193,9 +193,10 @@ def _encode_items(
                 for record in batch
                 if mod_revision_of(record) < first
             ]
-    # Preallocate the list of a chunk's parts, because growing a list is slow in a large
-    # heap. Unused slots are empty and add nothing to the chunk. Checking for a full
-    # list at each change is enough, because revisions have at least one.
+    # Preallocate the list of a chunk's byte strings, because growing a list is slow in
+    # a large heap. Unused slots hold empty strings. The list is checked for space only
+    # when a change is added, which is enough because each revision has at least one
+    # change.
     parts = [b""] * _PARTS_MAX
     count = size = 0
     for logged in range(first, revision + 1):

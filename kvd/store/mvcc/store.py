@@ -46,14 +46,13 @@ GC_STEP_CHANGES: Final = 256
 
 UNDELIVERED_REVISIONS_MAX: Final = 100_000
 """
-Maximum number of compacted revisions that are retained for slow watchers.
-
-The limit on the history's size in bytes is not enough, because revisions that only
-create keys add almost nothing to that size.
+Maximum number of compacted revisions that are retained for slow watchers. The separate
+byte limit on retained history is not enough, because a revision that only creates keys
+leaves no old records and so adds almost no bytes.
 """
 
-# Garbage collection counts deallocating this many changes as one unit of work, the same
-# as removing one change from a key's history.
+# The number of change objects whose deallocation counts as one unit of garbage
+# collection work. Removing one change from a key's history is also one unit.
 _FREED_AT_ONCE: Final = 8
 _REVISION: Final = struct.Struct("=q")
 
@@ -111,20 +110,20 @@ class Store:
         self.live: SortedMap[bytes, bytes] = SortedMap()
         self.histories: SortedMap[bytes, KeyHistory] = SortedMap()
         self.log = ChangeLog(revision + 1)
-        # The nonzero sub-revisions (positions within a revision) of the records whose
-        # revision has left the change log.
+        # For records whose revision is no longer in the change log: their etcd
+        # sub-revision (position within the revision), unless it is 0.
         self.sub_revisions: SortedMap[bytes, int] = SortedMap()
         self.size = 0
         self.live_size = 0
         self.time_ns = 0
         self.observer: Callable[[RevisionSummary | MissedChanges], object] | None = None
         self._pins = RevisionPins()
-        # The changes of the oldest revision that garbage collection has yet to discard,
-        # or None if it is not in the middle of a revision.
+        # The not yet discarded changes of the revision that garbage collection is
+        # working on, or None between revisions.
         self._left: Iterator[tuple[int, tuple[bytes, bytes]]] | None = None
-        # Progress in freeing the old records that the compacted revision overwrote or
-        # deleted: the last revision for which that is complete, and the changes still
-        # to process.
+        # Garbage collection frees the records that were overwritten or deleted at the
+        # compacted revision in batches. These fields hold the last revision for which
+        # it finished, and the changes that it has yet to process.
         self._superseded_freed_at = 0
         self._superseded_to_free: Iterator[tuple[bytes, bytes]] | None = None
         # The changes of a revision that has left the change log. There may be a
@@ -167,8 +166,8 @@ class Store:
         :returns: (revision, record) pairs. The record is None for a deletion.
         """
         base, revisions = self.histories.get(key) or (None, bytearray())
-        # Take one more revision than the limit, because the newest may belong to a
-        # deletion that is not committed yet.
+        # Read one revision more than ``limit``, because the key's newest revision may
+        # belong to an uncommitted deletion and be skipped.
         last = memoryview(revisions).cast("q")[-limit - 1 :]
         found = {
             rev: self.log.change_at(rev, key) for rev in last if rev <= self.revision
@@ -394,8 +393,8 @@ class Store:
             kept = None
         else:
             live = self.live.get(key)
-            # If a deletion of the key is staged but not committed, the record is about
-            # to leave ``live``. It must then be kept in the history.
+            # If an uncommitted transaction is deleting the key, its record is about to
+            # be removed from ``live``, so it must be kept in the key's history.
             is_current = (
                 live is not None
                 and mod_revision_of(live) == revision
@@ -415,7 +414,7 @@ class Store:
 
     def free_one_batch(self) -> bool:
         """
-        Free one batch of a replaced store's memory; return False once it is empty.
+        Free part of a store that is no longer in use; return False once it is empty.
         """
         return (
             self.log.free_one_batch()

@@ -98,8 +98,9 @@ class Transaction:
         # new.
         self._puts: dict[bytes, bytes | None] = {}
         self._deleted: list[Interval] = []
-        # The store's live keys after the commit. Computed in advance only when a
-        # revoked lease has many keys, and None otherwise.
+        # The key-to-record map that will replace the store's live keys at the commit.
+        # It is built in advance only when revoking a lease with many keys, and is
+        # otherwise None.
         self._left: SortedMap[bytes, bytes] | None = None
         self._detached: list[tuple[int, bytes]] = []
         self._key_set_changed = False

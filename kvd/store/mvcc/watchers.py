@@ -55,11 +55,10 @@ CALLBACKS_MAX: Final = 500
 
 DELIVERY_BUDGET: Final = 10_000
 """
-Approximate work limit for notifying one batch of watchers.
-
-Each delivered change and each delivered KiB counts as one unit. A watcher's list of
-more than ``MATCHES_MAX`` changes does not count, because its response is encoded in
-later reactor iterations.
+Approximate work limit for notifying one batch of watchers. Each change and each KiB
+delivered counts as one unit. A delivery of more than ``MATCHES_MAX`` changes to one
+watcher is not counted against this limit, because its response is encoded in later
+reactor iterations.
 """
 
 
@@ -194,7 +193,7 @@ class WatcherGroup:
 
     @property
     def has_pending_changes(self) -> bool:
-        """True if the group has started on changes that it has not delivered yet."""
+        """True if this watcher group has read changes that it has not delivered yet."""
         return bool(self._gathered) or self._left is not None
 
     @property
@@ -242,19 +241,23 @@ class WatcherGroup:
         self.position = self._first_gathered = first
 
     def reset_after_failure(self) -> list[Watcher]:
-        """Reset the group after a failure, and return the watchers that it had."""
+        """
+        Empty this watcher group after an exception, and return its former watchers.
+        """
         watchers = self.all()
         self._index = _WatcherIndex()
         self._gathered.clear()
-        # Skip the rest of a partly processed revision. That is safe because the group
-        # is now empty, and no watcher can join in the middle of a revision.
+        # Skip the rest of a partly processed revision. No watcher misses those changes:
+        # the group is now empty, and watchers can join only between revisions.
         self.position += self._left is not None
         self._left = self._shared = None
         return watchers
 
     def detach_from_store(self) -> None:
         """
-        Copy the group's unprocessed changes, so that a replaced store can be freed.
+        Copy the changes that this watcher group has yet to process.
+
+        The group then no longer references the old store, which can be freed.
         """
         if self._left is not None:
             self._left = iter(list(self._left))
@@ -292,8 +295,8 @@ class WatcherGroup:
                     continue
                 if len(changes) > self._matches_max:
                     if self._gathered:
-                        # Deliver the changes queued so far before starting on this very
-                        # large revision.
+                        # The next revision has very many changes. Deliver the changes
+                        # that are already queued for watchers before processing it.
                         return
                     self._shared = {}
                 left = self._left = iter(changes.values())
@@ -365,7 +368,9 @@ class WatcherGroup:
             if budget <= 0:
                 return
             changes = gathered.pop(watcher, None)
-            if changes is None:  # An earlier callback removed the watcher.
+            # A callback that ran earlier in this loop removed this watcher from the
+            # group.
+            if changes is None:
                 continue
             if len(changes) <= self._matches_max:
                 budget -= len(changes) + (sum(len(change) for change in changes) >> 10)

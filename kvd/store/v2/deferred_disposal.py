@@ -17,8 +17,8 @@ Disposable: TypeAlias = (
     | Iterator[SortedMap[Any, None]]
 )
 
-# The number of items freed with each applied v2 command. It is slightly more than one
-# command can create, so freeing keeps up.
+# The number of removed nodes whose memory is freed after each v2 command. It is
+# slightly more than one command can create, so the disposal queue cannot keep growing.
 FREED_PER_STEP = 64
 
 
@@ -39,12 +39,14 @@ class DisposalQueue:
     def add(
         self, garbage: Directory | SortedMap[Any, None] | Iterator[SortedMap[Any, None]]
     ) -> None:
-        """Queue an unused container, or an iterator of containers, to be freed."""
+        """
+        Queue a removed directory or dict (or an iterator of them) to be freed later.
+        """
         self._waiting.append(garbage)
 
     def free(self, count: int = FREED_PER_STEP) -> None:
         """
-        Free about ``count`` queued nodes, but always at least one queued container.
+        Free about ``count`` removed nodes, and at least one queued directory or dict.
         """
         waiting = self._waiting
         while waiting and count > 0:

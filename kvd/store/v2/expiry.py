@@ -158,7 +158,7 @@ class ExpiryIndex:
         after: tuple[int, str] | None,
     ) -> None:
         """
-        Update a directory's ``_soonest`` entry after its earliest expiration changed.
+        Re-sort a directory in the expiry index after its earliest expiration changed.
         """
         if before != after:
             if before is not None:

@@ -14,10 +14,12 @@ from kvd.store.v2.tree import File, decode_file
 
 BYTES_MAX: Final = 32 << 20
 """
-Size limit of the event history, raised if needed to allow 1 KiB per retained event.
+Size limit of the v2 event history in bytes. A history that is configured to hold very
+many events gets a higher limit, of 1 KiB per event.
 """
 
-# The history's size limit is at least this many bytes times ``events_max``.
+# Bytes allowed per event: the event history's size limit is at least this value times
+# the maximum number of events.
 _EVENT_BYTES: Final = 1 << 10
 _REMOVALS = frozenset({"delete", "compareAndDelete", "expire"})
 

@@ -30,18 +30,19 @@ from kvd.store.v2.store import Store
 from kvd.store.v2.tree import Node
 from kvd.store.v2.watchers import Callback, Watcher, WatchResult
 
-# Maximum number of nodes that one SYNC entry removes, and of SYNC entries proposed at a
-# time. A million keys that expire together must not block the reactor.
+# Maximum number of expired nodes that one SYNC command removes, and maximum number of
+# SYNC commands proposed at a time. These limits keep a million keys that expire
+# together from blocking the reactor.
 EXPIRE_MAX = 500
 SYNCS_MAX = 8
-# The number of nodes of removed directories that are freed after each batch of Raft
-# entries, which takes about 0.1 ms.
+# Removed directories are freed gradually: this many of their nodes after each batch of
+# Raft entries, which takes about 0.1 ms.
 FREED_AT_PUBLISH = 1000
 UNAUTHORIZED = 110
 _IMPORT_LEVEL = 5
 _UNCHECKED = Principal()
-# Maps the action of an emulated etcd write of member or auth data to its counter in the
-# v2 statistics.
+# kvd imitates the v2 store writes that etcd makes for member and auth data. This maps
+# each such write's action to its counter in the v2 statistics.
 _COUNTERS = {"create": "creates", "update": "updates", "delete": "deletes"}
 
 _OPERATIONS: dict[Op, Callable[[Store, Command, int], object]] = {
@@ -263,7 +264,7 @@ class V2:
 
     def freeze(self) -> None:
         """
-        Make later writes copy nodes, so that the nodes already read stay unchanged.
+        Make the v2 tree copy-on-write, so that a listing in progress stays consistent.
         """
         self._store.freeze()
 

@@ -66,8 +66,8 @@ _END = b"\xff"
 _NODES_MAX = 256
 _NODE_BYTES = 4 << 10
 _CHUNK_BYTES = 32 << 10
-# When decoding, a key of at least this size shares its bytes with the equal copy in the
-# event history.
+# When a snapshot is decoded, a key whose encoded node has at least this many bytes
+# shares one bytes object with its identical copy in the event history.
 _SHARED_BYTES_MIN = 1 << 10
 
 
@@ -127,9 +127,9 @@ class _TreeWalker:
     """Encodes a tree depth first, releasing each directory once it is done."""
 
     def __init__(self, root: Directory) -> None:
-        # For each directory from the root to the current one: the dicts of children
-        # that have not been opened yet, and the children of the open dict that are
-        # still to be encoded.
+        # The traversal stack, with one item per directory from the root to the current
+        # one. A directory's children are split across several dicts, so each item holds
+        # the dicts not visited yet and the remaining children of the current dict.
         self._open: list[
             tuple[list[dict[str, StoredNode]], list[tuple[str, StoredNode]]]
         ] = [(list(root.parts()), [])]
@@ -273,7 +273,9 @@ class _ValueDeduplicator:
 
     def add(self, file: File) -> None:
         """
-        Remember a history event's encoded node. Add nodes in order of modified index.
+        Remember an event's encoded node, so that equal copies can share its bytes.
+
+        Nodes must be added in order of modified index.
         """
         if len(file) >= _SHARED_BYTES_MIN:
             self._known[file_modified_index(file)] = file
@@ -338,9 +340,9 @@ def _read_tree(
             "corrupt v2 snapshot: the first node is not the root directory"
         )
     root = directory = _decode_directory(body, epoch)
-    # For each ancestor of the current node: the directory, its path length, its unread
-    # and total child counts, and the number of nested single-child directories ending
-    # at it, which may be merged into a DirectoryChain.
+    # The stack of the current node's ancestors. Each item holds the directory, its path
+    # length, its unread and total child counts, and how many nested single-child
+    # directories end at it (these may be merged into one DirectoryChain).
     above: list[tuple[Directory, int, int, int, int]] = []
     path = ""
     links = 0

@@ -82,7 +82,9 @@ class StoreStats:
         return tuple(getattr(self, name) for name in SHOWN)
 
     def replicated_counters(self) -> tuple[int, ...]:
-        """The counters that are equal on every member."""
+        """
+        The store counters that are equal on every member: all except those for gets.
+        """
         return tuple(getattr(self, name) for name in REPLICATED)
 
     def restore_replicated_counters(self, counters: tuple[int, ...]) -> None:

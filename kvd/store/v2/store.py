@@ -128,9 +128,9 @@ class Store:
                 raise RequestError(
                     ErrorCode.KEY_NOT_FOUND, "/".join(names[: at + 1]), self.index
                 )
-            # On entering a DirectoryChain (nested single-child directories), try to
-            # jump to its last directory. One attempt is enough: if it fails, the path
-            # does not reach that directory.
+            # The path enters a DirectoryChain (nested single-child directories stored
+            # as one node). Try once to jump straight to the chain's last directory. If
+            # that fails, the path ends or branches off inside the chain.
             if (
                 isinstance(child, Directory)
                 and child.epoch == TRANSIENT_EPOCH

@@ -42,7 +42,8 @@ DEPTH_MAX: Final = 15
 # A write that creates at least this many nested directories stores them as one compact
 # DirectoryChain.
 CHAIN_MIN: Final = 8
-# The epoch that marks a temporary Directory, built for a reader from a DirectoryChain.
+# The special copy-on-write generation (epoch) of a temporary Directory that is built
+# from a DirectoryChain for reading.
 TRANSIENT_EPOCH: Final = -1
 _SPLIT_BITS: Final = 3
 _SHRINK_BELOW: Final = BUCKET_MAX // 4
@@ -73,7 +74,7 @@ def decode_file(node: File) -> tuple[Value, int, int, int | None]:
 
 def share_long_value(node: File, value: Value) -> Value:
     """
-    Return ``value``, or if it is long, a memoryview of its copy in the stored ``node``.
+    Return a short value as is, or a long one as a memoryview into the stored node.
 
     The view avoids keeping a second copy of a long value in memory.
     """
@@ -132,7 +133,7 @@ class Directory:
             )
 
     def clone(self, epoch: int) -> Directory:
-        """Copy the directory for a new epoch; the children themselves are shared."""
+        """Make a shallow copy of this directory for a new copy-on-write generation."""
         copy = Directory(
             created=self.created,
             modified=self.modified,
@@ -151,7 +152,7 @@ class Directory:
         return child.first() if isinstance(child, DirectoryChain) else child
 
     def get_stored(self, name: str) -> StoredNode | None:
-        """Return a child as it is stored, which may be a :class:`DirectoryChain`."""
+        """Return a child without expanding it if it is a compact ``DirectoryChain``."""
         items = self.items
         if items is not None:
             return items.get(name)
@@ -383,7 +384,7 @@ def _chain_child(
 
 def expand_node(child: StoredNode) -> Node:
     """
-    Return a stored child as a node: a ``DirectoryChain`` gives its first directory.
+    Return a child as a node, converting a ``DirectoryChain`` to its top directory.
     """
     return child.first() if isinstance(child, DirectoryChain) else child
 

@@ -77,8 +77,9 @@ class WatcherHub:
         self._stats = stats
         self._by_path: dict[str, dict[Watcher, None]] = {}
         self._paths: SortedMap[str, None] = SortedMap()
-        # The number of watched paths of each length. Ancestors of other lengths can be
-        # skipped, which matters for paths with thousands of segments.
+        # The number of watched paths of each length. When looking for an event's
+        # watchers, ancestor paths of any other length are skipped, which matters for
+        # keys with thousands of segments.
         self._lengths: dict[int, int] = {}
         self._deliveries: deque[tuple[Watcher, Event | None]] = deque()
 
@@ -143,7 +144,9 @@ class WatcherHub:
             if recorded.removes_directory:
                 for path in list(
                     self._watched_paths_under(key)
-                ):  # The paths under the key include the key itself, which sorts first.
+                    # The watched paths under the removed key include that key itself, which
+                    # sorts first.
+                ):
                     self._queue_for_path(path, event)
             else:
                 self._queue_for_path(key, event)
