@@ -211,7 +211,7 @@ class Network:
             source = self.members[message.sender]
             meta, content = source.disk.snapshot
             target.disk.received[meta.index] = (meta, content)
-            message = message._install_snapshot(meta=meta)
+            message = message._replace(meta=meta)
             source.node.snapshot_sent(target.member_id, ok=True)
         target.node.received(message)
 

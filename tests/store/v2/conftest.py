@@ -20,7 +20,7 @@ def materialize(node: NodeView) -> NodeView:
     children = tuple(
         materialize(child) for child in node.nodes or () if child is not None
     )
-    return node._install_snapshot(nodes=children or None)
+    return node._replace(nodes=children or None)
 
 
 class Subject:
@@ -70,7 +70,7 @@ class Subject:
 
     def get(self, path: str, *, recursive: bool = False, ordered: bool = True) -> Event:
         event = self.v2.get(path, recursive=recursive, sorted=ordered)
-        return event._install_snapshot(node=materialize(event.node))
+        return event._replace(node=materialize(event.node))
 
     def keys(self, path: str = "/") -> list[str]:
         """Visible keys below a path, depth first."""

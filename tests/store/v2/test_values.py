@@ -46,7 +46,7 @@ instants = st.integers(min_value=-(2**63), max_value=2**63 - 1).filter(bool)
 )
 @settings(max_examples=100, deadline=None)
 def test_command_round_trips(command, by, slash):
-    command = command._install_snapshot(by=by, slash=slash and by is not None)
+    command = command._replace(by=by, slash=slash and by is not None)
     decoded = decode_command(encode_command(command))
     assert decoded == command
     assert type(decoded.op) is Op
@@ -56,7 +56,7 @@ def test_command_value_may_be_given_as_str():
     for text in ("", "v", "\u00e9\U0001f600", "\udcff"):
         data = text.encode("utf-8", "surrogateescape")
         command = Command(Op.SET, "/k", data, prev_value=data)
-        as_text = command._install_snapshot(value=text, prev_value=text)
+        as_text = command._replace(value=text, prev_value=text)
         assert encode_command(as_text) == encode_command(command)
 
 
