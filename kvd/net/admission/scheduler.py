@@ -60,7 +60,7 @@ class Scheduler:
     """
     Runs all work on behalf of clients, and shares CPU time fairly among them.
 
-    Work counts against the :attr:`current` flow, which represents one client connection.
+    Work counts against the :attr:`current` flow, which is one client connection.
     Tasks that the work queues inherit that flow. Code that resumes a request from
     outside a task, such as the Raft driver, must therefore :meth:`switch` to the
     request's flow.

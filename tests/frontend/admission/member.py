@@ -125,7 +125,7 @@ class Member:
     def shed_everything(self) -> None:
         """Act as if the budget were zero for a moment."""
         self.ledger.budget_bytes, budget_bytes = 0, self.ledger.budget_bytes
-        self.ledger._end_to_free_memory()
+        self.ledger._shed_top_consumers()
         self.ledger.budget_bytes = budget_bytes
 
 
