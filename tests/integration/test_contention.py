@@ -63,8 +63,8 @@ def members(tmp_path_factory):
 
 def all_logged(record, *marks):
     """Return whether every surviving process has logged each of these events."""
-    alive = {note.who for note in record.value_at("begun")} - set(record.killed)
-    return all(alive <= {note.who for note in record.value_at(mark)} for mark in marks)
+    alive = {note.who for note in record.of("begun")} - set(record.killed)
+    return all(alive <= {note.who for note in record.of(mark)} for mark in marks)
 
 
 def has_enough_activity(record):
@@ -197,6 +197,6 @@ def test_counter_additions_with_an_id_are_acknowledged_unless_process_is_killed(
 
 
 def test_poison_queue_items_are_dead_lettered(checked_run):
-    put = {note["text"] for note in checked_run.record.value_at("put")}
+    put = {note["text"] for note in checked_run.record.of("put")}
     poison = {text for text in put if text.endswith(POISON)}
     assert poison <= set(checked_run.failed()), REPRODUCE

@@ -37,7 +37,7 @@ def holds(record: RunLog, of: str) -> list[Hold]:
     """Return all holds of one resource, sorted by fencing token."""
     ends = {
         (note.who, note["token"]): (note.at, note["why"])
-        for note in record.value_at("over", of=of)
+        for note in record.of("over", of=of)
     }
     found = [
         Hold(
@@ -47,7 +47,7 @@ def holds(record: RunLog, of: str) -> list[Hold]:
             *ends.get((note.who, note["token"]), (record.end_of(note.who), "")),
             note.facts,
         )
-        for note in record.value_at("held", of=of)
+        for note in record.of("held", of=of)
     ]
     return sorted(found, key=lambda hold: hold.token)
 
@@ -115,7 +115,7 @@ def check_observers(
     names = {hold.token: hold.who for hold in holds(record, "election")}
     seen: dict[str, list[int]] = defaultdict(list)
     problems = []
-    for note in record.value_at("saw"):
+    for note in record.of("saw"):
         token, name = note["token"], note["name"]
         seen[note.who].append(token)
         if name != names.get(token, name):
@@ -145,7 +145,7 @@ def check_counter(record: RunLog, of: str, final: int) -> list[str]:
     notified: dict[int, str] = {}
     greatest = 0
     least: dict[str, int] = {}
-    for note in record.value_at("adding", "added", of=of):
+    for note in record.of("adding", "added", of=of):
         if note.what == "adding":
             least[note.who] = greatest
         elif "number" in note.facts:
@@ -173,7 +173,7 @@ def check_barriers(record: RunLog) -> list[str]:
     waiting: dict[str, tuple[str, int]] = {}
     blocked: dict[str, bool] = defaultdict(bool)
     releases: dict[str, int] = defaultdict(int)
-    for note in record.value_at("blocked", "releasing", "waiting", "passed"):
+    for note in record.of("blocked", "releasing", "waiting", "passed"):
         gate = note["gate"]
         if note.what == "blocked":
             blocked[gate] = True
@@ -213,13 +213,13 @@ def check_queue(
         for text, attempts in failed.items()
         if attempts != attempts_max
     ]
-    worked = {note["text"] for note in record.value_at("worked")} | set(failed)
-    put = {note["text"] for note in record.value_at("put")}
-    tried = {note["text"] for note in record.value_at("putting")}
+    worked = {note["text"] for note in record.of("worked")} | set(failed)
+    put = {note["text"] for note in record.of("put")}
+    tried = {note["text"] for note in record.of("putting")}
     problems += [f"{text} was put, and never done" for text in put - worked]
     problems += [f"{text} was done, and never put" for text in worked - tried]
     done: dict[str, float] = {}
-    for note in record.value_at("done"):
+    for note in record.of("done"):
         done.setdefault(note["text"], note.at)
     for text in worked | put:
         of = f"item {text}"
@@ -272,12 +272,12 @@ def check_double_barrier(record: RunLog, size: int) -> list[str]:
         for hold in members:
             came = max(
                 note.at
-                for note in record.value_at("entering")
+                for note in record.of("entering")
                 if note.who == hold.who and note.at <= hold.begun
             )
             if came > first.begun:
                 problems.append(f"{first} went on before {hold.who} came at {came}")
-    for note in record.value_at("left"):
+    for note in record.of("left"):
         problems += [
             f"{note.who} left {note['round']} at {note.at}, and {hold} did not"
             for hold in rounds[note["round"]]

@@ -131,7 +131,7 @@ class FaultInjectionRun:
             time.sleep(0.2)
 
     def _all_started(self, record: RunLog) -> bool:
-        started = {note.who for note in record.value_at("begun")}
+        started = {note.who for note in record.of("begun")}
         return all(worker.who in started for worker in self._workers)
 
     @staticmethod

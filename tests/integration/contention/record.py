@@ -75,19 +75,19 @@ class RunLog:
                 notes.append(LogEntry(*json.loads(line)))
         return cls(notes, killed)
 
-    def value_at(self, *kinds: str, **facts: object) -> Iterator[LogEntry]:
+    def of(self, *kinds: str, **facts: object) -> Iterator[LogEntry]:
         """Yield the entries that have one of these event names and matching details."""
         for note in self.notes:
             if note.what in kinds and facts.items() <= note.facts.items():
                 yield note
 
     def count(self, *kinds: str, **facts: object) -> int:
-        return sum(1 for _ in self.value_at(*kinds, **facts))
+        return sum(1 for _ in self.of(*kinds, **facts))
 
     def holders(self) -> set[str]:
         """Return the processes that have logged the start of a hold but not its end."""
         open_holds: dict[tuple, str] = {}
-        for note in self.value_at("held", "over"):
+        for note in self.of("held", "over"):
             hold = (note.who, note["of"], note["token"])
             if note.what == "held":
                 open_holds[hold] = note.who
@@ -109,7 +109,7 @@ class RunLog:
         """
         stalls: list[Stall] = []
         started: float | None = None
-        for note in self.value_at("stalled", "awake"):
+        for note in self.of("stalled", "awake"):
             if note.who == who and note.what == "stalled":
                 started = note["since"] if started is None else started
             elif note.who == who and started is not None:
@@ -132,4 +132,4 @@ class RunLog:
 
     def broken(self) -> list[str]:
         """Return a message for each role that failed with an unexpected exception."""
-        return [f"{note.who}: {note.facts}" for note in self.value_at("broke")]
+        return [f"{note.who}: {note.facts}" for note in self.of("broke")]

@@ -23,7 +23,7 @@ Maximum time after a key's TTL until every running process sees that it has expi
 
 def surviving_processes(record: RunLog) -> set[str]:
     """Return the processes that started and were not killed."""
-    return {note.who for note in record.value_at("begun")} - set(record.killed)
+    return {note.who for note in record.of("begun")} - set(record.killed)
 
 
 # Registry
@@ -32,7 +32,7 @@ def surviving_processes(record: RunLog) -> set[str]:
 def instance_lists(record: RunLog, of: str) -> dict[str, list[LogEntry]]:
     """Return the instance lists that each process received, in order."""
     lists: dict[str, list[LogEntry]] = defaultdict(list)
-    for note in record.value_at("list", of=of):
+    for note in record.of("list", of=of):
         lists[note.who].append(note)
     return lists
 
@@ -40,7 +40,7 @@ def instance_lists(record: RunLog, of: str) -> dict[str, list[LogEntry]]:
 def converged(record: RunLog, of: str) -> bool:
     """True if every process had the complete list before the first one left."""
     alive = surviving_processes(record)
-    left = min((note.at for note in record.value_at("leaves", of=of)), default=math.inf)
+    left = min((note.at for note in record.of("leaves", of=of)), default=math.inf)
     ends = {
         who: sorted(note["there"])
         for who, lists in instance_lists(record, of).items()
@@ -62,7 +62,7 @@ def may_be_gone(record: RunLog, who: str, of: str, at: float) -> bool:
         return True
     if any(item.begun <= at and since <= item.over for item in record.stalls_of(who)):
         return True
-    words = record.value_at("lost", "leaves", of=of)
+    words = record.of("lost", "leaves", of=of)
     return any(note.who == who and since <= note.at <= at for note in words)
 
 
@@ -116,7 +116,7 @@ class SubscriptionLog:
     """The messages and gaps that one subscription delivered."""
 
     who: str
-    value_at: str
+    of: str
     after: int
     offsets: list[int] = attrs.field(factory=list)
     missed: list[tuple[int, int]] = attrs.field(factory=list)
@@ -136,7 +136,7 @@ def subscriptions(
     Reconstruct a topic's subscriptions from the log. ``by`` selects a durable name.
     """
     open_now: dict[tuple[str, str], SubscriptionLog] = {}
-    for note in record.value_at("listens", "heard", "missed", of=of):
+    for note in record.of("listens", "heard", "missed", of=of):
         if by is not None and note["by"] != by:
             continue
         key = (note.who, note["by"])
@@ -156,7 +156,7 @@ def subscriptions(
 
 def published_messages(record: RunLog, of: str) -> dict[int, str]:
     """The messages that are known to have been published, by offset."""
-    return {note["offset"]: note["text"] for note in record.value_at("said", of=of)}
+    return {note["offset"]: note["text"] for note in record.of("said", of=of)}
 
 
 def all_caught_up(record: RunLog, of: str, names: set[str]) -> bool:
@@ -180,10 +180,10 @@ def check_messages(record: RunLog, of: str) -> list[str]:
     Messages in a reported gap may be missing. Unpublished messages must never appear.
     """
     known = published_messages(record, of)
-    tried = {note["text"] for note in record.value_at("saying", of=of)}
+    tried = {note["text"] for note in record.of("saying", of=of)}
     problems = [
         f"{of}: {note} was not said"
-        for note in record.value_at("heard", of=of)
+        for note in record.of("heard", of=of)
         if note["text"] not in tried
         or known.get(note["offset"], note["text"]) != note["text"]
     ]
@@ -206,7 +206,7 @@ def _skipped_since_oldest(item: SubscriptionLog, skipped: list[int]) -> Iterator
     first = min(item.offsets, default=0)
     late = [offset for offset in skipped if offset > first]
     if not item.after and late:
-        yield f"{item.value_at}: {item.who} did not hear {late}"
+        yield f"{item.of}: {item.who} did not hear {late}"
 
 
 def check_no_gaps(record: RunLog, of: str) -> list[str]:
@@ -216,7 +216,7 @@ def check_no_gaps(record: RunLog, of: str) -> list[str]:
     first = min(published_messages(record, of), default=0)
     return [
         f"{of}: {note} though nothing was removed"
-        for note in record.value_at("missed", of=of)
+        for note in record.of("missed", of=of)
         if note["after"] >= first
     ]
 
@@ -229,7 +229,7 @@ def check_durable_subscription(record: RunLog, of: str, name: str) -> list[str]:
     """
     problems = []
     finishing = finished = None
-    for note in record.value_at("listens", "finishing", "finished", by=name):
+    for note in record.of("listens", "finishing", "finished", by=name):
         if note.what == "finishing":
             finishing = note["position"]
         elif note.what == "finished":
@@ -260,16 +260,16 @@ def check_config(record: RunLog) -> list[str]:
     """
     writes: dict[str, list[tuple[int, str | None]]] = defaultdict(list)
     doubts: dict[str, Counter[str | None]] = defaultdict(Counter)
-    for note in record.value_at("setting"):
+    for note in record.of("setting"):
         doubts[note["key"]][note["value"]] += 1
-    for note in record.value_at("set"):
+    for note in record.of("set"):
         writes[note["key"]].append((note["index"], note["value"]))
         doubts[note["key"]][note["value"]] -= 1
     for item in writes.values():
         item.sort(key=lambda write: write[0])
     problems = []
     last: dict[str, int] = {}
-    for note in record.value_at("config"):
+    for note in record.of("config"):
         if note["index"] <= last.get(note.who, -1):
             problems.append(f"{note.who} went from {last[note.who]} to {note['index']}")
         last[note.who] = note["index"]
@@ -284,13 +284,13 @@ def check_config(record: RunLog) -> list[str]:
 
 def last_config(record: RunLog, who: str) -> dict[str, str]:
     """Return the last configuration that a process received."""
-    return [note for note in record.value_at("config") if note.who == who][-1]["values"]
+    return [note for note in record.of("config") if note.who == who][-1]["values"]
 
 
 def config_reached(record: RunLog) -> bool:
     """Return whether every process has seen the last acknowledged write."""
     newest = max(
-        (note["index"] for note in record.value_at("set") if note["value"]), default=0
+        (note["index"] for note in record.of("set") if note["value"]), default=0
     )
-    reached = {note.who: note["index"] for note in record.value_at("config reached")}
+    reached = {note.who: note["index"] for note in record.of("config reached")}
     return all(reached.get(who, -1) >= newest for who in surviving_processes(record))
