@@ -1,4 +1,4 @@
-"""Defers work until the end of a batch of reads, within the same reactor iteration."""
+"""Runs callbacks right after pending socket input is read, to batch their work."""
 
 from __future__ import annotations
 
@@ -34,7 +34,9 @@ class AfterReading:
 
     def call(self, function: Callable[[], None]) -> None:
         """
-        Run a function after the current read, or else in the next reactor iteration.
+        Run a function once the socket input now being read has been processed.
+
+        If no input is being read, run it in the next reactor iteration.
         """
         self._waiting.append(function)
         if not (self._is_reading or self._is_scheduled):
@@ -42,7 +44,7 @@ class AfterReading:
             self._clock.callLater(0, self._on_next_iteration)
 
     def read(self, read: Callable[[], None]) -> None:
-        """Call ``read``, and then the functions that it queued with :meth:`call`."""
+        """Run an input handler, then the callbacks that it queued with :meth:`call`."""
         self.read_count += 1
         self._waiting.appendleft(read)
         self._run_queued_callbacks()

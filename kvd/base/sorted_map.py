@@ -42,7 +42,8 @@ class SortedMap(Generic[K, V]):
         self._values: list[list[V]] = []
         self._lasts: list[K] = []
         self._size = 0
-        # The number of keys before each run, or None until a count needs it.
+        # For each run (sorted sublist of keys), the number of keys in all earlier runs.
+        # None until count() needs it.
         self._before: list[int] | None = None
         # The position that get() last found, because the same key is often put next. It
         # is only a hint, since the key may have moved.
@@ -79,8 +80,8 @@ class SortedMap(Generic[K, V]):
         at = bisect_left(lasts, key) if lasts and key <= lasts[-1] else len(lasts)
         if at == len(lasts):
             if not lasts:
-                # Create the first run with list literals, which unlike append() reserve
-                # no spare capacity. Many maps never get a second run.
+                # Create the first sublist with list literals, which unlike append()
+                # reserve no spare capacity. Many maps never need a second sublist.
                 self._keys, self._values, self._lasts = [[key]], [[value]], [key]
                 self._size = 1
                 self._before = None
@@ -101,8 +102,8 @@ class SortedMap(Generic[K, V]):
         self._size += 1
         self._before = None
         if len(keys) > _RUN_MAX:
-            # Keys often arrive in order, so a run that grew at its end is kept full
-            # rather than split in half.
+            # Split the oversized sublist. If it grew at its end, keep it full rather
+            # than split it in half, because keys often arrive in order.
             cut = _RUN_MAX if keys[-1] is key else _RUN_MAX // 2
             values = self._values[at]
             self._keys.insert(at + 1, keys[cut:])
@@ -198,7 +199,9 @@ class SortedMap(Generic[K, V]):
         return keys, values
 
     def remove_between(self, start: K, end: K | None) -> None:
-        """Remove all keys in ``[start, end)``, dropping whole runs where possible."""
+        """
+        Remove all keys in ``[start, end)``, dropping whole sublists where possible.
+        """
         lasts = self._lasts
         at = bisect_left(lasts, start)
         if at == len(lasts):
@@ -222,9 +225,9 @@ class SortedMap(Generic[K, V]):
 
     def without(self, keys: list[K]) -> Generator[None, None, SortedMap[K, V]]:
         """
-        Build a copy of the map without the given keys, yielding after each changed run.
+        Build a copy of the map without the given keys, yielding between steps.
 
-        Unchanged runs are shared, so only the new map may be modified afterward.
+        Unchanged sublists are shared, so only the new map may be modified afterward.
 
         :param keys: the keys to remove, in ascending order. All must be present.
         """
@@ -264,7 +267,7 @@ class SortedMap(Generic[K, V]):
 
     def _remove_from_run(self, at: int, offset: int, end: K | None) -> int:
         """
-        Remove the keys from ``offset`` up to ``end`` in a run that stays non-empty.
+        Remove the keys from ``offset`` up to ``end`` in a sublist that stays non-empty.
 
         :returns: the end offset of the removed part, or -1 if keys remain after it.
         """

@@ -57,7 +57,7 @@ def _require_twisted_internals(owner: type | None, purpose: str, *names: str) ->
         )
 
 
-# -- optimizations with a fallback -----------------------------------------------------
+# -- Optimizations that fall back to Twisted's public API ------------------------------
 
 
 def epoll_internals(reactor: object) -> tuple[Any, ...] | None:
@@ -127,7 +127,7 @@ def awaiting_coroutines(deferred: Deferred[object]) -> Iterator[object]:
             yield from filter(iscoroutine, arguments)
 
 
-# -- features without a public API -----------------------------------------------------
+# -- Features for which Twisted has no public API --------------------------------------
 
 
 def log_observers(publisher: LogPublisher) -> list[ILogObserver]:
@@ -176,7 +176,9 @@ class TLSTransport(BufferingTLSTransport):
         self._shutdownTLS()
 
     def finish_shutdown(self, reason: Failure | None) -> None:
-        """Close the underlying transport, cleanly if there is no reason."""
+        """
+        End the TLS session and close the connection; cleanly if ``reason`` is None.
+        """
         self._tlsShutdownFinished(reason)
 
 

@@ -17,8 +17,8 @@ _STRING = re.compile(rb'"[^"\\]*+(?:\\.?+[^"\\]*+)*+"?', re.DOTALL)
 _BRACKETS = re.compile(rb"[\[\]{}]")
 _SURROGATE = re.compile("[\ud800-\udfff]")
 _BLANKS = " \t\r\n"
-# Parsing time depends on the number of values, names and escapes. Each contains at
-# least one of these characters, so counting them bounds the time.
+# JSON parsing time depends on the number of values, names and escapes. Each contains at
+# least one of these characters, so limiting their count limits the parsing time.
 _MARKS = (b'"', b",", b":", b"[", b"{", b"\\")
 _MARKS_MAX = 32_000
 
@@ -141,9 +141,10 @@ def _decode_string(value: object, path: str) -> str:
 
 def _decode_string_list(value: object, before: list[str], path: str) -> list[str]:
     """
-    Decode a list of strings. As in Go, ``null`` keeps the earlier item there.
+    Decode a JSON list of strings into a struct field.
 
-    An earlier item exists only if the field name appears twice in the document.
+    As in Go, a ``null`` item keeps the field's previous item at that position. There is
+    one only if the field name appears twice in the document.
     """
     if not isinstance(value, list) or isinstance(value, JsonObject):
         raise BadDocumentError(f"{path}: expected a list of strings")

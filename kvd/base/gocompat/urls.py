@@ -13,7 +13,8 @@ from collections.abc import Sequence
 from typing import NamedTuple
 from urllib.parse import quote, unquote_to_bytes, urlsplit
 
-# Maximum total length of one member's peer URLs, which every member list repeats.
+# The maximum total length of one member's peer URLs. It is limited because they are
+# included in every copy of the member list.
 _CHARACTERS_MAX = 4096
 # The characters that Go's strings.TrimSpace removes.
 _BLANKS = (

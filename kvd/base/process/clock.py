@@ -40,7 +40,7 @@ def use_monotonic_clock(
     reactor.seconds = monotonic
     for call, remaining in waiting:
         call.seconds = monotonic
-        # Set an infinite time first, so that reset() always moves the call earlier,
-        # which makes the reactor reorder it.
+        # Set the timer's deadline to infinity first, so that reset() always moves it
+        # earlier. Only that makes the reactor reorder its timer queue.
         call.time, call.delayed_time = float("inf"), 0.0
         call.reset(max(remaining, 0.0))

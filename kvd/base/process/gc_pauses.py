@@ -12,7 +12,7 @@ from kvd.base.histogram import Histogram, exponential_bounds
 PAUSE_SECONDS = exponential_bounds(0.0005, 13)
 _GENERATIONS = 3
 LONG_SECONDS: Final = 0.008
-"""A collection that takes longer than this makes the next one start sooner."""
+"""After a longer garbage collection pause, the collection threshold is lowered."""
 
 YOUNG_MAX: Final = 5_000
 """Upper bound for the collector's generation 0 threshold, in new containers."""
@@ -45,8 +45,8 @@ class GcPauses:
     ) -> None:
         self._clock = seconds
         self._work_seconds = work_seconds
-        # The CPU time from which collect_if_overdue counts. None after a collection,
-        # which restarts the count at the next call.
+        # The CPU time from which collect_if_overdue measures the time without a garbage
+        # collection. A collection sets it to None, which restarts the measurement.
         self._collected_at: float | None = None
         self._started_at = 0.0
         self.seconds = tuple(Histogram(PAUSE_SECONDS) for _ in range(_GENERATIONS))
@@ -67,8 +67,8 @@ class GcPauses:
         if self._collected_at is None:
             self._collected_at = now
         elif now - self._collected_at >= WORK_SECONDS:
-            # Python checks whether a full collection is due only during automatic
-            # collections, which may not be happening.
+            # Python starts full garbage collections only from automatic ones, which may
+            # not be happening, so check here whether a full collection is due.
             is_oldest_due = gc.get_count()[2] > gc.get_threshold()[2]
             gc.collect(2 if is_oldest_due else 1)
             self._collected_at = now
@@ -80,8 +80,9 @@ class GcPauses:
         else:
             seconds = self._clock() - self._started_at
             self.seconds[info["generation"]].observe(seconds)
-            # Restart the overdue timer only after a collection of generation 1 or 2,
-            # because objects that survive generation 0 are scanned again.
+            # Only a collection of generation 1 or 2 postpones the next forced
+            # collection, because objects that survive a generation 0 collection must be
+            # scanned again.
             if info["generation"]:
                 self._collected_at = None
             young, *older = gc.get_threshold()

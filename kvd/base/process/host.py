@@ -70,7 +70,7 @@ class Process(Protocol):
         """Register a callback for SIGHUP, which operators send to reload files."""
 
     def on_recovered(self) -> None:
-        """Report that recovery is complete, so most data in memory is long-lived."""
+        """Report that the member has loaded its data from disk, which is long-lived."""
 
     def on_memory_freed(self) -> None:
         """Report that a large amount of memory has just been freed."""
@@ -147,7 +147,9 @@ class Embedded:
 
     def on_hangup(self, callback: Callable[[], None]) -> None:
         """
-        Do nothing. The application handles signals and can call ``reload``.
+        Ignore the SIGHUP callback, because the embedding application handles signals.
+
+        It can call the service's ``reload`` itself.
 
         :meta private:
         """
@@ -168,14 +170,16 @@ class Embedded:
 
     def waiting(self, what: str) -> None:
         """
-        Do nothing, because the status is also logged.
+        Ignore the "waiting" status report when embedded; it is logged anyway.
 
         :meta private:
         """
 
     def serving(self) -> None:
         """
-        Do nothing. The application can wait for the service's ``serving``.
+        Ignore the "now serving" status report when embedded.
+
+        The application can wait for the service's ``serving`` instead.
 
         :meta private:
         """

@@ -25,7 +25,7 @@ LATE_MODULES: Final = (
     "kvd.frontend.ui.site",
 )
 RELEASED_MAX: Final = 32
-"""Maximum number of waiting requests to resume per reactor iteration."""
+"""The most requests resumed per reactor iteration once the imports have finished."""
 
 
 def _run_in_thread(function: Callable[[], None]) -> None:
@@ -51,7 +51,8 @@ class LateImports:
     _run: Callable[[Callable[[], None]], None] = _run_in_thread
     _is_started: bool = attrs.field(default=False, init=False)
     _is_stopped: bool = attrs.field(default=False, init=False)
-    # Used as an ordered set. A client that disconnects cancels its Deferred.
+    # The Deferreds of requests that wait for the imports, as an ordered set. A client
+    # that disconnects cancels its Deferred.
     _waiting: dict[Deferred[None], None] = attrs.field(factory=dict, init=False)
 
     @property

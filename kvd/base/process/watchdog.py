@@ -30,7 +30,7 @@ from kvd.base.reactor import Reactor
 from kvd.base.timers import Timers
 
 STATUS: Final = int(signal.SIGABRT)
-"""The exit status after a hang. With glibc 2.41 or later, SIGABRT kills it instead."""
+"""The exit status after a hang. With glibc 2.41+, the process dies of SIGABRT."""
 
 _RESETS_PER_TIMEOUT: Final = 10
 # Linux's clock ID for the calling thread's user CPU time (CPUCLOCK_PERTHREAD_MASK and

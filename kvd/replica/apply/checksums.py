@@ -120,7 +120,7 @@ def _combine_checksums(parts: dict[str, ChecksumSteps]) -> ChecksumSteps:
 
 
 def _checksum_section(section: SnapshotSection) -> ChecksumSteps:
-    """Hash a snapshot section, which must be byte-identical on every member."""
+    """Hash one state machine's part of a snapshot, identical on every member."""
     total = hashlib.sha256()
     for chunk in section.chunks:
         total.update(chunk)

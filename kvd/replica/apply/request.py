@@ -40,7 +40,11 @@ class RequestId(ValueClass):
 
 
 NO_REQUEST: Final = RequestId(0, 0)
-"""The request ID of bootstrap membership changes, for which no client waits."""
+"""
+The request ID of the membership changes that create a new cluster.
+
+No client waits for their results.
+"""
 
 
 class Request(ValueClass):

@@ -36,7 +36,8 @@ _FINISH = struct.Struct(">I")
 _HEAD_KIND, _BEGIN_KIND, _DATA_KIND, _END_KIND, _FINISH_KIND = 1, 2, 3, 4, 5
 _OVERHEAD = _FRAME.size + _CRC.size
 PAYLOAD_MAX = 64 << 10
-# Each frame is yielded as one chunk, which must fit in 64 KiB with its overhead.
+# The most data in one snapshot frame. With its header and CRC, a frame must fit in a 64
+# KiB chunk.
 DATA_MAX = PAYLOAD_MAX - _OVERHEAD
 
 
@@ -69,7 +70,11 @@ def encode_sections(
 
 
 class StoredSection(NamedTuple):
-    """A snapshot section whose chunks must be consumed before the next section."""
+    """
+    One state machine's part of a snapshot that is being read.
+
+    Its chunks must be consumed before the next part is read.
+    """
 
     name: str
     version: int

@@ -65,7 +65,7 @@ class ReplayedState:
             run_to_completion(result.steps)
 
     def free_memory(self) -> None:
-        """Drop pending watch events and compacted history."""
+        """Free undelivered watch events and compacted key history during a replay."""
         while self.applier.publish():
             pass
         while self.v3.has_garbage:
@@ -85,7 +85,9 @@ class RecoveryTarget:
     value: int = 0
 
     def value_at(self, point: RestorePoint) -> int:
-        """Return the time, revision or index of ``point``, as this target requires."""
+        """
+        Return a restore point's time, revision or index, whichever the target uses.
+        """
         return int(getattr(point, self.field))
 
     def __str__(self) -> str:
@@ -111,9 +113,10 @@ def choose_timeline(timelines: Sequence[Timeline], target: RecoveryTarget) -> Ti
         # lose writes.
         best = max(timelines, key=lambda it: (it.end[:2], it.is_intact, it.end))
         rivals = [it for it in timelines if it.end.time_ns >= best.start.time_ns]
-        # Also treat it as ambiguous if this cluster once had an older state than
-        # another timeline had before it. An empty cluster started after a disaster can
-        # reach a higher revision than the lost one, and must not be chosen silently.
+        # The choice of backup is also ambiguous if the chosen cluster ever started from
+        # an older state than another backup had already reached. That suggests an empty
+        # cluster started after a disaster. It can reach a higher revision than the lost
+        # cluster, and must not be chosen silently.
         own = [it for it in timelines if it.cluster_id == best.cluster_id]
         for one, other in product(timelines, own):
             if _has_older_state(other.start, one.end):
@@ -160,7 +163,9 @@ def _are_different_histories(one: Timeline, other: Timeline) -> bool:
 
 
 def _has_older_state(later: RestorePoint, earlier: RestorePoint) -> bool:
-    """Return whether ``later`` has an older state than ``earlier`` despite its time."""
+    """
+    Return whether restore point ``later`` is newer in time, but has an older state.
+    """
     return later.time_ns > earlier.time_ns + _CLOCK_SKEW_NS and later < earlier
 
 
@@ -233,9 +238,10 @@ def _must_stop_before_entry(
         return state.v3.revision == target.value
     if target.field == "log_index":
         return entry.index > target.value
-    # If the leader's timestamp on the segment is not after the target time, apply the
-    # whole segment. Each entry's own timestamp comes from its proposer's clock, which
-    # may be wrong, so it is used only in the last segment.
+    # A backup segment (a batch of Raft entries) that the leader timestamped at or
+    # before the target time is applied whole. The timestamps of single entries come
+    # from their proposers' clocks, which may be wrong, so they are used only in the
+    # last segment.
     if target == LATEST or 0 < end.time_ns <= target.value:
         return False
     try:

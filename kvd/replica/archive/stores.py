@@ -42,7 +42,7 @@ class ObjectStore(Protocol):
         """Return the names of the archive's top-level directories."""
 
     def names(self, directory: str) -> list[str]:
-        """Return the names of a directory's objects."""
+        """Return the names of the objects in one directory of the backup archive."""
 
     def get(self, directory: str, name: str) -> bytes:
         """Return an object's content."""
@@ -51,7 +51,7 @@ class ObjectStore(Protocol):
         """Store an object atomically and durably."""
 
     def delete(self, directory: str, names: Sequence[str]) -> None:
-        """Delete objects. Missing ones are ignored."""
+        """Delete objects from the backup archive, ignoring any that do not exist."""
 
 
 def open_store(url: str, environ: Mapping[str, str] = os.environ) -> ObjectStore:
@@ -183,7 +183,7 @@ class BucketStore:
             # Report only the summary and the S3 error code, because the body of an
             # error response can quote the request's credentials.
             summary = _ERROR_BODY.split(str(error), maxsplit=1)[0].rstrip(": ")
-            if "@" in summary.partition("://")[2]:  # a password in AWS_ENDPOINT_URL
+            if "@" in summary.partition("://")[2]:  # hide a password in the URL
                 before, _, rest = summary.partition("://")
                 summary = f"{before}://...@{rest.rpartition('@')[2]}"
             if not isinstance(error, Exception):

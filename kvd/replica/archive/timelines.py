@@ -84,7 +84,9 @@ class ChainLink(NamedTuple):
         cls, timeline: str, point: RestorePoint, parent: str, data: bytes
     ) -> ChainLink:
         """
-        Create the link for an object, hashing its timeline, point, parent and content.
+        Compute the hash chain link that names a backup object.
+
+        The hash covers the object's timeline, restore point, predecessor and content.
         """
         digest = hashlib.sha256(f"{timeline} {tuple(point)} {parent}\n".encode())
         digest.update(data)
@@ -132,7 +134,9 @@ def timeline_names(store: ObjectStore) -> list[str]:
 
 def read_timeline(store: ObjectStore, name: str) -> Timeline:
     """
-    List a timeline's objects, and find the gapless chain that reaches the newest state.
+    Read the listing of one backup timeline (a base snapshot and later log segments).
+
+    The result has the gapless chain of objects that reaches the newest state.
     """
     links = [
         ChainLink(
@@ -147,7 +151,8 @@ def read_timeline(store: ObjectStore, name: str) -> Timeline:
     for link in links:
         children.setdefault(link.parent, []).append(link)
     reachable = children.pop(_NO_PARENT, [])
-    # Breadth-first search: the loop appends each link's successors to the list.
+    # Find all backup objects that are connected to the base snapshot, breadth first:
+    # the loop appends each object's successors to the list.
     for link in reachable:
         reachable += children.pop(link.digest, [])
     by_digest = {link.digest: link for link in reachable}
@@ -168,7 +173,7 @@ def read_timelines(store: ObjectStore) -> list[Timeline]:
 
 
 def prefetch(fetch: Callable[[T], U], items: Iterable[T]) -> Iterator[U]:
-    """Like ``map``, but run a bounded number of calls ahead in threads."""
+    """Like ``map``, but run a bounded number of calls in advance, in threads."""
     pending: deque[Future[U]] = deque()
     with ThreadPoolExecutor(_DOWNLOADS_MAX) as pool:
         for item in items:
@@ -214,12 +219,13 @@ class BaseSnapshotWriter:
         Mark the base snapshot as complete by uploading its part count and checksum.
         """
         manifest = f"kvd-base 1 {self._parts} {self._checksum.hexdigest()}\n"
-        # Set this first, since the upload may take effect even if it reports a failure.
+        # From here on the snapshot's parts must not be deleted: uploading the checksum
+        # completes the snapshot, and may take effect even if it reports a failure.
         self._may_be_complete = True
         self._store.put(self.timeline, self.link.name, manifest.encode())
 
     def discard(self) -> None:
-        """Delete the parts of an unfinished snapshot, which nothing can use."""
+        """Delete the uploaded parts of a base snapshot that was never completed."""
         if not self._may_be_complete:
             names = self._store.names(self.timeline)
             parts = [name for name in names if name.endswith(".part")]

@@ -51,7 +51,8 @@ STOP_SECONDS: Final = 2.0
 # of these limits on age, segments and size. They bound the duration of a restore.
 TIMELINE_SECONDS_MAX: Final = 86_400.0
 TIMELINE_LINKS_MAX: Final = 10_000
-# A timeline's entries may take this much plus the size of its base snapshot.
+# A new base snapshot is started once the entries uploaded after the current one exceed
+# its size by this many bytes.
 TIMELINE_LOG_BYTES_MAX: Final = 256 << 20
 
 _RESUME_TIMELINES_MAX: Final = 3
@@ -133,7 +134,8 @@ class Uploader:
         self._node, self._clock = self._source.node, self._source.clock
         self._timers = Timers(self._clock, partial(_log.failure, "backup has stopped"))
         self._uploading = DeferredLock()
-        # The backup timelines that receive entries, oldest first.
+        # The upload positions in the backup timelines (a base snapshot and its later
+        # entries) that are being appended to, oldest first.
         self._cursors: list[_UploadCursor] = []
         self._term = 0  # The Raft term while this member is the leader, otherwise 0.
         self._may_resume = False
@@ -212,8 +214,8 @@ class Uploader:
         if kept != self._cursors:
             _log.warn("the backup fell too far behind; its timeline ends here")
         self._set_cursors(kept)
-        # Copy the entries for every timeline before the first upload, since the Raft
-        # log may be compacted in the meantime.
+        # Copy the Raft entries for all pending uploads before starting the first, since
+        # the Raft log may be compacted during an upload.
         batches = []
         for cursor in kept:
             after, last = cursor.tip.point.log_index, point.log_index
@@ -301,12 +303,12 @@ class Uploader:
                 tip, links = timeline.chain[-1], len(timeline.chain)
                 cursor = _UploadCursor(name, timeline.start, tip, links, has_base=True)
                 self._set_cursors([cursor])
-                # Check right away that the resumed timeline's base snapshot is
+                # Check right away that the base snapshot of the resumed backup is
                 # complete.
                 self._maintain_at = 0.0
-            # Consider only the newest timeline that has a base snapshot. If this
-            # cluster was created with force-new-cluster, the original may still be
-            # appending to an older one.
+            # Resume only the newest backup timeline that has a base snapshot. If this
+            # cluster was created with force-new-cluster, the original cluster may still
+            # be appending to an older timeline.
             if timeline.chain:
                 break
         self._may_resume = term != self._term
@@ -354,8 +356,8 @@ class Uploader:
             await self._upload_base_snapshot(base, cursor)
         finally:
             self._abandoned = None if cursor.has_base else base
-            # Upload the latest entries to the old timeline before dropping it, so that
-            # there is no period that neither timeline can restore.
+            # Upload the latest entries after the old base snapshot before switching to
+            # the new one, so that every point in time can be restored from one of them.
             if cursor.has_base and len(self._cursors) > 1:
                 await self._flush_entries()
             self._set_cursors([it for it in self._cursors if it.has_base][-1:])
@@ -405,7 +407,8 @@ class Uploader:
         This also waits for a hung upload thread, before another snapshot is captured.
         """
         self._abandoned = None
-        # Ignore a failed cleanup, so that it never prevents the next base snapshot.
+        # Ignore a failure to delete old backup objects, so that it never prevents the
+        # next base snapshot.
         with suppress(ArchiveError):
             await self._base_worker.call(base.discard)
             if self._clock.seconds() >= self._maintain_at:

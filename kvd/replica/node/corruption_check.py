@@ -51,7 +51,8 @@ class CorruptionCheck:
     ) -> None:
         self._raft = context.raft
         self._checksums = context.applier.checksums
-        # Checks that are already in the Raft log were evaluated before this restart.
+        # Ignore corruption check requests that are already in the Raft log at startup.
+        # They were handled before the restart.
         self._checksums.ignore_through = self._raft.status().last_index
         self._clock = context.clock
         self._seconds = context.settings.state_check_seconds
@@ -183,7 +184,7 @@ class CorruptionCheck:
         self._logged |= differing
 
     def _finish_check(self) -> None:
-        """Finish the check without the members that have not reported a checksum."""
+        """Finish a corruption check, although some members reported no checksum."""
         reports = self._checksums.by_member.values()
         if not self._finished and not self._majority and len(set(reports)) > 1:
             _log.error(

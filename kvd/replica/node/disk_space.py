@@ -28,26 +28,32 @@ _ENTRY_BYTES: Final = 200
 
 class RequiredSpace(Enum):
     """
-    The free disk space that a proposal needs: the disk reserve divided by the value.
+    How much disk space must be free for a proposal to be accepted.
+
+    Each value is the number by which ``disk-reserve-bytes`` is divided.
     """
 
     FLOOR = 1
-    """All of ``disk-reserve-bytes``. Required for proposals that add data."""
+    """All of ``disk-reserve-bytes`` must be free. For proposals that add data."""
 
     HALF = 2
     """
-    Half of the reserve, at most 32 MiB. Required for proposals that free space or keep
-    existing clients working.
+    Half of ``disk-reserve-bytes``, at most 32 MiB, must be free. For proposals that
+    free space or keep existing clients working.
     """
 
     QUARTER = 4
     """
-    A quarter of the reserve, at most 16 MiB. Required for proposals that help operators
-    recover, and that clients cannot repeat indefinitely.
+    A quarter of ``disk-reserve-bytes``, at most 16 MiB, must be free. For proposals
+    that help operators recover, and that clients cannot repeat indefinitely.
     """
 
     NOTHING = 0
-    """No free space is required. For proposals made once per start or election."""
+    """
+    No free disk space is required.
+
+    For proposals that a member makes only once per restart or election.
+    """
 
 
 _FLOOR, _HALF, _QUARTER = RequiredSpace.FLOOR, RequiredSpace.HALF, RequiredSpace.QUARTER

@@ -158,8 +158,8 @@ class Driver:
         self._leader = 0
         # The deadline for applying entries in the current run of the Ready loop.
         self._apply_until = 0.0
-        # The result of a partly applied entry, which holds the generator that continues
-        # it in the next reactor iteration.
+        # The state of a long-running Raft entry that is only partly applied. It holds
+        # the generator that continues applying the entry in the next reactor iteration.
         self._unfinished: ApplyResult | None = None
         # Time spent so far on the entry that is being applied incrementally.
         self._unfinished_seconds = 0.0
@@ -170,8 +170,9 @@ class Driver:
         self._published_index = 0
         # The last time at which every committed entry had been applied.
         self._applied_all_at = 0.0
-        # The results of applied voter removals. They are withheld from clients until
-        # the removed member can safely shut down; see acknowledge_removals.
+        # The results of applied membership changes that removed a voter. They are
+        # withheld from clients until the removed member can safely shut down; see
+        # acknowledge_removals.
         self._unestablished: list[tuple[RequestId, AppliedResult]] = []
         self.saves = 0  # The number of completed WAL writes.
         self.last_save_seconds = 0.0
@@ -237,7 +238,7 @@ class Driver:
     @property
     def is_changing_state(self) -> bool:
         """
-        Whether an entry or snapshot is partly applied, so the state is between indexes.
+        Whether a Raft entry or snapshot has been only partly applied to the store.
         """
         return self._restoring is not None or self._unfinished is not None
 
@@ -276,8 +277,9 @@ class Driver:
         self._run_ready_loop(may_propose)
         if self.raft.leader != self._leader and not self.stopped:
             self._leader = self.raft.leader
-            # Propose the requests that were waiting for a leader first, so that they
-            # precede any that the leader change callbacks make.
+            # Propose the requests that were waiting for a leader before running the
+            # leader change callbacks, so that they precede the callbacks' own
+            # proposals.
             self._run_ready_loop(may_propose)
             self._callbacks.leader_changed(self._leader)
         if self.raft.applied_index == self.raft.commit:
@@ -324,9 +326,9 @@ class Driver:
             self._send_messages(ready.messages)
         if ready.persist is not None:
             if ready.messages:
-                # Send before starting the local WAL write, because the followers'
-                # writes take longer to complete. Each socket write also releases the
-                # GIL, which the disk thread would take if it were woken first.
+                # Send entries to the followers before starting the local WAL write,
+                # because replication takes longer. Waking the disk thread first would
+                # also delay the sends: it would take the GIL at each socket write.
                 self._transport.flush()
             self._start_wal_write(ready.persist)
         if ready.restore is not None:
@@ -432,8 +434,8 @@ class Driver:
         resolve = self._proposals.resolve
         for request_id, applied, seconds in results:
             resolve(request_id, applied, seconds)
-        # If watch events were already backlogged, one batch of them was delivered at
-        # the start of this iteration, so do not deliver another.
+        # Deliver at most one batch of watch events per reactor iteration. If there was
+        # a backlog, that batch was already delivered at the start of this iteration.
         if not self._is_publishing:
             self._notify_watchers()
 

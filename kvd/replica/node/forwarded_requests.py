@@ -106,9 +106,9 @@ class ForwardedRequests:
                     request_id = untag_change(decode_change(data))[0]
                 else:
                     request_id = peek_request_id(data)
-                    # Drop a corruption check entry that the sender forwards under
-                    # another member's ID. A member may report only its own state
-                    # checksum.
+                    # Drop a forwarded corruption check entry whose request ID names a
+                    # member other than the sender. A member may report only its own
+                    # state checksum.
                     if (
                         request_id.member_id != message.sender
                         and decode_request(data).machine == checksums.NAME

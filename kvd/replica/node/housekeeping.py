@@ -108,15 +108,15 @@ class Housekeeping:
 
     def tick(self) -> None:
         """
-        On the leader, raise the feature level once all members support a higher one.
+        On the leader, raise the cluster's feature level once all members support it.
         """
         if self._raising or not self._is_leader():
             return
         cluster = self._cluster
         level = cluster.supported_feature_level
-        # Never propose a level that this release does not support. After a downgrade,
-        # this member's record still shows the newer release's level until it is
-        # published again.
+        # Never propose a cluster feature level that this kvd release does not support.
+        # After a downgrade, the member list still shows this member's previous, higher
+        # level until the member publishes its record again.
         if cluster.feature_level < level <= cluster.feature_level_max:
             self._raising = True
             self._propose("cluster", encode_feature_level(level)).addCallbacks(

@@ -45,9 +45,7 @@ class SnapshotWriter(Protocol):
     """
 
     def write(self, chunk: bytes) -> Deferred[None]:
-        """
-        Append a chunk. The caller must wait for the result before writing the next.
-        """
+        """Append a chunk to the snapshot file. Wait for it before writing the next."""
 
     def commit(self) -> Deferred[None]:
         """Write the checksum, fsync and rename the file. Fires once it is durable."""
@@ -133,9 +131,7 @@ class Persistence(Protocol):
         """Allow the WAL segments with entries up to ``index`` to be deleted."""
 
     def quarantine(self, why: str) -> Deferred[None]:
-        """
-        Quarantine the data directory: kvd refuses to use it until an operator steps in.
-        """
+        """Mark the data directory as unsafe, so that kvd will not start from it."""
 
     def free_bytes(self) -> Deferred[int]:
         """
@@ -194,7 +190,7 @@ class TransportEvents(Protocol):
 
     def on_already_bootstrapped(self, reason: str) -> None:
         """
-        Report a peer's claim that this member once had a different data directory.
+        Report a peer's claim that this member has lost its original data directory.
         """
 
 

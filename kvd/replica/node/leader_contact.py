@@ -14,9 +14,9 @@ from kvd.replica.node.linearizable_reads import LinearizableReads
 
 PAUSE_SECONDS_MAX: Final = 1.0
 """
-The longest pause of this process after which the known leader is still trusted.
+After a longer pause of this process, proposals wait until the leader is confirmed.
 
-It is below the 1.5 s of silence after which peers drop their connections.
+The value is below the 1.5 s of silence after which peers drop their connections.
 """
 
 
@@ -84,8 +84,9 @@ class LeaderContact:
         self._probe = None
         if not isinstance(result, Failure):
             self._in_doubt = False
-            # Make the next check() succeed however late it comes. Otherwise, if every
-            # reactor iteration were long enough to count as a process pause, no write
-            # would ever be sent.
+            # The leader has just been reached, so let the next check() release the
+            # queued proposals however late it runs. Otherwise, if every reactor
+            # iteration were slow enough to look like a process pause, no write would
+            # ever be sent.
             self._checked_at = inf
             self._on_restored()

@@ -185,7 +185,9 @@ class LeaderRequests:
             pending.attempt = None
 
     def _cancel_attempt(self, pending: _PendingRequest) -> None:
-        """Cancel a request's attempt in flight, and ignore any result that it has."""
+        """
+        Cancel the current attempt to send an RPC to the leader, ignoring its result.
+        """
         attempt, pending.attempt = pending.attempt, None
         if attempt is not None:
             attempt.cancel()

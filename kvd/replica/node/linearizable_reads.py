@@ -130,9 +130,9 @@ class LinearizableReads:
 
     def release(self, applied_index: int) -> None:
         """
-        Serve the confirmed reads whose read index has been applied.
+        Serve the linearizable reads whose confirmed read index has been applied.
 
-        Admission control may postpone those of a busy client.
+        The reads of a client that is using more than its share may be postponed.
         """
         while self._releasable:
             index, waiter = self._releasable.popleft()
@@ -148,8 +148,8 @@ class LinearizableReads:
             if timing is not None:
                 timing.confirmed_at, timing.cpu_mark = scheduler.since, flow.cpu_seconds
             if flow.is_full or not scheduler.may_run():
-                # Admission control postpones this read. It may then see a newer state,
-                # which is still linearizable.
+                # The client or the member is overloaded, so postpone this read. It may
+                # then see a newer state, which is still linearizable.
                 scheduler.start_later(
                     flow, partial(_complete_read, result, applied_index)
                 )

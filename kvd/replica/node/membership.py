@@ -95,7 +95,7 @@ class MembershipTracker:
 
     def tick(self) -> None:
         """
-        Finish removals that a majority has recorded, and warn about a missing quorum.
+        Complete member removals that a majority knows of; warn if there is no quorum.
 
         A removed peer is disconnected. If this member was the one removed, it stops.
         """

@@ -746,14 +746,14 @@ class Node:
 
     def _stop_as_removed(self, reason: str) -> None:
         """
-        Respond to clients that await a member removal, then stop this removed member.
+        Stop this member after its removal, first answering pending removal requests.
         """
         self.driver.acknowledge_removals(self._raft.applied_index)
         self._on_removed(reason)
 
     def _yield_leadership(self) -> bool:
         """
-        Transfer leadership to a member with a writable disk; return False if none has.
+        Transfer leadership to a member with a writable disk; False if there is none.
         """
         if self._raft.is_transferring or self._raft.is_leaving:
             return True

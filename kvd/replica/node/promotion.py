@@ -46,17 +46,17 @@ class LearnerPromoter:
         self.is_wanted: Callable[[MemberRecord], bool] = lambda _: True
         self._in_flight = False
         self._not_before = 0.0
-        # Maps each learner that may be promoted to the commit index at which it
-        # qualified. It must store the log up to that index first.
+        # For each learner that may be promoted, the commit index at the time it became
+        # eligible. Its log must reach that index before it is promoted.
         self._published: dict[int, int] = {}
 
     def tick(self) -> None:
         """Propose the promotion of a caught-up learner. Has no effect on followers."""
         if self._in_flight or self._clock.seconds() < self._not_before:
             return
-        # Require each learner to acknowledge the log up to the commit index at which it
-        # qualified. Older acknowledgments prove nothing, because it may have lost its
-        # disk before it published its name and URLs.
+        # Promote a learner only after it has acknowledged the commit index from the
+        # time it became eligible. Older acknowledgments prove nothing, because it may
+        # have lost its disk before it published its name and URLs.
         before, commit = self._published, self._raft.commit
         self._published = {
             record.member_id: before.get(record.member_id, commit)

@@ -32,8 +32,8 @@ class ProposalWaiter(ValueClass):
     """
     A caller that is waiting for a proposal's result.
 
-    :ivar flow: the client connection's admission control account, which is charged for
-        the time spent applying the proposal.
+    :ivar flow: the client's connection. The time spent applying the proposal counts
+        against its share of CPU time.
     """
 
     __slots__ = ("listener", "started_at", "flow", "timing")
@@ -106,8 +106,8 @@ class ProposalTracker:
         # number to the request's arrival time and data, oldest first.
         self._outbox: dict[int, tuple[float, bytes]] = {}
         self._outbox_bytes = 0
-        # Memory reserved with admission control for large queued requests, by sequence
-        # number.
+        # The memory that each large queued proposal has reserved from its client's
+        # memory budget, by the proposal's sequence number.
         self._reservations: dict[int, Reservation] = {}
         self.expired = 0
 
@@ -217,7 +217,9 @@ class ProposalTracker:
         self._waiters.pop(sequence, None)
 
     def peek_batch(self) -> list[bytes]:
-        """Return the oldest queued requests, up to 1 MiB in total but at least one."""
+        """
+        Return the oldest proposals not yet given to Raft: up to 1 MiB, at least one.
+        """
         batch: list[bytes] = []
         size = 0
         for _, data in self._outbox.values():
@@ -245,7 +247,8 @@ class ProposalTracker:
         """
         Deliver the result of an applied request to its local caller, if there is one.
 
-        :param apply_seconds: the time it took to apply, which is charged to the caller.
+        :param apply_seconds: the time it took to apply, which counts against the
+            calling client's share of CPU time.
         """
         if request_id.member_id == self._member_id:
             if self._observers:

@@ -8,9 +8,9 @@ import attrs
 
 RESERVE_BYTES: Final = 64 << 20
 """
-The most of ``disk-reserve-bytes`` that counts for essential requests, such as deletes.
+The cap on ``disk-reserve-bytes`` for essential requests, such as deletes.
 
-They need only a fraction of the reserve, or of this value if it is smaller.
+Such a request is accepted while a fraction of the capped amount of disk space is free.
 """
 
 

@@ -15,7 +15,7 @@ from kvd.replica.node.raft_traffic import RaftTraffic
 _log: Final = Logger(__name__)
 
 SLOW_ELECTIONS: Final = 0.2
-"""The shortest WAL write that can count as slow, in election timeouts."""
+"""A WAL write counts as slow only if it takes this fraction of an election timeout."""
 
 SLOWDOWN_FACTOR: Final = 4
 """
@@ -24,7 +24,7 @@ The leader's WAL write is slow if it takes this many times a follower's append l
 
 EVIDENCE_ELECTIONS: Final = 3
 """
-The total time of consecutive slow WAL writes that triggers a leadership transfer, in
+The leader transfers leadership once consecutive slow WAL writes add up to this many
 election timeouts.
 """
 

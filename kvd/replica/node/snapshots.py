@@ -37,7 +37,7 @@ entries since the previous one.
 """
 SMALL_SNAPSHOT_BYTES: Final = 256 << 10
 """
-Snapshot bytes that are exempt from the write amplification limit.
+Snapshots up to this size are never postponed to reduce disk writes.
 
 A small store is therefore snapshotted every ``snapshot_count`` entries.
 """
@@ -103,8 +103,8 @@ class Snapshotter:
         self._deadline: IDelayedCall | None = None
         self.is_out_of_space = False
         self._not_before = 0.0
-        # (newest snapshot's index, bytes applied since it, time) when the Raft log was
-        # last seen growing quickly; see _is_idle.
+        # The start of the current quiet period of the Raft log, as a tuple: the newest
+        # snapshot's index, the bytes applied since that snapshot, and the time.
         self._idle_since = 0, 0, 0.0
         self.newest = newest
         self.newest_bytes = 0
@@ -172,7 +172,7 @@ class Snapshotter:
         self._running.addErrback(self._failed)
 
     def installed(self, meta: SnapshotMeta) -> None:
-        """Record a snapshot from the leader, and abort any local one in progress."""
+        """Record that a leader's snapshot was installed; abort any local snapshot."""
         self._aborted = True
         self.newest = meta
         self.newest_since = self._clock.seconds()
@@ -232,7 +232,8 @@ class Snapshotter:
             is_enough = size >= min_bytes and (
                 size >= usual or seconds >= SHORT_BATCH_SECONDS
             )
-            # During shutdown no clients are waiting, so batches can be larger.
+            # During shutdown no clients are waiting, so more snapshot chunks can be
+            # encoded in each reactor iteration.
             if is_enough and self._deadline is None:
                 break
         return b"".join(batch)

@@ -43,7 +43,7 @@ class TimeoutReasons:
 
     def is_stale(self, *, now: float) -> bool:
         """
-        Return whether the clients of requests received now may have timed out.
+        Return whether requests are stale, because this process just had a long pause.
 
         This holds for one election timeout after the process was paused (by SIGSTOP or
         a suspended machine) for longer than the request timeout. Such requests have

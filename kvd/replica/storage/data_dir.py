@@ -158,7 +158,7 @@ class DataDir:
 
     def claim(self, identity: Identity) -> None:
         """
-        Remove the backup marker from the identity file, so that a member can use it.
+        Turn a backup into a member's own data directory by removing its backup marker.
         """
         self._write_identity_file(identity, None)
 
@@ -281,7 +281,9 @@ def take_lock(disk: Disk, directory: str) -> Lock:
 
 def encode_registration(location: str) -> bytes:
     """
-    Encode the content of the ``discovery`` file, which is compared but never parsed.
+    Encode the file content that records where a new member registered for discovery.
+
+    The file is compared but never parsed.
     """
     return f"kvd {FORMAT_VERSION}\nregistered {location}\n".encode()
 

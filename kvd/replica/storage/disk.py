@@ -140,8 +140,8 @@ _NOT_ALLOCATED: Final = frozenset(
         errno.ENOSPC,
         errno.EDQUOT,
         errno.EFBIG,
-        # How posix_fallocate reports a file system without support, since _fallocate
-        # disables glibc's fallback.
+        # posix_fallocate fails with EBADF on a file system that cannot preallocate,
+        # because _fallocate disables glibc's emulation.
         errno.EBADF,
         errno.EOPNOTSUPP,
         errno.ENOSYS,
@@ -189,8 +189,8 @@ class _RealFile:
                     written = os.write(self._descriptor, rest)
                     rest = rest[written:]
         except OSError:
-            # Enter the context manager only after an error, so that successful WAL
-            # writes do not pay for it.
+            # Enter the context manager that adds the file path to errors only after a
+            # failure, so that successful WAL writes do not pay for it.
             with self._add_path_to_errors:
                 raise
 

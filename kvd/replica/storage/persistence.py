@@ -173,7 +173,7 @@ class Storage:
         return self.run(self._data.has_registration, location)
 
     def claim(self) -> Deferred[None]:
-        """Remove the backup marker, so that this member can use the data as its own."""
+        """Turn a backup into this member's own data by removing its backup marker."""
         return self.run(lambda: self._data.claim(self._open_wal().identity))
 
     def close(self) -> Deferred[None]:
@@ -197,7 +197,9 @@ class Storage:
         return self._worker.call(self._track_worker_load(job))
 
     def _track_worker_load(self, job: Callable[[], T]) -> Callable[[], T]:
-        """Count a job as submitted, and wrap it to record its running time."""
+        """
+        Count a disk job in the queue metrics, and wrap it to record its running time.
+        """
         self.load.submitted += 1
         return partial(self.load.run_timed, job)
 
@@ -219,8 +221,8 @@ class Storage:
         """Record a durable snapshot in the WAL. Runs on the disk thread."""
         wal = self._open_wal()
         mark = SnapshotMark(meta.index, meta.term, resets=False)
-        # Repeat the hard state and the next index in this record, so that recovery from
-        # this snapshot does not depend on earlier WAL records.
+        # Repeat the hard state and the next log index in the WAL record that refers to
+        # the snapshot, so that recovery from the snapshot needs no earlier WAL records.
         wal.save(SaveRecord(wal.state.hard_state, (), mark, wal.state.last_index + 1))
 
     def check_free_space(self, size: int) -> None:

@@ -222,7 +222,9 @@ def encode_record(
     *, salt: int, position: int, type_: RecordType, previous: int, body: bytes
 ) -> tuple[bytes, int]:
     """
-    Encode a WAL record; return it with its header's CRC, which the next one stores.
+    Encode a WAL record; return its bytes and its header's CRC.
+
+    The next record stores that CRC, which chains the records together.
     """
     invariant(len(body) <= BODY_BYTES_MAX, "a WAL record must be smaller than 4 GiB")
     header_bytes = _RECORD.pack(
@@ -266,7 +268,9 @@ def resembles_record_header(data: bytes, *, salt: int, previous: int) -> bool:
 
 def find_salt(data: bytes) -> int:
     """
-    Recover the segment header's CRC (the salt) from any valid record, or return -1.
+    Recover a corrupt WAL segment header's CRC from a valid record, or return -1.
+
+    Each record starts with a copy of that CRC, called the salt.
     """
     for offset in range(len(data) - RECORD_HEADER_BYTES + 1):
         salt, position = _RECORD.unpack_from(data, offset)[:2]

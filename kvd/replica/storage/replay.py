@@ -61,9 +61,9 @@ class WalReplay:
         self.segments = list(segments)
         self.entries: list[Entry] = []
         self.skipped: list[CorruptionError] = []
-        # The first corrupt WAL record whose hard state, and the first whose entries, no
-        # later record has made obsolete yet. Replay fails if either is still set at the
-        # end.
+        # Errors for skipped corrupt WAL records, which may have held a hard state or
+        # entries. Each error is cleared once a later record makes that data obsolete.
+        # Replay fails if either is still set at the end.
         self._lost_hard_state: CorruptionError | None = None
         self._lost_entries: CorruptionError | None = None
         self._is_chain_known = False
@@ -200,15 +200,16 @@ class WalReplay:
             return True
         next_index = save.entries[0].index if save.entries else save.next_index
         if 0 < next_index <= base + 1:
-            # This record continues the log at or before the snapshot's next index, so
-            # no earlier entry after the snapshot survives.
+            # This WAL record overwrites the log from the snapshot's index + 1 or
+            # earlier, so all entries collected after the snapshot are obsolete.
             state.last_index, state.last_term = next_index - 1, 0
             self.entries.clear()
             self.term_at_snapshot = UNREADABLE if next_index > base else -1
             return True
-        # If this record directly continues the last readable entry in the same term,
-        # both are from one leader. The corrupt record then cannot have replaced earlier
-        # entries (Log Matching, Raft paper 5.3).
+        # If this WAL record's first entry directly follows the last readable entry and
+        # has the same term, both are from one leader. The skipped corrupt record
+        # between them then cannot have replaced earlier entries (Log Matching, Raft
+        # paper 5.3).
         return (
             bool(save.entries)
             and next_index == state.last_index + 1

@@ -248,7 +248,9 @@ class _SparseLog:
         self._last_index, self._is_end_known = index, True
 
     def select(self, *, skip_lost: bool) -> tuple[Entry, ...]:
-        """Return the salvageable entries, and add notes on those that are left out."""
+        """
+        Return the salvageable Raft entries, and add warnings about the omitted ones.
+        """
         entries = tuple(self._consecutive_entries(skip_lost=skip_lost))
         first = self._snapshot.index + len(entries) + 1
         if first <= self._last_index:

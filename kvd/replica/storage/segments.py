@@ -376,8 +376,8 @@ class SegmentReader:
         if not last:
             raise corruption_error("corrupt record before the end of the WAL", offset)
         if header is not None:
-            # Look for further data only after the record's body. The body holds client
-            # data, which could look like a record header.
+            # To see whether more records follow this invalid one, search only after its
+            # body. The body holds client data, which could look like a record header.
             end = offset + RECORD_HEADER_BYTES + header.length
             if not has_only_zeros_from(self.window, end):
                 raise corruption_error(
@@ -421,8 +421,9 @@ def _is_torn_body(window: BufferedFile, offset: int, header: RecordHeader) -> bo
     body = window.take(start, header.length)
     if len(body) < header.length or header.length == EMPTY_SAVE_BYTES:
         return True
-    # Ignore the sector that holds the end of the header. The header is valid, so that
-    # sector did reach the disk.
+    # When looking for zeroed (unwritten) disk sectors in the record's body, skip the
+    # sector that it shares with the header. The header is valid, so that sector did
+    # reach the disk.
     written = -start % SECTOR_BYTES
     zeroed = [part for part in zeroed_sectors(body, start) if part.start >= written]
     return is_torn_by_zeroed_sector(zeroed, body, header.body_crc)

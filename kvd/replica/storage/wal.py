@@ -89,8 +89,8 @@ class Wal:
         self._salt = 0
         self._chain = 0
         self._released_index = 0
-        # The segment and offset at which the last non-empty record ends. seal_tail
-        # marks the WAL as durable up to here.
+        # The WAL segment and offset at which the last non-empty record ends. seal_tail
+        # records on disk that the WAL is fsynced up to this position.
         self._saved_sequence = 0
         self._saved_offset = 0
         self._tail_seal = START
@@ -139,7 +139,9 @@ class Wal:
     @property
     def is_tail_sealed(self) -> bool:
         """
-        True if :meth:`seal_tail` has nothing new to record. Any thread may read this.
+        Whether the marker file already records the WAL's latest fsynced position.
+
+        Any thread may read this.
         """
         return self._tail_seal == WalPosition(self._saved_sequence, self._saved_offset)
 

@@ -85,7 +85,7 @@ class _ReactorWaker:
         self._on_wake()
 
     def connectionLost(self, reason: Failure) -> None:
-        """Do nothing. The reactor calls this when it shuts down."""
+        """Ignore the disconnect notification that the reactor sends at shutdown."""
 
     def close(self) -> None:
         self._reactor.removeReader(self)
@@ -124,7 +124,8 @@ class ThreadWorker:
         # The callback and the result (or Failure) of each completed job.
         self._results: deque[tuple[Callable[[Any], None], Any]] = deque()
         self._waker: _ReactorWaker | None = (
-            # None if the reactor or the operating system does not support eventfd.
+            # The waker stays None if the reactor or operating system lacks eventfd
+            # support.
             None
         )
         self._worker_thread: Thread | None = None

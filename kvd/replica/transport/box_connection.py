@@ -105,9 +105,7 @@ class BoxConnection(amp.BinaryBoxProtocol, amp.BoxDispatcher, amp.CommandLocator
         raise NotImplementedError
 
     def tick(self) -> None:
-        """
-        Called at the interval set by :meth:`start_ticks` while the peer is responsive.
-        """
+        """A periodic hook for subclasses, called while the peer connection is alive."""
 
     def set_tcp_options(self) -> None:
         """Disable Nagle's algorithm and enable keepalives, except on a Unix socket."""
@@ -234,8 +232,8 @@ class BoxConnection(amp.BinaryBoxProtocol, amp.BoxDispatcher, amp.CommandLocator
         if not failure.check(PeerError):
             _log.failure("internal error while serving a peer's RPC", failure)
         self.drop(failure.getErrorMessage())
-        # AMP needs a response box, but it is never sent because the connection is
-        # closed.
+        # Return an empty box, because AMP requires a response. It is never sent, since
+        # the connection is closed.
         return amp.AmpBox()
 
     def unhandledError(self, failure: Failure) -> Failure:  # type: ignore[override]  # an errback

@@ -41,7 +41,11 @@ Maximum number of unacknowledged snapshot chunks, which allows 6 MiB per round t
 """
 
 DEFAULT_WINDOW_CHUNKS = 8
-"""The limit on unacknowledged snapshot chunks if the receiver (kvd 1.0) names none."""
+"""
+The default limit on unacknowledged snapshot chunks.
+
+It applies if the receiver does not state its own limit, as kvd 1.0 does not.
+"""
 
 RPC_BYTES_MAX = 60_000
 """The maximum request or response size of a general-purpose peer RPC (``Question``)."""
@@ -243,9 +247,7 @@ class Urgent(amp.Command):
 
 
 class Received(amp.Command):
-    """
-    Tells the sender that ``size`` more bytes arrived, so it knows the peer is alive.
-    """
+    """A keepalive that tells the sending peer that ``size`` more bytes have arrived."""
 
     arguments = [(b"size", UInt64())]
     requiresAnswer = False

@@ -189,7 +189,8 @@ class InboundConnection(MessageConnection):
         elif name == Urgent.commandName:
             self.urgent_received(box.get(b"message", b""))
         elif name == Received.commandName and self.send_queue is not None:
-            # Nothing to do: receiving any data has already reset the idle timeout.
+            # The peer's keepalive needs no handling: receiving any data has already
+            # reset the idle timeout.
             pass
         elif name in (Ping.commandName, Question.commandName) or (
             name in _SNAPSHOT_RPCS and self.purpose is ConnectionPurpose.SNAPSHOT
@@ -292,8 +293,9 @@ class InboundConnection(MessageConnection):
         if problem is None and self.purpose is ConnectionPurpose.BOOTSTRAP:
             state = self._listener.bootstrap_state()
             ids = encode_initial_members(state.initial_members.directory_ids)
-            # Send the initial members as "founders" only once bootstrap is done,
-            # because older releases take that field to mean so.
+            # Put the list of initial members in the "founders" field only once this
+            # member has finished bootstrapping, because older releases infer that from
+            # the field. Until then, use the "known" field.
             bootstrap_fields["founders" if state.has_started else "known"] = ids
             bootstrap_fields["level"] = state.initial_members.feature_level
         return {

@@ -38,10 +38,10 @@ REJECTIONS_REMEMBERED_MAX = 256
 
 RETURNS_MAX = 2
 """
-How many times a peer's earlier process may reconnect before a duplicate is reported.
+How many reconnections by a peer's previous process are tolerated.
 
-A few reconnections are tolerated, because connections that a process opened before it
-exited can arrive late.
+More than this means that two processes run as the same member, which is logged. A few
+are normal, because connections that a process opened before it exited can arrive late.
 """
 
 RETURNS_LOGGED = 100
@@ -189,9 +189,10 @@ class PeerListener:
             and self._bootstrapped is not None
             and hello.expected_directory_id not in {UNKNOWN, ours.directory_id}
         ):
-            # The sender expects another data directory ID, so this member has lost its
-            # data. Report that here: with no peers to connect to, it would never learn
-            # so from having its own Hello rejected.
+            # The connecting peer expects this member to have a different data directory
+            # ID, so this member has lost its data. Report that now: a member that knows
+            # no peers never connects to any, so it would not find out from a rejected
+            # handshake.
             self._bootstrapped(_already_bootstrapped_reason(ours.member_id))
         is_bootstrap = hello.purpose is ConnectionPurpose.BOOTSTRAP
         if self._is_removed(hello.member_id):
@@ -214,7 +215,8 @@ class PeerListener:
             return None
         if peer is not None:
             # This member cannot verify the peer's data directory ID yet, but the peer
-            # may be able to verify ours, so connect to it instead.
+            # may be able to verify this member's, so open a connection in the other
+            # direction.
             peer.dial_now()
         return self._reject_as_unknown(hello)
 
@@ -227,7 +229,7 @@ class PeerListener:
 
     def _has_peer_lost_its_data(self, hello: HelloFields) -> bool:
         """
-        Return whether a Hello's sender has a different data directory than on record.
+        Return whether a connecting peer's data directory ID differs from the known one.
         """
         if hello.purpose is ConnectionPurpose.BOOTSTRAP:
             return not self._directory_ids.may_bootstrap(

@@ -43,7 +43,7 @@ On a slow link, the peer's pings are stuck behind that data and get no timely re
 """
 
 UNREAD_MAX = 100
-"""The most responses written to a full write buffer before the peer is disconnected."""
+"""A peer that does not read is disconnected once this many responses pile up."""
 
 
 @implementer(IPushProducer)
@@ -242,4 +242,6 @@ class MessageConnection(BoxConnection):
             self.send_queue.resume()
 
     def stopProducing(self) -> None:
-        """Do nothing, since pending messages are held in the bounded send queue."""
+        """
+        Ignore the transport's stop request; unsent messages stay in a bounded queue.
+        """

@@ -126,9 +126,7 @@ class Peer:
             self.dial_now()
 
     def check_directory_id(self, directory_id: int) -> None:
-        """
-        Disconnect if the peer's handshake named another data directory ID than this.
-        """
+        """Disconnect if the peer's data directory ID differs from ``directory_id``."""
         if self.connection is not None and self.connection.directory_id != directory_id:
             self.connection.drop(DIRECTORY_CHANGED_REASON)
 

@@ -311,7 +311,7 @@ class SnapshotReceiver:
 
     def _on_no_space(self, stream: SnapshotStream, why: InsufficientDiskSpace) -> None:
         """
-        Log that the leader's snapshot does not fit on the disk, once for all retries.
+        Log that the leader's snapshot does not fit on the disk, but not on each retry.
         """
         if not self._logged_no_space:
             self._logged_no_space = True
