@@ -310,7 +310,7 @@ def test_keep_flag_limits_the_number_of_timestamped_backups(shell, running_membe
     assert len(os.listdir(shell.path("b"))) == 3
 
 
-def test_future_dated_backups_are_deleted_first(shell, running_member):
+def test_pruning_deletes_backups_dated_in_the_future_first(shell, running_member):
     for day in (365, 366, 1, 2, 3):
         assert shell.backup("--keep=2", now=lambda day=day: 86_400.0 * day) == 0
     assert sorted(os.listdir(shell.path("b"))) == [
@@ -332,12 +332,14 @@ def test_old_partial_backups_are_deleted(shell, running_member):
 
 
 @pytest.mark.parametrize("keep", ["-1", "many", "", "9" * 30])
-def test_invalid_keep_value_is_rejected(shell, keep):
+def test_invalid_value_of_the_keep_flag_is_rejected(shell, keep):
     assert shell.backup(f"--keep={keep}") == 1
     assert "keep: " in shell.err
     assert not os.path.exists(shell.path("b"))
 
 
-def test_keep_cannot_be_combined_with_backup_wal_dir(shell, running_member):
+def test_keep_flag_cannot_be_combined_with_the_backup_wal_dir_flag(
+    shell, running_member
+):
     assert shell.backup("--keep=1", "--backup-wal-dir", shell.path("w")) == 1
     assert shell.err == "kvd: keep: cannot be combined with backup-wal-dir\n"

@@ -175,7 +175,9 @@ def test_bump_revision_marker_is_not_restored_as_a_key():
 
 
 @pytest.mark.parametrize("compacted", [0, 2])
-def test_keys_are_detached_from_missing_lease(compacted):
+def test_restore_detaches_keys_from_a_lease_that_is_missing_from_the_snapshot(
+    compacted,
+):
     """
     Otherwise members would disagree on the lease's keys if its ID were granted again.
     """
@@ -189,7 +191,9 @@ def test_keys_are_detached_from_missing_lease(compacted):
 
 
 @pytest.mark.parametrize("puts_last", [True, False])
-def test_a_key_that_changes_twice_in_a_revision_has_its_last_state(puts_last):
+def test_key_that_changes_twice_in_one_revision_is_restored_with_its_last_state(
+    puts_last,
+):
     """etcd lets a transaction delete everything from a key on, and put the key."""
     put, deletion = b"_" + bytes(8), b"_" + bytes(7) + b"\1t"
     if puts_last:
@@ -246,7 +250,7 @@ def test_corrupt_database_is_rejected_or_read_without_crashing(changes, size):
         restore_store(bytes(corrupt))
 
 
-def test_page_cycle_in_database_is_rejected():
+def test_bbolt_database_with_a_cycle_of_pages_is_rejected():
     file = BoltFile(
         {b"key": lambda: iter([[(b"%05d" % number, b"v") for number in range(999)]])}
     )
@@ -266,7 +270,7 @@ def test_page_cycle_in_database_is_rejected():
         list(BoltReader(bytes(data)).items(b"key"))
 
 
-def test_page_with_several_parents_is_rejected():
+def test_bbolt_page_with_several_parents_is_rejected():
     file = BoltFile({b"key": lambda: iter([])})
     finished(file.measure())
     leaf = file._root_pages[b"key"]
@@ -281,7 +285,7 @@ def test_page_with_several_parents_is_rejected():
         list(BoltReader(data).items(b"key"))
 
 
-def test_overlapping_items_are_rejected_as_corrupt():
+def test_overlapping_items_in_a_bbolt_page_are_rejected_as_corrupt():
     data = bytearray(bolt_database(key={b"%04d" % number: b"" for number in range(99)}))
     end = data.index(b"0000")
     for at in range(end - 99 * 16, end, 16):

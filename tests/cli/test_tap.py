@@ -104,7 +104,9 @@ def test_no_options_give_default_member_config(monkeypatch):
     assert options.loaded.config.name == "default"
 
 
-def test_force_new_cluster_check_accepts_etcd_data_but_not_empty_dir(capsys, tmp_path):
+def test_force_new_cluster_accepts_an_etcd_data_dir_but_not_an_empty_one(
+    capsys, tmp_path
+):
     _, _, message = parse_and_exit(capsys, "--force-new-cluster", "--data-dir", "old")
     assert "contains no member data" in message
     assert "omit force-new-cluster for a first start" in message
@@ -193,7 +195,9 @@ def test_invalid_value_exits_2_from_flag_and_1_from_file_or_environment(
     assert parse_and_exit(capsys)[0] == 78
 
 
-def test_errors_caused_by_unmounted_disk_let_systemd_retry(capsys, monkeypatch):
+def test_errors_caused_by_an_unmounted_disk_exit_with_a_status_that_systemd_retries(
+    capsys, monkeypatch
+):
     """
     Some options are invalid only while the data directory is missing or unmounted.
     """
@@ -312,7 +316,9 @@ def test_initial_cluster_options_are_not_checked_for_existing_proxy(tmp_path, ca
     assert parse_options(*arguments).config.proxy == "off"
 
 
-def test_a_member_on_all_interfaces_advertises_the_default_route(monkeypatch):
+def test_member_listening_on_all_interfaces_advertises_its_default_route_address(
+    monkeypatch,
+):
     monkeypatch.setattr(tap, "_default_host", lambda: "192.0.2.7")
     loaded = parse_options("--listen-peer-urls", "http://0.0.0.0:3380")
     assert loaded.config.initial_cluster == (("default", ("http://192.0.2.7:3380",)),)
@@ -324,7 +330,7 @@ def test_default_host_is_an_ip_address_or_empty(monkeypatch):
     assert tap._default_host() == ""
 
 
-def test_make_service_has_no_side_effects(tmp_path):
+def test_creating_the_twisted_service_has_no_side_effects(tmp_path):
     options = Options()
     options.parseOptions(["--name", "a", "--connections-max", "7"])
     service = makeService(options)
@@ -335,7 +341,7 @@ def test_make_service_has_no_side_effects(tmp_path):
     assert list(tmp_path.iterdir()) == []
 
 
-def test_make_service_requires_parsed_options():
+def test_creating_the_twisted_service_requires_parsed_options():
     with pytest.raises(UsageError):
         makeService(Options())
 

@@ -26,7 +26,7 @@ def test_entry_builder_helper_assigns_consecutive_indexes():
     assert all(type(entry) is Entry for entry in made)
 
 
-def test_term_lookup_covers_the_offset_through_the_last_entry():
+def test_term_is_known_from_the_last_compacted_index_through_the_last_entry():
     log = filled([2, 2, 3], offset=4)
     assert [log.term(i) for i in range(3, 9)] == [
         UNKNOWN_TERM,

@@ -756,7 +756,7 @@ def test_learner_is_promotable_once_its_lag_is_small():  # M15
     assert member.raft.promotable_learner({3: 0}) == 0
 
 
-def test_member_with_a_stale_configuration_may_accept_an_unknown_leader():
+def test_member_accepts_an_unknown_leader_only_if_its_configuration_may_be_stale():
     newcomer = Network(disks={1: Disk()})[1]
     assert newcomer.raft.could_be_leader(9)
     make_follower(newcomer, leader=9)
@@ -947,7 +947,7 @@ def test_log_of_an_empty_follower_is_filled_from_the_first_entry():
         assert member.log.last == 4
 
 
-def test_learner_can_skip_a_rejected_change():
+def test_learner_can_skip_a_config_change_that_was_rejected_at_apply_time():
     member = start_lone_member(voters=(2, 3), learners=(1,))
     member.apply = lambda entry: member.raft.skip_change()
     rejected = change_entry(1, 1, ChangeKind.REMOVE, 3)
@@ -997,7 +997,7 @@ def test_raft_core_exposes_its_id_configuration_and_leadership_transfer_state():
     assert core.is_transferring
 
 
-def test_log_tail_by_byte_size_is_consistent_with_the_applied_byte_count():
+def test_applied_byte_count_agrees_with_the_byte_size_of_the_applied_log_entries():
     core = make_ready_leader().raft
     last = core.applied_index
     assert core.applied_bytes(last) == 0

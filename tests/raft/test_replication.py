@@ -687,7 +687,7 @@ def test_replication_resumes_after_a_snapshot_is_acknowledged():
     assert (message.prev_index, len(message.entries)) == (4, 1)
 
 
-def test_unreported_snapshot_transfer_times_out_and_is_retried():
+def test_snapshot_transfer_whose_outcome_is_never_reported_times_out_and_is_retried():
     member = make_leader_sending_snapshot()
     sent = []
     for _ in range(16):
@@ -898,7 +898,7 @@ def test_leader_learns_which_followers_have_writable_disks():
     assert writable() == {2: True, 3: True}
 
 
-def test_follower_disk_counts_as_unwritable_until_reported():
+def test_leader_assumes_a_followers_disk_is_unwritable_until_told_otherwise():
     member = start_lone_member()
     make_leader(member)
     ack(member, 2)

@@ -201,7 +201,7 @@ def test_corrupt_data_is_not_moved_aside_to_join_a_different_cluster(waiting):
     assert "leads a different cluster" in waiting()
 
 
-def test_a_host_at_a_stale_address_does_not_stand_in_for_an_initial_member(waiting):
+def test_host_at_a_stale_address_is_not_mistaken_for_an_initial_member(waiting):
     cluster = AutopilotCluster()
     absent, second, third, spare, _ = cluster.machines
     # The spare machine now has the address at which the others expect the first one.
@@ -306,7 +306,7 @@ def test_autopilot_does_not_bootstrap_alone_if_dns_has_only_its_own_record(waiti
     assert not cluster.cluster_id
 
 
-def test_autopilot_does_not_bootstrap_if_the_cluster_state_is_existing():
+def test_autopilot_does_not_bootstrap_if_initial_cluster_state_is_set_to_existing():
     cluster = AutopilotCluster(initial_cluster_state="existing")
     cluster.start(3)
     cluster.run(5)

@@ -11,7 +11,7 @@ from tests.simulator.member import Factories
 from .test_mutants import expect
 
 
-def test_simulator_finds_member_names_in_bootstrap_entries(monkeypatch):
+def test_simulator_catches_bug_that_puts_member_names_in_bootstrap_entries(monkeypatch):
     """Each member's configuration has different names, so their logs diverge."""
     initial_members = start.initial_member_records
 
@@ -29,7 +29,9 @@ def test_simulator_finds_member_names_in_bootstrap_entries(monkeypatch):
     expect("log matching: . has another entry 1", faults=("kill",))
 
 
-def test_simulator_finds_joined_member_that_revalidates_its_options(monkeypatch):
+def test_simulator_catches_bug_where_a_joined_member_revalidates_its_options(
+    monkeypatch,
+):
     find_own = JoinRequest._find_own_member
 
     async def compare(self, facts):
@@ -68,7 +70,7 @@ class _CopiedFolder:
     reset_directory_identity = directory_identity
 
 
-def test_simulator_finds_initial_members_sharing_a_cloned_directory_id():
+def test_simulator_catches_initial_members_that_share_a_cloned_data_directory_id():
     expect(
         "takes part again, and has forgotten all|election safety",
         factories=Factories(persistence=_CopiedFolder),

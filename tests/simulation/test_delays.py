@@ -24,12 +24,16 @@ def first_problem():
     return "no seed failed"
 
 
-def test_random_simulation_finds_lease_renewals_that_wait_for_apply(monkeypatch):
+def test_simulator_catches_bug_where_lease_renewals_wait_for_entries_to_be_applied(
+    monkeypatch,
+):
     monkeypatch.setattr(Node, "confirm_leadership", Node.read_index)
     assert re.search("slow disks: a keep-alive", first_problem())
 
 
-def test_random_simulation_finds_a_lease_clock_that_stops_while_apply_lags(monkeypatch):
+def test_simulator_catches_bug_where_lease_time_stops_while_applying_entries_lags(
+    monkeypatch,
+):
     tick = LeaseClock._tick
 
     def stop_while_lagging(self):
@@ -87,7 +91,7 @@ def test_a_slow_leader_that_is_elected_again_waits_before_another_transfer():
 @pytest.mark.parametrize(
     ("members", "slow_followers"), [(2, 0), (3, 1), (3, 2), (5, 2)]
 )
-def test_a_slow_leader_stays_unless_fast_followers_form_a_quorum(
+def test_slow_leader_keeps_leadership_unless_fast_followers_form_a_quorum(
     members, slow_followers
 ):
     world, leader = settled_world(members)
@@ -133,7 +137,7 @@ def test_a_write_forwarded_to_a_paused_leader_reaches_its_successor():
     assert isinstance(world.until(lambda: results)[0], AppliedResult)
 
 
-def test_a_follower_that_lost_its_leader_holds_writes_for_the_next_one():
+def test_follower_that_lost_its_leader_queues_writes_for_the_next_leader():
     world, leader = settled_world()
     follower = world.others(leader)[0]
     world.isolate(leader.member_id)

@@ -71,7 +71,7 @@ class MixedReleaseWorld(World):
         return {run.ledger.state() for run in self.cluster.serving()}
 
 
-def test_rolling_upgrade_enables_new_state_machine_after_last_member():
+def test_new_state_machine_is_enabled_once_the_last_member_is_upgraded():
     world = MixedReleaseWorld(OLD, OLD, OLD)
     world.put(world.lead(), "/k", "1")
     for member_id in (1, 2, 3):
@@ -113,7 +113,7 @@ def test_new_request_type_forwarded_by_an_old_release_is_rejected_by_all_members
     assert world.ledgers() == {b"[{}, 0]"}
 
 
-def test_old_member_reads_new_members_snapshot_before_level_is_raised():
+def test_old_release_reads_a_new_releases_snapshot_before_the_feature_level_rises():
     world = MixedReleaseWorld(NEW, NEW, OLD, snapshot_count=5, catchup_entries=0)
     world.lead()
     world.stop(3)
@@ -127,7 +127,7 @@ def test_old_member_reads_new_members_snapshot_before_level_is_raised():
 
 
 @pytest.mark.parametrize("way", ["entries", "snapshot"])
-def test_old_release_exits_at_raised_level_without_losing_data(way):
+def test_old_release_exits_without_losing_data_when_the_feature_level_rises(way):
     tuning = {"snapshot_count": 5, "catchup_entries": 0} if way == "snapshot" else {}
     world = MixedReleaseWorld(NEW, NEW, NEW, **tuning)
     world.until(world.cluster.leader)
@@ -160,7 +160,7 @@ def test_old_release_exits_at_raised_level_without_losing_data(way):
 
 
 @pytest.mark.parametrize("count", [5, 10_000])
-def test_member_at_new_level_refuses_to_start_with_old_release(count):
+def test_old_release_refuses_to_start_on_data_with_a_higher_feature_level(count):
     """The member learns the level from its own snapshot or log, without any peers."""
     world = MixedReleaseWorld(NEW, NEW, NEW, snapshot_count=count)
     leader = world.wait_for_new_level()
@@ -211,7 +211,7 @@ def an_old_leader_finds_the_raise(seed):
     return old in leaders
 
 
-def test_old_leader_commits_level_raise_and_exits_before_applying_it():
+def test_leader_on_old_release_commits_a_higher_feature_level_and_exits_unapplied():
     assert any(an_old_leader_finds_the_raise(str(seed)) for seed in range(20))
 
 
@@ -224,7 +224,7 @@ def add_learner(world, member_id):
     return world.cluster.add_machine(member_id)
 
 
-def test_old_release_cannot_join_cluster_at_new_level():
+def test_old_release_cannot_join_a_cluster_with_a_higher_feature_level():
     world = MixedReleaseWorld(NEW, NEW, NEW)
     world.wait_for_new_level()
     add_learner(world, 4)

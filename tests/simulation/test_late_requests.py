@@ -53,7 +53,7 @@ def test_requests_queued_during_long_leader_pause_are_not_applied():
     world.put(world.lead(), "/owner", "new")
 
 
-def test_short_pause_does_not_fail_requests():
+def test_short_process_pause_does_not_fail_requests():
     world = World(1)
     leader = world.lead()
     leader.process.pause()

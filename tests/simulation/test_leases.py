@@ -88,7 +88,7 @@ def test_a_keep_alive_right_after_the_grant_finds_the_lease(world):  # T24
         assert world.renew(other, world.grant(one, 60)) == 60
 
 
-def test_checkpoints_keep_remaining_ttl_across_elections():  # T26
+def test_lease_checkpoints_preserve_the_remaining_ttl_across_elections():  # T26
     world = LeaseWorld(checkpoints=True)
     world.lead()
     world.level()
@@ -191,7 +191,7 @@ class StaleTransferClock(LeaseClock):
         StaleTransferClock,
     ],
 )
-def test_simulator_finds_buggy_lease_clock(planted):
+def test_simulator_catches_planted_bugs_in_lease_timekeeping(planted):
     class Service(Leases):
         def __init__(self, context, *factories):
             super().__init__(context, *factories)

@@ -92,7 +92,7 @@ class RemovalScenario:
 
 
 @pytest.mark.parametrize("members", [2, 3, 4, 5])
-def test_any_remaining_quorum_is_available_after_acknowledged_removal(members):
+def test_any_quorum_of_remaining_members_works_once_a_removal_is_acknowledged(members):
     for seed in range(SEEDS):
         assert survives_loss_after_removal(seed, members), f"seed {seed}"
 
@@ -121,7 +121,7 @@ def survives_loss_after_removal(seed, members, **how):
 
 
 @pytest.mark.parametrize("members", [2, 3, 4, 5])
-def test_cluster_survives_faults_during_a_removal(members):
+def test_cluster_survives_faults_during_a_member_removal(members):
     for seed in range(SEEDS):
         assert survives_faults_during_removal(seed, members), f"seed {seed}"
 

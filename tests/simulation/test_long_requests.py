@@ -14,7 +14,9 @@ from tests.simulator.__main__ import describe
 
 
 @pytest.mark.parametrize("seed", [2, 14, 20])
-def test_requests_spanning_many_iterations_pass_all_checks(seed, monkeypatch):
+def test_requests_spanning_many_reactor_iterations_violate_no_simulator_invariant(
+    seed, monkeypatch
+):
     """Each reactor iteration runs one step, and each step handles one key."""
     monkeypatch.setattr(driver, "APPLY_SECONDS", 0.0)
     monkeypatch.setattr(machine, "STEP_KEYS", 0)

@@ -390,7 +390,7 @@ def figure_8():
     return world
 
 
-def test_raft_figure_8_passes_without_the_bug():
+def test_figure_8_scenario_of_the_raft_paper_passes_when_no_bug_is_planted():
     assert figure_8().actions("/x") == []
 
 
@@ -477,7 +477,9 @@ def test_simulator_finds_stale_append_that_truncates_matching_entries(monkeypatc
     )
 
 
-def test_simulator_finds_follower_that_commits_unverified_entries(monkeypatch):  # R10
+def test_simulator_finds_follower_that_commits_entries_not_matched_with_the_leader(
+    monkeypatch,
+):  # R10
     original = replication.handle_append
 
     def handle_append(state, message):
@@ -605,7 +607,9 @@ def test_simulator_finds_unknown_outcome_reported_as_failure():  # R27
     )
 
 
-def test_simulator_finds_forwarded_request_held_without_timeout(monkeypatch):
+def test_simulator_finds_forwarded_request_that_stays_queued_without_a_timeout(
+    monkeypatch,
+):
     """The bug: a request forwarded during a leadership transfer never times out."""
     original = ProposalTracker.hold
 
@@ -627,7 +631,7 @@ def test_simulator_finds_forwarded_request_held_without_timeout(monkeypatch):
 # -- membership ----------------------------------------------------------------------
 
 
-def test_simulator_finds_bootstrap_that_treats_unresponsive_peers_as_consenting(
+def test_simulator_finds_bootstrap_that_proceeds_without_hearing_from_all_peers(
     monkeypatch,
 ):
     """A member that lost its disk bootstraps again, because no peer responds."""
@@ -736,7 +740,7 @@ def inject_unconfirmed_exit(monkeypatch):
     monkeypatch.setattr(MembershipTracker, "_start_leaving_cluster", hasty)
 
 
-def test_simulator_finds_removed_member_that_exits_without_confirmation(monkeypatch):
+def test_simulator_finds_member_that_exits_before_its_removal_is_confirmed(monkeypatch):
     inject_unconfirmed_exit(monkeypatch)
     assert not all(
         survives_faults_during_removal(seed, members=2) for seed in range(120)
@@ -807,7 +811,9 @@ def test_simulator_finds_learner_promoted_before_catching_up(monkeypatch):  # M1
         slow_newcomer()
 
 
-def test_simulator_finds_rejected_change_not_reported_to_its_client(monkeypatch):  # M02
+def test_simulator_finds_rejected_membership_change_not_reported_to_its_client(
+    monkeypatch,
+):  # M02
     monkeypatch.setattr(Node, "_on_change_rejected", lambda self, message: None)
     with pytest.raises(AssertionError):
         two_changes_at_once()
@@ -928,7 +934,7 @@ def test_simulator_finds_key_that_expires_early():  # K02
 # -- watches -------------------------------------------------------------------------
 
 
-def test_simulator_finds_watch_that_skips_its_history():  # W01
+def test_simulator_finds_watch_that_skips_past_events():  # W01
     class Gap(V2):
         def watch(self, path, *, recursive, stream, since, callback):
             store = self._store
@@ -1094,7 +1100,7 @@ def test_simulator_finds_watch_events_delivered_out_of_order(monkeypatch):  # W0
 # -- Availability with full disks ------------------------------------------------------
 
 
-def test_simulator_finds_full_disk_leader_that_drops_member_attribute_updates(
+def test_simulator_finds_leader_with_a_full_disk_that_drops_member_attribute_updates(
     monkeypatch,
 ):
     """With this bug, restarted members cannot serve while all disks are full."""
@@ -1146,7 +1152,7 @@ def test_simulator_finds_removed_member_that_is_readmitted(monkeypatch):  # M06
         removed_member_comes_back()
 
 
-def test_simulator_finds_single_member_that_responds_before_saving():  # S14
+def test_simulator_finds_single_member_that_responds_before_the_write_is_durable():  # S14
     class Hasty(PersistenceWrapper):
         def save_with_callback(self, saved, hard_state, entries, snapshot):
             self._real.free_bytes().addCallback(lambda _: saved(None))

@@ -296,7 +296,7 @@ def two_changes_at_once():
     assert len(world.lead().cluster.members()) == 4
 
 
-def test_unpublished_new_member_can_rejoin_after_losing_its_disk():
+def test_new_member_that_never_published_its_attributes_can_rejoin_after_disk_loss():
     """The leader remembers the first disk's match index, and must probe again."""
     unheard = {4}
 
@@ -328,7 +328,7 @@ def test_unpublished_new_member_can_rejoin_after_losing_its_disk():
     assert world.value(world.member(4), "/k49") == "v"
 
 
-def test_forced_cluster_never_follows_a_leader_of_the_old_cluster():
+def test_force_new_cluster_member_never_follows_a_leader_of_the_old_cluster():
     # Both clusters have the same ID, and the old one still lists the forced member.
     old = World(3, promote_learners=True)
     old.level()

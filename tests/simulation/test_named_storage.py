@@ -88,7 +88,7 @@ def leaders_during(world, seconds):
     return [leaders[term] for term in sorted(set(leaders) - before)]
 
 
-def test_leader_stays_when_all_members_are_low_on_space():
+def test_leader_keeps_leadership_when_all_members_are_low_on_disk_space():
     world = World(3)
     leader = world.lead()
     reduce_free_space(world, *world.cluster.machines.values())
@@ -96,7 +96,7 @@ def test_leader_stays_when_all_members_are_low_on_space():
     assert world.cluster.leader() is leader
 
 
-def test_leader_low_on_space_transfers_to_only_member_with_space():
+def test_leader_low_on_disk_space_hands_leadership_to_the_only_member_with_space():
     world = World(5)
     leader = world.lead()
     roomy, *others = world.others(leader)
@@ -105,7 +105,7 @@ def test_leader_low_on_space_transfers_to_only_member_with_space():
     world.put(roomy, "/k", "v")
 
 
-def test_requests_allowed_below_the_reserve_do_not_fill_the_disk():
+def test_requests_allowed_to_use_the_reserved_disk_space_do_not_fill_the_disk():
     """The log is compacted in time, and retained old files are deleted too."""
     world = World(3, snapshot_count=50, catchup_entries=0, segment_bytes=1024)
     leader = world.lead()
@@ -158,7 +158,7 @@ def test_replay_is_deterministic():
 
 
 @pytest.mark.parametrize("hash_seed", ["0", "4711"])
-def test_trace_does_not_depend_on_the_python_hash_seed(hash_seed):
+def test_simulation_trace_does_not_depend_on_the_python_hash_seed(hash_seed):
     """The trace has every message, fault and restart with its time."""
     command = [
         sys.executable, "-m", "tests.simulator", "--seed", "23", "--members", "3"

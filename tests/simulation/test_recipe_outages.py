@@ -37,7 +37,7 @@ def cluster():
         yield made
 
 
-def test_instance_list_fails_over_from_a_partitioned_member(cluster):
+def test_service_instance_list_fails_over_from_a_partitioned_member(cluster):
     """Otherwise the partitioned member would keep serving its stale list forever."""
     near, far = cluster.members[:2]
     client = cluster.client(near, far, limits=LIMITS)
@@ -60,7 +60,9 @@ def test_instance_list_fails_over_from_a_partitioned_member(cluster):
     instances.close()
 
 
-def test_instance_list_ages_during_outage_and_recovers_afterward(cluster):
+def test_service_instance_list_reports_staleness_in_an_outage_and_then_recovers(
+    cluster,
+):
     client = cluster.client(limits=LIMITS)
     registry = ServiceRegistry(client, ttl=30)
     registration = cluster.result_of(registry.register("web", "w1", "10.0.0.1:80"))
@@ -245,7 +247,7 @@ def test_messages_that_expire_undelivered_are_reported_as_missed(seed):
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_messages_trimmed_by_retain_max_are_reported_as_missed(seed):
+def test_messages_trimmed_by_the_topic_size_limit_are_reported_as_missed(seed):
     with InMemoryCluster(3, seed=seed) as cluster:
         publisher, awake, dozing = run(cluster, seed, retain_seconds=None, retain_max=8)
         client = cluster.client()
@@ -258,7 +260,9 @@ def test_messages_trimmed_by_retain_max_are_reported_as_missed(seed):
     assert set(kept) >= {item for item in publisher.at if item >= kept[-8]}
 
 
-def test_rejoining_member_does_not_hide_expired_messages(cluster):
+def test_messages_that_expired_are_reported_as_missed_even_via_a_rejoining_member(
+    cluster,
+):
     """The first events that the member delivers are old, although it just got them."""
     cluster.wait_for_leader()
     near, far = sorted(cluster.members, key=lambda item: not item.is_leader)[:2]

@@ -49,7 +49,7 @@ def test_different_seeds_produce_different_simulations():
         assert plan_of(plan.seed, plan.members) == plan
 
 
-def test_command_prints_a_summary_table_and_exits_with_zero(capsys):
+def test_simulator_command_prints_a_summary_table_and_exits_with_zero(capsys):
     assert simulator.main(["--seeds", "3", "--start", "40", "--processes", "1"]) == 0
     out, err = capsys.readouterr()
     assert "3 seeds, " in out
@@ -57,7 +57,7 @@ def test_command_prints_a_summary_table_and_exits_with_zero(capsys):
     assert "3/3 seeds, 0 failed" in err
 
 
-def test_command_prints_how_to_reproduce_a_failure(capsys, monkeypatch):
+def test_simulator_command_prints_how_to_reproduce_a_failure(capsys, monkeypatch):
     def broken(seed, **_):
         return Report(
             seed=seed,
@@ -79,7 +79,7 @@ def test_command_prints_how_to_reproduce_a_failure(capsys, monkeypatch):
     assert simulator.main(["--seed", "40"]) == 0
 
 
-def test_command_prints_the_trace_of_a_single_seed(capsys):
+def test_simulator_command_prints_the_trace_of_a_single_seed(capsys):
     assert simulator.main(["--seed", "3", "--members", "1", "--trace"]) == 0
     out, _ = capsys.readouterr()
     assert "start 1" in out

@@ -123,7 +123,7 @@ def test_simulator_finds_wrong_key_counts_at_older_revisions(monkeypatch):
 
 
 @pytest.mark.parametrize("seed", [0, 2])
-def test_v3_clients_run_in_every_second_seed(seed):
+def test_every_second_simulation_seed_includes_v3_clients(seed):
     from tests.simulator.simulation import plan_of
 
     assert plan_of(seed).v3

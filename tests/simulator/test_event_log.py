@@ -61,7 +61,7 @@ def test_decreasing_event_index_is_detected(chronicle):
         do(one, Op.SET, "/k", "c")
 
 
-def test_watch_response_must_be_the_next_event(chronicle):
+def test_checker_requires_a_watch_response_to_be_the_next_matching_event(chronicle):
     one = member(chronicle, "one")
     for value in "abc":
         do(one, Op.SET, "/k", value)
@@ -75,7 +75,7 @@ def test_watch_response_must_be_the_next_event(chronicle):
         chronicle.check_no_event(3, 3, who="me")
 
 
-def test_local_read_must_match_a_past_state(chronicle):
+def test_checker_requires_a_non_quorum_read_to_match_some_past_state(chronicle):
     one = member(chronicle, "one")
     seen = [read_locally(one, "/k")]
     do(one, Op.SET, "/k", "a")
@@ -95,7 +95,7 @@ def test_local_read_must_match_a_past_state(chronicle):
             chronicle.check_local_read(wrong)
 
 
-def test_local_read_propagates_unexpected_errors(chronicle):
+def test_checker_of_non_quorum_reads_propagates_unexpected_errors(chronicle):
     one = member(chronicle, "one")
     do(one, Op.SET, "/k", "a")
     with pytest.raises(RequestError):

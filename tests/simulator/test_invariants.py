@@ -127,7 +127,7 @@ def test_entries_must_be_applied_once_in_order_with_identical_results(invariants
         invariants.check_apply(1, entry(3, 1), 1, "said")
 
 
-def test_an_acknowledged_entry_must_be_on_a_quorum(invariants):
+def test_checker_requires_an_acknowledged_entry_to_be_durable_on_a_quorum(invariants):
     save(invariants, 1, [entry(1, 1)])
     with pytest.raises(Violated, match="no quorum"):
         invariants.acknowledged(1, 1)
@@ -147,7 +147,7 @@ def test_snapshot_counts_as_a_durable_copy_of_earlier_entries(invariants):
         invariants.acknowledged(6, 2)
 
 
-def test_concurrent_saves_are_detected(invariants):
+def test_two_concurrent_wal_writes_on_one_member_are_detected(invariants):
     invariants.saving(1, None, [entry(1, 1)], None)
     with pytest.raises(Violated, match="twice"):
         invariants.saving(1, None, [entry(2, 1)], None)
@@ -181,7 +181,7 @@ class TestRecovery:
                 HardState(2, 3, 1), None, [entry(1, 1), entry(2, 2), entry(3, 2)]
             )
 
-    def test_in_flight_save_may_or_may_not_be_recovered(self, log):
+    def test_wal_write_in_flight_at_a_crash_may_or_may_not_be_recovered(self, log):
         log.pending = (None, [entry(2, 3), entry(3, 3)], None)
         log.recovered(HardState(2, 3, 1), None, [entry(1, 1), entry(2, 2)])
         log.pending = (None, [entry(2, 3), entry(3, 3)], None)
@@ -200,7 +200,7 @@ class TestRecovery:
         with pytest.raises(Violated, match="no save named"):
             log.recovered(HardState(2, 3, 1), SnapshotMeta(9, 2, VOTERS), [])
 
-    def test_in_flight_received_snapshot_may_be_recovered(self, log):
+    def test_received_snapshot_being_saved_at_a_crash_may_be_recovered(self, log):
         log.pending = (None, [], SnapshotMeta(9, 2, VOTERS))
         log.recovered(HardState(2, 3, 9), SnapshotMeta(9, 2, VOTERS), [])
         assert log.base == 9
@@ -218,7 +218,7 @@ class TestRecovery:
         with pytest.raises(Violated, match="commit"):
             log.recovered(HardState(1, 0, 5), None, [])
 
-    def test_save_completed_twice_is_detected(self, log):
+    def test_wal_write_that_completes_twice_is_detected(self, log):
         with pytest.raises(Violated, match="twice"):
             log.done()
 
@@ -228,7 +228,9 @@ def applied(invariants, member_id, *entries):
         invariants.check_apply(member_id, item, item.index - 1, place)
 
 
-def test_forced_cluster_must_keep_the_survivors_committed_entries(invariants):
+def test_force_new_cluster_must_keep_the_surviving_members_committed_entries(
+    invariants,
+):
     committed = [entry(1, 1), entry(2, 1), entry(3, 2)]
     applied(invariants, 1, *committed)
     save(invariants, 2, committed[:2], HardState(term=1, commit=1))

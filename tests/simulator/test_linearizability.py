@@ -78,7 +78,7 @@ def test_read_concurrent_with_a_write_may_see_either_value():
     assert is_linearizable([*write, op("get", 3, 4, saw("b", 6))])
 
 
-def test_reads_never_go_back_in_time():
+def test_read_that_returns_an_older_value_than_an_earlier_read_is_detected():
     assert not is_linearizable(
         [
             op("set", 0, 1, wrote(5), value="a"),
@@ -184,14 +184,14 @@ def test_initial_key_state_is_taken_into_account():
     assert keys_not_linearizable(history, {"/k": KeyState("old", 3)}) == []
 
 
-def test_indexes_agree_with_real_time():
+def test_write_indexes_must_follow_the_real_time_order_of_the_writes():
     first = op("set", 0, 1, wrote(5), value="a")
     second = op("set", 2, 3, wrote(4), value="b", key="/other")
     assert "had been answered" in check_indexes([first, second])[0]
     assert check_indexes([first, second._replace(outcome=wrote(6))]) == []
 
 
-def test_two_writes_never_share_an_index():
+def test_two_writes_with_the_same_index_are_detected():
     one = op("set", 0, 9, wrote(5), value="a")
     two = op("set", 1, 8, wrote(5), value="b", key="/other")
     assert "one index" in check_indexes([one, two])[0]
@@ -263,11 +263,11 @@ def _operations(draw):
 
 @settings(max_examples=60, deadline=None)
 @given(st.lists(_operations(), max_size=5))
-def test_search_agrees_with_brute_force(history):
+def test_linearizability_search_agrees_with_brute_force(history):
     assert linearizable(history, "", step_key) == _brute_force(history)
 
 
-def test_search_raises_when_it_exceeds_the_state_limit(monkeypatch):
+def test_linearizability_search_raises_when_it_explores_too_many_states(monkeypatch):
     monkeypatch.setattr(linearizability, "STATES_MAX", 50)
     unknown = [op("set", i, math.inf, None, value=str(i)) for i in range(9)]
     with pytest.raises(linearizability.TooManyOrders):
@@ -275,7 +275,7 @@ def test_search_raises_when_it_exceeds_the_state_limit(monkeypatch):
 
 
 @pytest.mark.parametrize("count", [12])
-def test_many_unknown_writes_stay_within_the_state_limit(count):
+def test_many_writes_with_unknown_outcome_do_not_exhaust_the_search_state_limit(count):
     unknown = [op("set", i, math.inf, None, value=str(i)) for i in range(count)]
     reads = [op("get", 100 + i, 101 + i, failed_with(NOT_FOUND)) for i in range(40)]
     assert is_linearizable([*unknown, *reads])

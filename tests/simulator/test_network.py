@@ -137,7 +137,7 @@ def world():
     return World()
 
 
-def test_messages_arrive_later_and_in_order(world):
+def test_messages_arrive_asynchronously_and_in_order(world):
     world.beat(*range(20))
     assert world.two.recorded == []
     world.timeline.run(1)
@@ -145,7 +145,7 @@ def test_messages_arrive_later_and_in_order(world):
     assert world.network.counts.delivered == 20
 
 
-def test_link_cut_is_one_way_and_reported_once(world):
+def test_cutting_a_link_affects_one_direction_and_is_reported_once(world):
     world.network.cut(1, 2)
     assert world.one.transport.connected() == frozenset()
     world.beat(1, 2, 3)
@@ -220,7 +220,7 @@ def test_message_in_flight_is_lost_when_receiver_restarts(world):
     assert world.two.recorded == []
 
 
-def test_links_drop_and_duplicate_at_the_configured_rates(world):
+def test_links_drop_and_duplicate_messages_at_the_configured_rates(world):
     link = world.network.link(1, 2)
     link.drop = 0.5
     world.beat(*range(200))
@@ -315,7 +315,7 @@ def test_snapshot_transfer_fails_on_link_cut_and_can_be_retried(world):
     assert world.two.writers[1].content == b"again"
 
 
-def test_snapshot_that_fails_at_its_last_read_is_not_committed(world):
+def test_snapshot_whose_last_chunk_cannot_be_read_is_not_stored_by_the_receiver(world):
     last = Deferred()
     world.one.reader = Reader(b"")
     world.one.reader.read = lambda size: last

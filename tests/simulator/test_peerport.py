@@ -76,7 +76,7 @@ def test_a_connection_waits_until_it_is_accepted(world):
     assert outcomes[0].received == b"HELLO"
 
 
-def test_rejecting_port_closes_inbound_connections(world):
+def test_peer_port_set_to_reject_closes_inbound_connections(world):
     world.answers.reject()
     _, outcomes = world.dial()
     world.run(1)

@@ -152,14 +152,16 @@ def test_a_command_without_endpoints_fails(transport):
         cluster(transport).send(Request("GET", "/x"))
 
 
-def test_sync_replaces_endpoints_with_member_client_urls(transport):
+def test_endpoint_sync_replaces_endpoints_with_the_members_client_urls(transport):
     transport.responses = {A: members(B, C)}
     client = cluster(transport, A)
     client.sync()
     assert client.endpoints == (B, C)
 
 
-def test_sync_with_same_urls_keeps_order_and_preferred_endpoint(transport):
+def test_endpoint_sync_with_the_same_urls_keeps_their_order_and_the_preferred_one(
+    transport,
+):
     transport.responses = {A: connection_error(A), B: members(B, A)}
     client = cluster(transport, A, B)
     client.sync()
@@ -176,7 +178,9 @@ def test_sync_with_same_urls_keeps_order_and_preferred_endpoint(transport):
         (["http://a:1"], ["http://b:1", "https://b:2"], ["http://b:1", "https://b:2"]),
     ],
 )
-def test_sync_from_https_endpoints_prefers_https_urls(transport, given, listed, taken):
+def test_endpoint_sync_from_https_endpoints_prefers_https_urls(
+    transport, given, listed, taken
+):
     transport.responses = {given[0]: members(*listed)}
     client = cluster(transport, *given)
     client.sync()
@@ -186,7 +190,7 @@ def test_sync_from_https_endpoints_prefers_https_urls(transport, given, listed, 
 @pytest.mark.parametrize(
     "document", [{}, {"members": None}, {"members": []}, {"members": [{"id": "1"}]}]
 )
-def test_sync_fails_if_members_have_no_client_urls(transport, document):
+def test_endpoint_sync_fails_if_members_have_no_client_urls(transport, document):
     transport.responses = {A: document}
     with pytest.raises(NoEndpoints):
         cluster(transport, A).sync()
@@ -213,7 +217,7 @@ def test_number_of_endpoints_is_limited(transport):
     assert len(client.endpoints) == ENDPOINTS_MAX
 
 
-def test_single_endpoint_query_is_sent_without_credentials(transport):
+def test_query_aimed_at_one_specific_endpoint_is_sent_without_credentials(transport):
     transport.responses = {B: 500}
     client = cluster(transport, A)
     assert client.query_endpoint(B, "/health").status == 500

@@ -31,6 +31,6 @@ def test_deeply_nested_json_is_an_error():
         documents.parse_object(b"[" * 30_000 + b"]" * 30_000)
 
 
-def test_invalid_utf8_and_null_are_parsed_without_error():
+def test_json_with_invalid_utf8_or_null_is_parsed_without_error():
     assert documents.parse_object(b'{"user":"\xff"}') == {"user": "\udcff"}
     assert documents.parse_object(b"null") == {}

@@ -84,7 +84,7 @@ def test_first_responding_url_determines_member_health():
     assert context.transport.anonymous == [False, True, True, True]
 
 
-def test_unreachable_and_unpublished_members_are_reported():
+def test_unreachable_members_and_members_without_client_urls_are_reported():
     document = {"members": [TWO["members"][0], {"id": "c"}]}
     result = run("cluster-health", document, DeadlineExceeded(), b"?")
     assert result.status == 5

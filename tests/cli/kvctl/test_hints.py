@@ -52,7 +52,7 @@ def test_v2_endpoint_without_scheme_gets_a_hint():
     )
 
 
-def test_default_endpoints_failure_hints_at_endpoints_flag():
+def test_failure_to_reach_the_default_endpoints_suggests_the_endpoints_flag():
     failures = [
         EndpointFailed("http://127.0.0.1:2379", "connection refused"),
         EndpointFailed("http://127.0.0.1:4001", "connection refused"),

@@ -45,7 +45,7 @@ print(*(name for name in {HEAVY} if name in sys.modules))
         "zz",
     ],
 )
-def test_plain_commands_import_no_more_than_the_standard_library(line):
+def test_basic_kvctl_commands_import_only_the_standard_library(line):
     done = subprocess.run(
         [sys.executable, "-c", PROGRAM, *line.split()],
         capture_output=True,
@@ -55,7 +55,7 @@ def test_plain_commands_import_no_more_than_the_standard_library(line):
     assert done.stdout.strip() == ""
 
 
-def test_listed_heavy_modules_are_importable():
+def test_modules_on_the_list_of_slow_imports_exist_and_can_be_imported():
     done = subprocess.run(
         [
             sys.executable,

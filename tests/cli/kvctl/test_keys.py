@@ -68,7 +68,7 @@ def test_each_key_command_sends_the_expected_request(line, requested):
     assert done.sent == [requested]
 
 
-def test_missing_value_is_read_verbatim_from_stdin():
+def test_value_omitted_from_the_command_line_is_read_verbatim_from_stdin():
     done = run("set /a", FILE, stdin=b"two\nlines \xff\n")
     assert done.sent == [("PUT", "/v2/keys/a", "value=two%0Alines+%FF%0A")]
 
@@ -176,7 +176,7 @@ def test_watch_fails_when_event_history_is_cleared():
         ("\udcff\ud800", '"\\ufffd\\ufffd"'),
     ],
 )
-def test_json_output_is_escaped_like_go(text, shown):
+def test_json_output_is_escaped_like_gos_json_encoder(text, shown):
     response = KeysResponse(
         "get", Node("/a", is_dir=False, value=text, nodes=None), None, 0
     )

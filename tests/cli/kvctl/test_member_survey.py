@@ -45,7 +45,7 @@ def test_each_member_is_queried_at_its_own_client_url():
     assert seen[2].problem == "the member has not been started yet"
 
 
-def test_survey_works_without_the_v2_api():
+def test_querying_all_members_works_without_the_v2_api():
     listed = {"ID": str(0xA1), "name": "m1", "clientURLs": [M1]}
     responses = member_responses(M1, "a1") | {
         (M1, "/v2/members"): json_response(b"404 page not found", 404),
@@ -65,7 +65,7 @@ def test_member_list_comes_from_first_responding_endpoint():
     assert seen[0].problem == f"{M1}/debug/vars: connection refused"
 
 
-def test_unadvertised_endpoint_is_used_to_reach_its_member():
+def test_endpoint_that_no_member_advertises_is_still_used_to_reach_its_member():
     inside = "http://192.168.0.1:2379"
     seen = observe(member_responses(inside, "a1"), inside)
     assert [item.endpoint for item in seen] == [inside, "", ""]
@@ -78,7 +78,7 @@ def test_advertised_url_is_preferred_over_proxy_endpoint():
     assert found.endpoints == {"a1": M1}
 
 
-def test_member_list_that_marks_learners_is_preferred():
+def test_member_list_source_that_identifies_learners_is_preferred():
     responses = member_responses(M1, "a1") | member_responses(M2, "a2")
     assert {item.learner for item in make_survey(responses, M1).find().members} == {
         None
@@ -92,7 +92,7 @@ def test_member_list_that_marks_learners_is_preferred():
     assert [item.learner for item in members] == [True, False]
 
 
-def test_survey_failure_lists_each_endpoints_error():
+def test_failure_to_query_members_lists_each_endpoints_error():
     with pytest.raises(MemberListUnavailable) as raised:
         make_survey({(M2, "/health"): json_response({})}, M1, M2).find()
     assert raised.value.errors == {
@@ -101,7 +101,7 @@ def test_survey_failure_lists_each_endpoints_error():
     }
 
 
-def test_invalid_or_empty_member_list_fails_the_survey():
+def test_querying_all_members_fails_on_an_invalid_or_empty_member_list():
     for body in (b"<html>", b"{}", json.dumps({"members": []}).encode()):
         with pytest.raises(MemberListUnavailable):
             make_survey({(M1, "/v2/members"): json_response(body)}, M1).find()

@@ -63,7 +63,7 @@ def test_member_list_logs_in_only_if_the_server_requires_it():
         (503, {"message": "transport is closing", "code": 14}),
     ],
 )
-def test_member_commands_use_v2_if_the_gateway_is_unusable(unusable):
+def test_member_commands_fall_back_to_v2_if_the_v3_gateway_is_unusable(unusable):
     listing = unusable, V2_LIST
     for line, responses, request in (
         ("list", [*listing, unusable, V2_NEW], ("GET", "/v2/members/leader")),
@@ -98,7 +98,7 @@ def test_denied_membership_change_says_which_credentials_it_needs(v2_responses, 
     assert f"needs a {api} user with the root role: pass --user" in result.err
 
 
-def test_new_member_environment_names_every_member_and_peer_url():
+def test_environment_printed_for_a_new_member_names_every_member_and_peer_url():
     listed = [
         Member("a1", "one", ("http://a:1", "http://a:2")),
         Member("b2", "", ("http://b:1",)),
@@ -146,13 +146,13 @@ def test_invalid_member_arguments_send_no_request(line, message):
     assert result.err.startswith(message)
 
 
-def test_invalid_membership_change_is_not_repeated_through_v2():
+def test_membership_change_rejected_by_v3_as_invalid_is_not_retried_through_v2():
     message = "etcdserver: Peer URLs already exists"
     result = run("member add two http://b:1", (400, {"message": message}))
     assert (result.status, result.out, result.err) == (1, "", f"{message}\n")
 
 
-def test_v2_rejection_is_reported_if_the_gateway_is_disabled():
+def test_v2_rejection_is_reported_if_the_v3_gateway_is_disabled():
     message = "membership: peerURL exists"
     result = run("member add two http://b:1", NOT_SERVED, (409, {"message": message}))
     assert (result.status, result.out, result.err) == (1, "", f"{message}\n")

@@ -40,7 +40,7 @@ def test_version_flag_prints_kvd_version_and_default_api(kvctl):
         (["--api=3"], {}, "3"),
     ],
 )
-def test_the_api_is_chosen_by_the_flag_or_else_by_the_environment(
+def test_api_version_is_chosen_by_the_flag_or_else_by_the_environment(
     kvctl, flag, environ, api
 ):
     shown = f"kvctl version: {kvd.__version__}\nAPI version: {api}\n"
@@ -92,7 +92,9 @@ def test_unknown_api_version_is_rejected(kvctl):
         ),
     ],
 )
-def test_command_of_other_api_suggests_correct_command_line(kvctl, line, message):
+def test_command_from_the_other_api_version_suggests_the_correct_command_line(
+    kvctl, line, message
+):
     assert kvctl(*shlex.split(line)) == (3, "", f"{message}\n")
 
 
@@ -113,14 +115,14 @@ def test_v3_endpoint_scheme_defaults_to_https_only_with_certificates(kvctl, tmp_
         assert f"{url}: connection refused" in result.err
 
 
-def test_non_key_commands_are_the_same_for_both_apis(kvctl):
+def test_commands_that_do_not_touch_keys_are_the_same_for_v2_and_v3(kvctl):
     for words in (["completion", "bash"], ["help", "check"]):
         result = kvctl(*words, environ={"ETCDCTL_API": "3"})
         assert (result.status, result.err) == (0, "")
         assert result == kvctl(*words)
 
 
-def test_kvctl_variables_override_etcdctl_variables(kvctl):
+def test_kvctl_environment_variables_override_etcdctl_environment_variables(kvctl):
     environ = {"ETCDCTL_ENDPOINTS": "unix:///theirs", "KVCTL_ENDPOINTS": "unix:///ours"}
     assert "unix:///ours: no such file" in kvctl("ls", environ=environ).err
     del environ["KVCTL_ENDPOINTS"]

@@ -71,7 +71,7 @@ def test_missing_srv_records_error_names_both_lookups(records):
     assert [item in caught.value.text for item in both] == [True, True]
 
 
-def test_srv_target_dot_means_no_service(records):
+def test_srv_record_whose_target_is_a_single_dot_means_no_service(records):
     records.records = {"_etcd-client._tcp.d.example": [(".", 0)]}
     with pytest.raises(CommandError, match="dns lookup errors"):
         lookup_urls(records)

@@ -58,7 +58,7 @@ def tables(*observations):
     return [getattr(screen, "members", screen) for screen in screens], pauses
 
 
-def test_rates_are_computed_from_previous_observation():
+def test_top_computes_rates_from_the_previous_poll():
     first, second = tables(
         [healthy_observation(metrics={GETS: 1}, at=0.0)],
         [healthy_observation(metrics={GETS: 7}, at=2.0)],
@@ -187,13 +187,13 @@ def test_missing_values_are_shown_as_dashes():
     }
 
 
-def test_first_observation_has_no_rates():
+def test_top_shows_no_rates_on_its_first_poll():
     row = cells(build_rows([healthy_observation(metrics={GETS: 5})])[0])
     assert (row["reads/s"], row["writes/s"]) == ("-", "-")
 
 
 @pytest.mark.parametrize(("older", "at"), [(9, 1.0), (1, 0.0)])
-def test_no_rate_after_restart_or_zero_interval(older, at):
+def test_top_shows_no_rate_after_a_member_restart_or_a_zero_interval(older, at):
     before = {"am1": healthy_observation(metrics={GETS: older})}
     row = cells(build_rows([healthy_observation(metrics={GETS: 5}, at=at)], before)[0])
     assert row["reads/s"] == "-"
@@ -242,7 +242,7 @@ def test_table_rows_are_sorted_by_member_name():
         ({"problem": "no metrics"}, "no metrics"),
     ],
 )
-def test_note_column_describes_the_problem(look, note):
+def test_note_column_describes_what_is_wrong_with_a_member(look, note):
     assert cells(build_rows([healthy_observation(**look)])[0])["note"] == note
 
 
@@ -251,7 +251,7 @@ def test_state_column_marks_learners():
     assert cells(row)["state"] == "learner"
 
 
-def test_lag_is_taken_from_kvd_or_etcd_leader_status():
+def test_replication_lag_is_taken_from_the_status_of_a_kvd_or_etcd_leader():
     follower = healthy_observation("m2", applied=90)
     kvd = healthy_observation(
         state="leader", metrics={"kvd_follower_lag_entries{To=am2}": 7}
@@ -268,7 +268,7 @@ def test_lag_is_taken_from_kvd_or_etcd_leader_status():
     )
 
 
-def test_lag_is_never_negative():
+def test_replication_lag_is_never_negative():
     assert (
         replication_lag(
             healthy_observation("m2", applied=105),
@@ -334,7 +334,7 @@ def test_optional_columns_are_dropped_on_narrow_terminal():
     assert columns_that_fit([], 200) == list(range(len(HEADINGS) - 1))
 
 
-def test_notes_are_formatted_as_separate_lines():
+def test_notes_about_members_are_formatted_as_separate_lines():
     assert format_notes(
         build_rows([healthy_observation("m1"), unreachable_observation("m2", "gone")])
     ) == ["m2: gone"]

@@ -55,7 +55,7 @@ def test_top_formats_a_client_and_escapes_its_name():
     assert " ".join(line.split()[1:]) == "m1 50.0% 2.0 KiB 0.0 0 0 0 3"
 
 
-def test_top_shows_no_client_table_for_etcd_and_a_note_for_a_bad_report():
+def test_top_omits_the_client_table_for_etcd_and_notes_malformed_client_statistics():
     assert survey({"m1": (404, None)})[0] == []
     for clients in (None, [{}], [{**IDLE, "name": "a", "cpu": "much"}]):
         (note,), _ = survey({"m1": (200, clients)})

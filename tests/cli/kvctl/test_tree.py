@@ -70,6 +70,6 @@ def test_locale_selects_ascii_or_unicode_tree_drawing(environ, style):
     assert style_for_locale(environ) is style
 
 
-def test_printable_escapes_only_unprintable_characters():
+def test_only_unprintable_characters_are_escaped_for_display():
     assert printable("añ b") == "añ b"
     assert printable("\u202e\x00") == "\\u202e\\x00"

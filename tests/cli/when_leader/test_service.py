@@ -185,7 +185,7 @@ def test_leader_stops_its_service_before_successor_starts(world):
     assert next_work.token > work.token
 
 
-def test_watchdog_allows_slow_shutdown_while_still_leader(world):
+def test_watchdog_allows_a_slow_service_shutdown_while_leadership_is_still_held(world):
     first = Candidate(world, "a").start()
     first.slow = True
     (work,) = first.running
@@ -198,7 +198,7 @@ def test_watchdog_allows_slow_shutdown_while_still_leader(world):
     assert first.until is None
 
 
-def test_leader_that_cannot_renew_stops_before_its_key_expires(world):
+def test_leader_that_cannot_renew_its_election_key_stops_before_the_key_expires(world):
     first = Candidate(world, "a").start()
     started = world.inside.clock.seconds()
     world.cut = True
@@ -212,7 +212,9 @@ def test_leader_that_cannot_renew_stops_before_its_key_expires(world):
     assert len(first.running) == 1, "it campaigns again"
 
 
-def test_watchdog_kills_slow_leader_before_successor_starts(world):
+def test_watchdog_kills_a_leader_that_is_slow_to_stop_before_its_successor_starts(
+    world,
+):
     first = Candidate(world, "a").start()
     first.slow = True
     second = Candidate(world, "b").start()
@@ -274,7 +276,9 @@ def test_a_waiting_candidate_removes_its_key_when_it_stops(world):
     assert len(world.keys()) == 1
 
 
-def test_candidate_stopped_while_winning_does_not_start_service(world):
+def test_candidate_stopped_just_as_it_wins_the_election_does_not_start_the_service(
+    world,
+):
     first = Candidate(world, "a")
     held = Deferred()
     first.service._election.campaign = lambda _: held

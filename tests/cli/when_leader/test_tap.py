@@ -51,7 +51,7 @@ def usage_error_line(capsys, *arguments):
     return line.removeprefix("kvd-when-leader: ")
 
 
-def test_twistd_finds_when_leader_plugin():
+def test_twistd_finds_the_plugin_named_when_leader():
     makers = {getplugin.tapname: getplugin for getplugin in getPlugins(IServiceMaker)}
     assert makers["kvd-when-leader"].options is Options
 
@@ -172,7 +172,7 @@ def test_invalid_option_prints_one_error_line(capsys, application, arguments, li
     assert usage_error_line(capsys, *arguments).startswith(line)
 
 
-def test_application_file_is_reloaded_for_each_run(application):
+def test_application_file_is_reloaded_each_time_the_service_starts(application):
     program = parse_options("x.tac").program
     assert program.name == "x.tac"
     first, second = program.make(), program.make()
@@ -224,7 +224,7 @@ def test_plugin_options_can_access_twistd_options():
     assert program.make() == {"x": "2", "reactor": "epoll"}
 
 
-def test_alarm_works_if_sigalrm_was_ignored_or_blocked():
+def test_watchdog_alarm_works_even_if_sigalrm_was_ignored_or_blocked():
     """
     A process inherits ignored (``trap '' ALRM``) and blocked signals from its parent.
     """
@@ -242,7 +242,7 @@ def test_alarm_works_if_sigalrm_was_ignored_or_blocked():
 
 
 @pytest.mark.netns
-def test_alarm_kills_pid_1_in_a_container():
+def test_watchdog_alarm_kills_a_process_running_as_pid_1_in_a_container():
     """The kernel does not apply default signal actions to PID 1."""
     require(os.geteuid() == 0, "root")
     program = (
@@ -254,7 +254,7 @@ def test_alarm_kills_pid_1_in_a_container():
     assert subprocess.run(command, timeout=30, check=False).returncode == signal.SIGALRM
 
 
-def test_alarm_uses_kernel_interval_timer():
+def test_watchdog_alarm_uses_the_kernel_interval_timer():
     alarm = Alarm()
     assert signal.getsignal(signal.SIGALRM) is signal.SIG_DFL
     alarm.arm(1000)

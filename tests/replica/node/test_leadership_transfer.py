@@ -60,7 +60,7 @@ def test_leader_picks_its_successor_by_free_disk_space_before_log_length(worse, 
     assert choose_successor(status_of(other(3, **worse), other(2, **better))) == 2
 
 
-def test_member_with_a_full_disk_can_succeed_the_leader_only_if_space_is_optional():
+def test_successor_choice_skips_full_disks_only_when_a_writable_disk_is_required():
     status = status_of(other(2, writable=False), other(5))
     assert choose_successor(status) == 2
     assert choose_successor(status, writable=True) == 0

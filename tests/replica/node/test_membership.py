@@ -196,7 +196,7 @@ def test_a_member_that_joined_again_with_an_empty_disk_stops():
     )
 
 
-def test_member_with_a_replaced_disk_stops_when_peers_keep_reporting_its_data_loss():
+def test_member_with_a_replaced_disk_stops_when_peers_keep_saying_it_lost_its_data():
     # Only the received entries reveal the directory ID that it published before.
     world = World(3, directory_id=7).start()
     one = world.followers[0]

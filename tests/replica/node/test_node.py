@@ -790,7 +790,7 @@ def test_low_snapshot_count_option_does_not_cause_constant_snapshots_of_large_st
     assert 1 <= one.disk.writers - made <= 5
 
 
-def test_idle_member_takes_a_snapshot_earlier():
+def test_idle_member_takes_a_snapshot_before_the_log_size_threshold_is_reached():
     """A few small writes count as idle, but the gaps between large writes do not."""
     world = World(1, snapshot_log_bytes=8_000_000).start()
     one = world[1]
@@ -1256,7 +1256,7 @@ def test_rejected_membership_change_leaves_the_voters_unchanged():
     assert isinstance(world.result(put(world.leader, "/a", "1")), AppliedResult)
 
 
-def test_removed_member_stays_a_peer_until_it_is_sent_the_commit():
+def test_removed_member_stays_connected_until_it_is_told_that_its_removal_committed():
     # M07: the commit of its removal is sent in the iteration after it was applied.
     world = World(3).start()
     leader, victim = world.leader, world.followers[0]
@@ -1489,7 +1489,7 @@ def test_proposal_listener_is_notified_of_a_timeout_but_not_of_a_rejection():
     assert stopped.notified == []
 
 
-def test_observers_get_the_results_of_proposals_that_nobody_waits_for():
+def test_result_callback_runs_even_if_the_caller_stopped_waiting_for_the_proposal():
     world = World(3).start()
     node, results = world.followers[0].node, []
     body = encode_command(Command(Op.SET, "/a", "1"))

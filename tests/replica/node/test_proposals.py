@@ -225,7 +225,9 @@ def time_out(proposals):
 
 
 @pytest.mark.parametrize("interruption", ["none", "cancel", "timeout"])
-def test_observer_gets_the_result_once_even_after_cancel_or_timeout(interruption):
+def test_result_callback_runs_once_even_after_its_proposal_is_canceled_or_times_out(
+    interruption,
+):
     proposals, results = make_tracker(), []
     request_id, waiter = propose_with_observer(proposals, results)
     propose_with_observer(proposals, results)

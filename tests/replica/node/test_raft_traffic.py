@@ -66,7 +66,7 @@ def test_rejected_and_lost_appends_record_no_latency():
     assert traffic.followers[2].fail == 1
 
 
-def test_received_appends_are_counted_and_removed_members_dropped():
+def test_traffic_stats_count_received_appends_and_forget_removed_members():
     traffic = RaftTraffic()
     traffic.received(append(1, 1, 2), now=0.0)
     assert traffic.received_appends.count == 1

@@ -369,7 +369,7 @@ def test_marking_the_wal_tail_durable_tolerates_a_full_disk_but_no_other_error()
         seal(machine)
 
 
-def test_crc_error_location_finds_exactly_the_single_bit_errors():
+def test_crc_locates_any_single_flipped_bit_and_does_not_mistake_two_for_one():
     data = seeded(1).randbytes(100)
     for bit in range(8 * len(data)):
         changed = bytearray(data)

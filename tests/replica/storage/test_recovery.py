@@ -174,7 +174,7 @@ def test_compaction_keeps_the_configured_number_of_wal_segments():
     assert machine.segments() == before
 
 
-def test_segment_is_kept_until_its_highest_written_index_is_released():
+def test_wal_segment_is_kept_until_the_highest_index_written_to_it_is_compacted():
     machine = StorageFixture(segment_bytes=1).open()
     machine.save(state(), entries(1, 9))
     machine.save(state(term=2, commit=4), entries(5, 5, term=2))

@@ -132,7 +132,9 @@ def test_job_finished_while_results_are_delivered_waits_for_next_reactor_iterati
     assert given == [1, 2]
 
 
-def test_job_results_are_batched_like_received_data(reactor):
+def test_calls_queued_by_a_job_result_callback_run_in_the_same_reactor_iteration(
+    reactor,
+):
     after_reading = AfterReading(reactor)
     worker = ThreadWorker(reactor, after_reading)
     done = []

@@ -311,7 +311,7 @@ def test_handshake_with_an_unknown_connection_type_closes_the_connection():
     assert b"tea" not in {item.value for item in ConnectionPurpose}
 
 
-def test_rejection_log_history_is_bounded():
+def test_set_of_already_logged_handshake_rejections_is_bounded():
     world = World().start()
     one = world.members[0]
     for member in range(100, 500):

@@ -285,7 +285,7 @@ def test_heartbeats_bypass_large_appends_on_a_slow_link():
     assert [item.entries[0].index for item in two.messages[2:]] == [1, 2, 3]
 
 
-def test_urgent_messages_on_a_full_buffer_are_limited():
+def test_heartbeats_added_to_a_full_write_buffer_are_limited_in_size():
     world = World(settings=PeerSettings(silent_pings_max=1000)).start()
     one, two = world.members
     (client, server) = world.streams(one, two)[0]

@@ -189,7 +189,9 @@ def manual_learner(n: int) -> MemberRecord:
     return record(n, stays_learner=True)
 
 
-def test_only_one_learner_may_be_excluded_from_automatic_promotion(cluster):
+def test_cluster_allows_only_one_learner_that_is_exempt_from_automatic_promotion(
+    cluster,
+):
     learner = add(cluster, manual_learner(4), ChangeKind.ADD_LEARNER)
     assert (learner.learner, learner.stays_learner) == (True, True)
     assert [id_ for id_ in range(1, 6) if cluster.stays_learner(id_)] == [4]

@@ -33,7 +33,9 @@ def directory_ids(
     )
 
 
-def test_directory_id_comes_from_bootstrap_or_from_publishing(cluster):
+def test_data_directory_id_is_learned_at_bootstrap_or_when_its_member_publishes_it(
+    cluster,
+):
     known = directory_ids(cluster)
     assert [known.id_of(item) for item in (1, 2, 3, 9)] == [
         0xF1,

@@ -483,7 +483,7 @@ def test_permissions_stay_correct_after_eviction_from_the_permission_cache(
         assert (found is None) == (name == "ann")
 
 
-def test_permissions_for_all_leases_are_checked_in_steps(guarded):
+def test_permission_to_list_all_leases_is_checked_incrementally(guarded):
     guarded.grant_permission("web", b"/x")
     for lease in range(1, 600):
         guarded.grant(lease)

@@ -96,7 +96,9 @@ def test_observer_receives_only_the_first_changes_of_a_large_revision(
     assert [key for key, _, _ in summarize(noted[0])[2]] == [b"a", b"b"]
 
 
-def test_restore_reports_the_last_revisions_without_timestamps(subject, monkeypatch):
+def test_snapshot_restore_reports_recent_revisions_to_observer_without_timestamps(
+    subject, monkeypatch
+):
     monkeypatch.setattr(machine, "OBSERVED_CHANGES_MAX", 3)
     behind, noted = V3(), []
     behind.observe_changes(noted.append)

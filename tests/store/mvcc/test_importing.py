@@ -179,7 +179,7 @@ def test_imported_keys_of_one_revision_get_distinct_backend_keys(subject):
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_members_agree_regardless_of_garbage_collection_and_restores(seed):
+def test_imports_give_equal_state_regardless_of_garbage_collection_and_restores(seed):
     random, eager, lazy = Random(seed), Subject(), Subject()
     eager.grant(1)
     for _ in range(40):

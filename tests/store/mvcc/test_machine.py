@@ -256,7 +256,9 @@ def test_reads_stay_correct_after_garbage_collecting_a_long_history():
         assert newest == set(range(revision - 6, revision + 1))
 
 
-def test_v3_store_proposes_no_timed_requests_and_ignores_internal_v2_writes(subject):
+def test_v3_store_has_no_time_triggered_proposals_and_ignores_internal_v2_writes(
+    subject,
+):
     assert subject.v3.due(time_ns=1) == ()
     subject.v3.internal_writes([])
     assert subject.v3.revision == 1

@@ -206,7 +206,7 @@ def test_unusually_encoded_varints_fall_back_to_the_protobuf_parser(compare):
     assert parse_put_txn(Compiled(txn)) is None
 
 
-def test_fast_path_is_limited_to_puts_max_operations():
+def test_fast_path_accepts_only_a_limited_number_of_puts_per_transaction():
     operation = pb.RequestOp(request_put=pb.PutRequest(key=b"a", value=b"b", lease=3))
     for count in (0, 1, PUTS_MAX, PUTS_MAX + 1):
         txn = pb.TxnRequest(success=[operation] * count)

@@ -5,7 +5,7 @@ from kvd.store.mvcc.machine import V3
 from kvd.store.mvcc.messages import PutRequest, Request
 
 
-def test_watcher_counts_as_synced_only_until_it_rejects_a_change():
+def test_watcher_stops_counting_as_synced_when_its_callback_cannot_accept_an_event():
     store = V3()
     store.watch(EVERYTHING, position=store.revision + 1, callback=lambda *_: False)
     assert store.synced_watcher_count == 1

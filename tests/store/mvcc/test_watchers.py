@@ -115,7 +115,9 @@ def test_watcher_callback_may_cancel_other_watchers(subject):
     assert sorted(item.received for item in recorders) == [[], [], ["+a2"]]
 
 
-def test_changes_that_a_blocked_watcher_declined_are_delivered_on_resume(subject):
+def test_events_that_a_blocked_watcher_could_not_accept_are_delivered_on_resume(
+    subject,
+):
     slow, other = (
         RecordingWatcher(subject, b"a", takes=False),
         RecordingWatcher(subject, b"a"),
@@ -243,7 +245,7 @@ def test_each_batch_of_watch_deliveries_is_limited_in_changes_and_bytes(
     assert {len(item.received) for item in recorders} == {count}
 
 
-def test_delivery_iterates_over_pending_watchers_once_per_step(subject):
+def test_each_delivery_batch_iterates_over_the_pending_watchers_only_once(subject):
     """Finding a dict's first item is slow after many earlier items were removed."""
     searches = []
 

@@ -150,7 +150,7 @@ def test_removed_values_count_toward_the_history_size(make_subject):
     assert BYTES_MAX // MIB - 2 < kept <= BYTES_MAX // MIB
 
 
-def test_key_size_counts_four_bytes_per_character(make_subject):
+def test_history_size_limit_counts_four_bytes_per_character_of_a_key(make_subject):
     subject = make_subject()
     for number in range(200):
         subject.set("/\N{GRINNING FACE}" + large(number, MIB // 4))

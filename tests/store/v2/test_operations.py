@@ -419,7 +419,9 @@ def test_statistics_reproduce_etcd_quirks(subject):
     assert subject.v2.index == 2
 
 
-def test_extra_counters_for_metrics_are_tracked(subject):
+def test_counters_used_only_by_prometheus_metrics_track_creates_gets_and_watches(
+    subject,
+):
     stats = subject.v2.stats
     subject.set("/f", "1")
     subject.create("/f/x")
@@ -437,7 +439,7 @@ def test_extra_counters_for_metrics_are_tracked(subject):
     assert stats.watch_requests == 3
 
 
-def test_local_counts_exclude_those_restored_from_a_snapshot(subject):
+def test_per_process_operation_counts_exclude_counts_restored_from_a_snapshot(subject):
     subject.set("/f", "1")
     subject.set("/f", "2")
     other = subject.restarted()
@@ -474,7 +476,7 @@ def test_internal_writes_advance_the_v2_index_but_are_invisible_to_clients(subje
     assert subject.watch("/", recursive=True, since=1).steps() == [("set", "/k", 5)]
 
 
-def test_internal_gets_only_update_the_statistics(subject):
+def test_internal_reads_update_the_statistics_without_advancing_the_index(subject):
     from kvd.store.state_machine import InternalWrite
 
     before = subject.v2.stats.values()[:2]

@@ -71,7 +71,7 @@ def test_cloned_directory_shares_hash_buckets_with_the_original_until_written():
     assert len(before.keys() - after.keys()) <= 3  # only what was touched is copied
 
 
-def test_colliding_names_grow_one_bucket_instead_of_the_table():
+def test_names_with_colliding_hashes_cannot_grow_a_directorys_table_without_limit():
     """A client that crafts CRC collisions cannot make the table grow without limit."""
     d = directory()
     same: Counter[int] = Counter()
@@ -528,7 +528,9 @@ def test_removing_an_absent_key_from_the_expiry_index_does_nothing():
 
 @given(st.lists(expiring), st.lists(expiring), st.sampled_from(["/a", "/a/b", "/b"]))
 @settings(max_examples=150, deadline=None)
-def test_expiry_index_matches_a_sorted_list(initial, steps, gone):
+def test_expiry_index_behaves_like_a_sorted_list_under_random_operations(
+    initial, steps, gone
+):
     model = {path: instant for _, instant, path in initial}
     subject = ExpiryIndex()
     for path, instant in model.items():

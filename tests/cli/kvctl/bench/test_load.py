@@ -87,7 +87,7 @@ def run_load(*connections, requests, clients=1, endpoints=("http://m1", "http://
     return result, transport.endpoints
 
 
-def test_client_sends_next_request_after_previous_response():
+def test_benchmark_client_sends_its_next_request_only_after_the_previous_response():
     connection = FakeConnection(OK[:10], OK[10:], OK)
     result, _ = run_load(connection, requests=2)
     assert connection.sent == [encode_request(GET, HEADERS)] * 2

@@ -19,7 +19,7 @@ def sample_requests(kind, count, writes=WRITES):
     return list(islice(generate_requests(kind, writes, reads, Random(1)), count))
 
 
-def test_preload_has_one_put_per_key():
+def test_benchmark_preload_phase_sends_one_put_per_key():
     assert [
         Request("PUT", f"/v2/keys/bench/{number}", b"value=vvvv") for number in range(3)
     ] == WRITES

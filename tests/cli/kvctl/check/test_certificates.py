@@ -66,7 +66,7 @@ def test_matching_certificate_and_key_pass_the_check(files):
     ]
 
 
-def test_no_tls_files_yield_no_findings():
+def test_certificate_check_reports_nothing_when_no_tls_files_are_configured():
     assert findings(TlsFiles()) == []
 
 
@@ -83,7 +83,7 @@ def test_certificate_expiry_is_reported_in_days(files, days, level, words):
     assert (found[0].level, words in found[0].message) == (level, True)
 
 
-def test_not_yet_valid_certificate_is_a_problem(files):
+def test_certificate_that_is_not_yet_valid_is_reported_as_a_problem(files):
     later = issue(
         CA, "ann", now=NOW, days=9, not_before=datetime(2026, 6, 5, tzinfo=UTC)
     )
@@ -92,7 +92,9 @@ def test_not_yet_valid_certificate_is_a_problem(files):
     )
 
 
-def test_mismatched_private_key_is_a_problem(files):
+def test_private_key_that_does_not_match_the_certificate_is_reported_as_a_problem(
+    files,
+):
     other = issue(CA, "bob", now=NOW, days=9)
     assert problem_messages(files(key=other.key_pem)) == [
         "--key-file does not match --cert-file"
@@ -116,7 +118,7 @@ def test_encrypted_private_key_is_reported_as_unreadable(files):
     ]
 
 
-def test_a_key_that_others_can_read_is_a_warning(files):
+def test_private_key_file_readable_by_other_users_is_reported_as_a_warning(files):
     assert problem_messages(files(mode=0o644)) == [
         "--key-file is accessible to other users (mode 644)"
     ]
@@ -138,7 +140,7 @@ def test_certificate_chain_with_intermediate_ca_is_accepted(files):
     assert "was not issued by a CA" in problem_messages(files(leaf))[0]
 
 
-def test_different_ca_with_same_name_is_not_the_issuer(files):
+def test_different_ca_with_the_same_name_is_not_accepted_as_the_issuer(files):
     other = make_ca("authority", now=NOW, days=365)
     assert "was not issued by a CA" in problem_messages(files(authority=other))[0]
 
@@ -147,7 +149,7 @@ def der(issued):
     return issued.certificate.public_bytes(Encoding.DER)
 
 
-def test_trusted_server_certificate_reports_its_validity():
+def test_check_reports_the_validity_period_of_a_trusted_server_certificate():
     (found,) = check_member_certificates(
         {"https://m1:1": HandshakeResult(der(ANN))}, now=NOW
     )
@@ -157,7 +159,7 @@ def test_trusted_server_certificate_reports_its_validity():
     )
 
 
-def test_untrusted_server_certificate_lists_its_host_names():
+def test_check_lists_the_host_names_of_an_untrusted_server_certificate():
     named = issue(CA, "m", now=NOW, days=100, hosts=["a.example", "10.0.0.1"])
     shown = HandshakeResult(der(named), "Hostname mismatch")
     first, second = check_member_certificates({"https://m1:1": shown}, now=NOW)

@@ -53,7 +53,7 @@ def test_unreachable_endpoint_is_reported():
     assert reported == "http://127.0.0.1:1 is not responding: connection refused"
 
 
-def test_unresponsive_endpoint_gets_lost_quorum_advice():
+def test_check_gives_advice_about_lost_quorum_for_an_unresponsive_endpoint():
     with socket.create_server(("127.0.0.1", 0)) as silent:
         url = f"http://127.0.0.1:{silent.getsockname()[1]}"
         _, findings = run_check("--endpoints", url, "--timeout", "0.2s", "check")
@@ -62,12 +62,14 @@ def test_unresponsive_endpoint_gets_lost_quorum_advice():
     assert "docs/recovery.rst, Majority failure" in reported["advice"]
 
 
-def test_unreachable_https_member_has_no_certificate_finding():
+def test_check_reports_no_certificate_problem_for_an_unreachable_https_member():
     _, findings = run_check("--endpoints", "https://127.0.0.1:1", "check")
     assert {finding["about"] for finding in findings} == {"quorum"}
 
 
-def test_missing_data_dir_is_checked_by_its_parent_file_system(tmp_path, mounts):
+def test_check_inspects_the_parent_file_system_if_the_data_dir_is_missing(
+    tmp_path, mounts
+):
     mounts.write_text(f"/dev/sda1 / ext4 rw 0 0\nnone {tmp_path} tmpfs rw 0 0\n")
     file = tmp_path / "kvd.yml"
     file.write_text(f"data-dir: {tmp_path}/not/there/yet\n")

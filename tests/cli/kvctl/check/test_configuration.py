@@ -92,7 +92,7 @@ def test_loopback_peer_url_in_multi_host_cluster_is_a_problem():
     assert line.startswith("m1: the advertised peer URL is a loopback address")
 
 
-def test_all_members_on_one_machine_is_a_warning():
+def test_check_warns_when_all_members_are_on_one_machine():
     text = cluster_config("127.0.0.1", "localhost", "127.0.0.1")
     text["initial-cluster"] = (
         "m1=http://127.0.0.1:2380,m2=http://localhost:2381,m3=http://127.0.0.1:2382"
@@ -101,7 +101,7 @@ def test_all_members_on_one_machine_is_a_warning():
     assert any("fail together" in line for line in messages(text, Level.WARNING))
 
 
-def test_an_even_number_of_members_is_a_warning():
+def test_check_warns_about_an_even_number_of_members():
     text = cluster_config("10.0.0.1", "10.0.0.2")
     assert any(
         "2 voting members tolerate" in line for line in messages(text, Level.WARNING)
@@ -118,7 +118,7 @@ def test_listening_on_all_interfaces_is_reported_as_a_warning():
     )
 
 
-def test_peers_without_certificates_are_a_warning_even_over_https():
+def test_check_warns_about_peers_without_certificates_even_over_https():
     text = cluster_config(
         "10.0.0.1",
         "10.0.0.2",

@@ -17,7 +17,7 @@ BAD = problem("disk", "on tmpfs", "a disk")
 @pytest.mark.parametrize(
     ("findings", "status"), [([], 0), ([GOOD], 0), ([GOOD, ODD], 0), ([BAD, GOOD], 1)]
 )
-def test_only_problems_cause_nonzero_exit_status(findings, status):
+def test_exit_status_is_nonzero_for_problems_but_not_for_warnings(findings, status):
     assert exit_status(findings) == status
 
 

@@ -26,7 +26,7 @@ def selected_apis(clusters, without_v2, flags=""):
     return sorted(clusters.finish(clusters.start(selecting)))
 
 
-def test_move_covers_both_apis_by_default(clusters):
+def test_move_command_migrates_v2_and_v3_keys_by_default(clusters):
     assert (selected_apis(clusters, ""), clusters.messages) == (["2", "3"], [])
 
 

@@ -36,7 +36,7 @@ def test_invalid_move_flags_are_rejected(line, message):
     assert message in result.err
 
 
-def test_clients_use_only_the_given_urls():
+def test_migration_clients_connect_only_to_the_given_urls():
     """An advertised URL such as localhost could reach the other cluster."""
     with InMemoryMember() as member:
         given = "http://10.0.0.1:2379"

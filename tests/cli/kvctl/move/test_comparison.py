@@ -49,7 +49,7 @@ def test_comparison_report_lists_a_limited_number_of_keys_and_subtrees():
     assert sum(subtree.count for subtree in comparison.subtrees.values()) == 1000
 
 
-def test_batch_keeps_newest_change_per_key_within_request_limits():
+def test_write_batch_keeps_the_newest_change_per_key_and_fits_the_request_limits():
     batch = Batch()
     for number in range(500):
         changes = (Record(b"a", b"%d" % number), Record(b"b", None))

@@ -130,7 +130,9 @@ def switch_over(clusters, move, results):
     assert clusters.target.tree() == clusters.source.tree()
 
 
-def test_compacted_source_history_triggers_another_comparison(clusters):
+def test_compaction_on_the_source_makes_the_migration_compare_the_clusters_again(
+    clusters,
+):
     source, target = clusters.source, clusters.target
     put_all(source, {"/a": "1", "/b": "1"})
     source.result_of(source.v2.set("/a/b", "1"))
@@ -358,7 +360,7 @@ def test_keys_are_rewritten_if_lease_expires_only_on_the_target(
     source.result_of(lease.release())
 
 
-def test_writes_outside_the_subtree_do_not_delay_the_switchover(clusters):
+def test_writes_outside_the_migrated_prefix_do_not_delay_the_switchover(clusters):
     source = clusters.source
     source.result_of(source.v2.set("/app/a", "1"))
     move = clusters.move("/app", quiet=2)
@@ -369,7 +371,7 @@ def test_writes_outside_the_subtree_do_not_delay_the_switchover(clusters):
     assert clusters.target.tree() == {"/app": None, "/app/a": "1"}
 
 
-def test_rejected_overwrite_is_detected_in_large_store(
+def test_large_migration_reports_a_difference_if_the_target_rejects_an_overwrite(
     clusters,
 ):
     source, target = clusters.source, clusters.target
@@ -400,7 +402,7 @@ def slow_down_reads(store, clock, seconds):
 @pytest.mark.parametrize(
     ("apis", "few_keys"), [((2,), 99), ((2, "/_x"), 99), ((3,), 99), ((3,), 50)]
 )
-def test_expiring_sessions_do_not_delay_the_switchover(clusters, apis, few_keys):
+def test_expiring_leases_do_not_delay_the_switchover(clusters, apis, few_keys):
     source, target = clusters.source, clusters.target
     for ttl in range(10, 70):
         source.result_of(source.v2.set(f"/{ttl}", "1", ttl=ttl))
@@ -422,7 +424,7 @@ def test_expiring_sessions_do_not_delay_the_switchover(clusters, apis, few_keys)
     assert "/13" not in keys(target)
 
 
-def test_copied_ttl_accounts_for_time_spent_reading(clusters):
+def test_copied_ttl_is_reduced_by_the_time_spent_reading_the_source(clusters):
     source, target = clusters.source, clusters.target
     for number in range(300):
         source.result_of(source.v2.set(f"/{number:03}", "1", ttl=600))
@@ -708,7 +710,7 @@ class ExpiredLeases(LeaseMirror):
         return 0
 
 
-def test_key_with_just_expired_lease_is_not_a_difference(clusters):
+def test_key_whose_lease_just_expired_does_not_count_as_a_cluster_difference(clusters):
     source, target = clusters.source, clusters.target
     lease = source.result_of(source.v3.lease(60))
     put_all(source, {"/a": "1"})
@@ -727,7 +729,7 @@ def test_key_with_just_expired_lease_is_not_a_difference(clusters):
     assert target.values_by_key() == {"/a": "1"}
 
 
-def test_key_lost_on_target_forces_full_comparison(
+def test_key_lost_on_the_target_forces_a_comparison_of_all_keys(
     clusters,
 ):
     source, target = clusters.source, clusters.target

@@ -148,7 +148,7 @@ def test_revisions_or_their_order_are_preserved_on_a_target_with_earlier_writes(
 @apis
 @targets
 @pytest.mark.parametrize("seed", range(3))
-def test_writes_during_the_copy_and_the_watch_keep_their_order(
+def test_source_writes_made_during_the_migration_keep_their_order_on_the_target(
     clusters, api, imports, seed
 ):
     random = Random(seed)
@@ -227,7 +227,7 @@ def test_migration_catches_up_even_if_the_source_is_faster_than_the_target(
 
 
 @targets
-def test_coalescing_does_not_reorder_keys_and_the_deletion_of_their_directory(
+def test_merging_changes_does_not_reorder_key_writes_and_their_directorys_deletion(
     clusters, imports
 ):
     source = clusters.source
@@ -348,7 +348,7 @@ def test_target_keys_are_rewritten_if_their_revisions_are_lower_than_on_the_sour
 
 
 @pytest.mark.parametrize(("key", "is_new"), [(KEYS[0], False), (KEYS[-1], True)])
-def test_switchover_repair_compares_all_keys_only_if_an_old_key_is_rewritten(
+def test_switchover_compares_all_keys_again_only_if_an_old_key_is_rewritten(
     clusters, key, is_new
 ):
     source, target = clusters.source, clusters.target
@@ -410,7 +410,9 @@ def test_hidden_keys_and_directories_keep_their_indexes(clusters):
 
 
 @pytest.mark.parametrize("index", [50, RESTORED])
-def test_v2_to_v3_keeps_key_order_and_revision_exceeds_v2_index(clusters, index):
+def test_v2_to_v3_migration_keeps_key_order_and_ends_above_the_v2_index(
+    clusters, index
+):
     cluster, side = clusters.source, clusters.source.side
     jump_to_revision(cluster, 2, index)
     keys = ["/app/c", "/app/a", "/app/b"]

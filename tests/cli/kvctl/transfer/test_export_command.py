@@ -50,7 +50,7 @@ def test_export_reads_whole_tree_in_one_quorum_request():
     assert "1 records are marked as lossy" in result.err
 
 
-def test_export_warns_about_keys_of_the_other_api():
+def test_export_warns_about_keys_stored_under_the_other_api_version():
     result = run("export -", TREE, keys_of_v3="3")
     left_out = (
         "kvctl: 3 keys of the v3 API were not exported; use kvctl --api 3 export "
@@ -65,7 +65,7 @@ def test_export_prefix_is_escaped_in_the_url():
     assert keys(result.out) == ["/a b/?"]
 
 
-def test_piecewise_export_sends_no_recursive_requests():
+def test_directory_by_directory_export_sends_no_recursive_requests():
     top = get_response(
         dir=True, nodes=[{"key": "/a", "dir": True}, {"key": "/g", "dir": True}]
     )
@@ -163,7 +163,7 @@ def test_export_requires_exactly_one_file_argument(line):
 @pytest.mark.parametrize(
     ("text", "prefix"), [("", "/"), ("/", "/"), ("a", "/a"), ("/a/b/", "/a/b")]
 )
-def test_prefix_is_normalized(text, prefix):
+def test_export_prefix_is_normalized(text, prefix):
     assert normalize_prefix(text) == prefix
 
 

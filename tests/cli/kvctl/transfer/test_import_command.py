@@ -42,7 +42,7 @@ def run_import(store, line="import -", text=None):
     return run_command(context)
 
 
-def test_import_restores_keys_and_omits_lossy_records(store):
+def test_import_restores_keys_and_omits_records_that_lost_bytes_on_export(store):
     result = run_import(store)
     assert result.status == 1
     assert result.out == "4 created, 1 left out; 5 in the file\n"
@@ -55,7 +55,9 @@ def test_import_restores_keys_and_omits_lossy_records(store):
     }
 
 
-def test_lossy_and_prefix_flags_import_all_records_under_new_prefix(store):
+def test_import_with_lossy_and_prefix_flags_writes_all_records_under_the_new_prefix(
+    store,
+):
     result = run_import(store, "import - --lossy --prefix other")
     assert (result.status, result.err) == (0, "")
     assert result.out == "5 created; 5 in the file\n"
@@ -75,7 +77,7 @@ def test_dry_run_reports_outcomes_without_writing(store):
     assert store.nodes == {"/p/a": (b"other", False)}
 
 
-def test_conflict_stops_the_import(store):
+def test_conflict_with_an_existing_key_stops_the_import(store):
     store.put("/p/a", b"other")
     result = run_import(store, "import - --jobs 1")
     assert result.status == 1

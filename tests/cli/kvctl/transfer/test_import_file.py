@@ -31,13 +31,13 @@ def problems(*lines):
     return list(raised.value.problems)
 
 
-def test_valid_file_is_counted_and_rewound():
+def test_validating_an_import_file_counts_its_records_and_rewinds_it():
     file = export_file(HEADER, A, B, EndMarker(2))
     assert validate_file(file) == (HEADER, 2)
     assert list(records(file)) == [(2, A), (3, B)]
 
 
-def test_file_may_contain_the_prefix_key_itself():
+def test_import_file_may_contain_the_key_that_equals_the_export_prefix():
     one = Record(b"/p", b"")
     assert validate_file(export_file(HEADER, one, EndMarker(1))) == (HEADER, 1)
 
@@ -83,7 +83,7 @@ def test_missing_header_is_reported_once():
     assert found == ["line 1: expected the header of an export on the first line"]
 
 
-def test_sibling_with_same_string_prefix_is_outside_the_export():
+def test_key_that_only_shares_a_string_prefix_is_outside_the_exported_directory():
     assert (
         "outside the exported prefix /p"
         in problems(HEADER, Record(b"/pa", b""), EndMarker(1))[0]
@@ -97,7 +97,7 @@ def test_root_directory_record_is_rejected():
     )
 
 
-def test_identical_lossy_keys_are_not_duplicates():
+def test_keys_made_identical_by_lossy_utf8_decoding_are_not_reported_as_duplicates():
     same = Record("/p/\ufffd".encode(), b"", lossy=True)
     assert validate_file(export_file(HEADER, same, same, EndMarker(2))) == (HEADER, 2)
 
@@ -116,6 +116,6 @@ def test_overlong_line_is_reported_and_skipped(monkeypatch):
     ]
 
 
-def test_a_file_that_changes_after_it_was_checked_is_noticed():
+def test_import_file_that_changes_after_validation_is_detected():
     with pytest.raises(InvalidExportFile, match="line 2: expected one JSON object"):
         list(records(export_file(HEADER, b"x\n")))

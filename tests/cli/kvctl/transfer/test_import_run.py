@@ -57,7 +57,7 @@ def make_import_run(
     )
 
 
-def test_outcomes_are_counted_and_progress_is_reported_per_group():
+def test_import_counts_outcomes_and_reports_progress_after_each_batch_of_records():
     outcomes = [Outcome.CREATED, Outcome.UNCHANGED, Outcome.CREATED]
     steps = []
     import_run = make_import_run(
@@ -69,7 +69,7 @@ def test_outcomes_are_counted_and_progress_is_reported_per_group():
     assert steps == [4, 8, 9]
 
 
-def test_read_ahead_is_bounded_by_job_count():
+def test_records_read_ahead_of_the_writes_are_limited_by_the_number_of_jobs():
     done, ahead = [], []
 
     def read():

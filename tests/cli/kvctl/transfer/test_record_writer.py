@@ -120,7 +120,7 @@ def test_a_dry_run_writes_nothing(store):
     assert {method for method, _, _ in store.sent} == {"GET"}
 
 
-def test_lossy_record_is_omitted_unless_requested(store):
+def test_record_that_lost_bytes_on_export_is_omitted_unless_requested(store):
     record = v2_record("/a", "\ufffd".encode(), lossy=True)
     assert make_writer(store).put(record) is Outcome.LEFT_OUT
     assert store.sent == []
@@ -184,14 +184,16 @@ def test_key_that_becomes_a_directory_during_replace_is_a_conflict(store):
     assert put(v2_record("/a", b"2")) is Outcome.CONFLICT
 
 
-def test_lossy_encoding_matches_the_v2_server():
+def test_replacement_of_invalid_utf8_matches_that_of_the_v2_server():
     # Like Go, replace each byte of this truncated UTF-8 sequence separately.
     text = b"\xf0\x9f\x98".decode(errors="surrogateescape")
     assert encode_lossy(text) == ("\ufffd" * 3).encode()
     assert encode_lossy("ä") == "ä".encode()
 
 
-def test_lossy_key_with_empty_value_is_imported_idempotently(store):
+def test_key_with_replaced_invalid_utf8_and_an_empty_value_is_imported_idempotently(
+    store,
+):
     record = v2_record("/\ufffd", b"")
     put = make_writer(store, lossy=True).put
     assert [put(record), put(record)] == [Outcome.CREATED, Outcome.UNCHANGED]

@@ -55,7 +55,7 @@ def read_piecewise(*responses):
     return records, [target.partition("?")[0] for _, target, _ in requested]
 
 
-def test_keys_are_sorted_and_nonempty_directories_are_implied():
+def test_exported_keys_are_sorted_and_nonempty_directories_get_no_record():
     tree = root(
         directory("/a", leaf("/a/1"), directory("/a/2", leaf("/a/2/x"))), leaf("/b")
     )
@@ -113,7 +113,7 @@ def test_lone_surrogates_are_exported_as_replacement_characters():
     assert record == v2_record("/a\ufffd", "x\ufffd".encode(), lossy=True)
 
 
-def test_piecewise_read_requests_each_directory_once():
+def test_non_recursive_export_requests_each_directory_once():
     found, requested = read_piecewise(
         {
             "dir": True,
@@ -127,7 +127,7 @@ def test_piecewise_read_requests_each_directory_once():
     assert requested == ["/v2/keys/", "/v2/keys/a", "/v2/keys/a/2", "/v2/keys/e"]
 
 
-def test_piecewise_read_tolerates_deleted_or_replaced_directory():
+def test_non_recursive_export_tolerates_a_deleted_or_replaced_directory():
     found, _ = read_piecewise(
         {
             "dir": True,
@@ -139,7 +139,7 @@ def test_piecewise_read_tolerates_deleted_or_replaced_directory():
     assert found == [v2_record("/b", b"now")]
 
 
-def test_unreadable_directory_with_lossy_name_is_exported_as_lossy():
+def test_unreadable_directory_with_a_non_utf8_name_is_exported_and_marked_lossy():
     found, _ = read_piecewise(
         {"dir": True, "nodes": [{"key": "/a\ufffd", "dir": True}]}, NOT_FOUND
     )

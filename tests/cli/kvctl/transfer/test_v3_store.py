@@ -111,7 +111,7 @@ def test_v3_export_lines_round_trip_and_are_validated():
             decode(f'{{"key":"a",{fields}}}'.encode(), "3")
 
 
-def test_file_for_other_api_suggests_correct_import_command():
+def test_file_exported_from_the_other_api_version_suggests_the_right_import_command():
     for header, api, other in (
         (HEADER, "2", "3"),
         (Header(prefix="/", index=1), "3", "2"),

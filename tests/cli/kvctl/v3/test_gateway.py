@@ -44,7 +44,7 @@ def test_auth_token_is_reused_until_it_is_rejected():
     assert logins(transport) == [{"name": "ann", "password": "sesame"}] * 2
 
 
-def test_second_token_rejection_is_an_error():
+def test_auth_token_rejected_twice_in_a_row_is_an_error():
     v3, transport = make_gateway({"token": "one"}, OLD, {"token": "two"}, OLD)
     with pytest.raises(CommandError, match="invalid auth token"):
         v3.call("kv/range", {})
@@ -70,7 +70,7 @@ def test_lost_response_retries_reads_but_not_writes():
     assert transport.endpoints == ["http://m1", "http://m2"]
 
 
-def test_non_v3_server_error_hints_at_gateway_option():
+def test_error_from_a_server_without_the_v3_api_suggests_the_gateway_option():
     v3, _ = make_gateway((404, b"404 page not found"), auth=None)
     with pytest.raises(
         CommandError, match="not valid JSON: b'404 page not found'"

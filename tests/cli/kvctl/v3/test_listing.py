@@ -48,7 +48,7 @@ def test_prefix_range_end_is_first_key_without_the_prefix(prefix, end):
     assert prefix_range_end(prefix) == end
 
 
-def test_tree_is_limited_in_size_and_depth():
+def test_key_tree_listing_is_limited_in_size_and_depth():
     with pytest.raises(CommandError, match="--response-bytes-max"):
         build_tree("/", kvs("/a", "/b", value="x" * 100), 200)
     deep = "/" + "a/" * 5 * DEPTH_MAX

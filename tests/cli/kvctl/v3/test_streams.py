@@ -71,7 +71,9 @@ def test_keep_alive_renews_lease_until_it_expires(gateway):
     assert ended == (0, lines.format("0000000000000007"), "")
 
 
-def test_put_from_revision_does_not_overwrite_concurrent_change(gateway):
+def test_put_of_a_value_from_an_old_revision_does_not_overwrite_a_concurrent_change(
+    gateway,
+):
     gateway.lines = [[{"kvs": [{"value": "b2xk"}]}], [{}]]
     ended = kvctl(gateway, "put", "a", "--from-revision", "3")
     guard = {"target": "MOD", "result": "LESS", "mod_revision": 8, "key": "YQ=="}
