@@ -54,7 +54,7 @@ def _pairs(member: Config) -> list[tuple[str, str]]:
     return [(name, url) for name, urls in member.initial_cluster for url in urls]
 
 
-def test_units_are_accepted_by_systemd(tmp_path):
+def test_unit_files_are_accepted_by_systemd(tmp_path):
     require(not missing_tools("systemd-analyze"), "systemd-analyze (Debian: systemd)")
     for unit in DEPLOY.glob("kvd*.*"):
         text = unit.read_text(encoding="utf-8")
@@ -86,7 +86,7 @@ def promtool_accepts(rules, tmp_path) -> None:
     assert done.returncode == 0, done.stderr
 
 
-def test_alerts_are_accepted_by_prometheus(tmp_path):
+def test_alerting_rules_are_accepted_by_prometheus(tmp_path):
     promtool_accepts(ALERTS, tmp_path)
 
 
@@ -143,11 +143,11 @@ def test_compose_members_listen_for_peers_only_on_the_internal_network():
         assert member.initial_advertise_peer_urls == member.listen_peer_urls
 
 
-def test_image_can_be_probed_from_outside_the_container():
+def test_docker_image_can_be_health_checked_from_outside_the_container():
     assert IMAGE_ENVIRONMENT["KVD_LISTEN_METRICS_URLS"] == "http://0.0.0.0:2381"
 
 
-def test_chart_matches_the_image_and_has_the_projects_alerts():
+def test_helm_chart_matches_the_docker_image_and_has_the_projects_alerting_rules():
     chart = DEPLOY / "helm" / "kvd"
     values = yaml.safe_load((chart / "values.yaml").read_text(encoding="utf-8"))
     user = "USER {runAsUser:d}:{runAsGroup:d}".format(**values["podSecurityContext"])

@@ -322,7 +322,7 @@ def test_example_config_lists_every_option():
     check(ROOT / "conf" / "all-options.yml", example())
 
 
-def test_options_are_in_the_same_order_as_config_fields():
+def test_options_are_declared_in_the_same_order_as_the_config_class_fields():
     assert [option.field for option in OPTIONS] == [
         field.name for field in attrs.fields(Config)
     ]

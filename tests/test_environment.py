@@ -108,7 +108,9 @@ def test_incomplete_or_moved_virtual_environment_is_unusable(tmp_path):
     assert not environment.is_usable(str(moved), "")
 
 
-def test_make_rechecks_environment_after_inputs_or_directory_change(tmp_path):
+def test_make_rechecks_the_virtualenv_after_its_inputs_or_its_directory_change(
+    tmp_path,
+):
     directory = tmp_path / "project"
     python = directory / ".venv" / "bin" / "python"
     python.parent.mkdir(parents=True)

@@ -206,7 +206,7 @@ def patterns() -> dict[str, set[str]]:
 PATTERNS = patterns()
 
 
-def test_every_regex_has_a_worst_case_input():
+def test_every_regex_in_the_source_has_a_worst_case_test_input():
     assert len(PATTERNS) > 30
     for name in PATTERNS:
         assert name in WORST, (

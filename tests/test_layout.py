@@ -10,7 +10,7 @@ PACKAGES = sorted((ROOT / "kvd").glob("*/**/__init__.py"))
 PUBLIC = {"client", "embedding", "testing"}
 
 
-def test_the_architecture_diagram_shows_the_layers_of_the_import_contract():
+def test_architecture_diagram_shows_the_layers_that_the_import_linter_enforces():
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())
     (layers,) = (
         contract["layers"]
@@ -32,7 +32,7 @@ def test_each_package_documents_what_it_may_import():
     assert undocumented == []
 
 
-def test_internal_packages_contain_only_a_docstring():
+def test_init_modules_of_internal_packages_contain_only_a_docstring():
     """An import there would slow down every program that uses any of their modules."""
     with_code = [
         path

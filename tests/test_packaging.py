@@ -97,7 +97,7 @@ def test_version_includes_the_commit_in_a_git_checkout(source, tmp_path, monkeyp
     assert Path(archive.filename).name.startswith(f"txkvd-{version}-")
 
 
-def test_the_wheel_holds_every_module_and_the_plugin(wheel):
+def test_wheel_contains_every_module_and_the_twistd_plugin(wheel):
     names = set(zipfile.ZipFile(wheel).namelist())
     ours = {
         path.relative_to(ROOT).as_posix()
@@ -126,7 +126,7 @@ def test_kvd_and_kvctl_are_entry_points(wheel):
     assert "kvctl = kvd.cli.kvctl.__main__:main" in names
 
 
-def test_the_plugin_is_found_in_an_unpacked_wheel(wheel, tmp_path):
+def test_twistd_plugin_is_found_in_an_unpacked_wheel(wheel, tmp_path):
     """The wheel is unpacked separately from Twisted's own plugin directory."""
     zipfile.ZipFile(wheel).extractall(tmp_path)
     program = (
@@ -168,7 +168,7 @@ def test_every_module_listed_for_compilation_exists():
     assert [name for name, files in listed.items() if not files] == []
 
 
-def test_slice_bounds_in_compiled_modules_have_no_side_effects():
+def test_slice_bound_expressions_in_compiled_modules_have_no_side_effects():
     """mypyc may evaluate slice bounds twice (see ``docs/design/compiled.rst``)."""
     harmless = r"len|min|max|bisect_(left|right)|count_names_that_fit|\w+\.(start|end)"
     found = [

@@ -55,7 +55,7 @@ def test_troubleshooting_page_quotes_log_messages():
 
 
 @pytest.mark.parametrize("quote", [item for item in quotes() if item not in OTHERS])
-def test_every_quoted_message_exists_in_the_source(quote):
+def test_every_message_quoted_on_the_troubleshooting_page_exists_in_the_source(quote):
     words = quote.removeprefix("...").removesuffix("...").strip()
     assert [text for text in TEMPLATES if words in text]
 

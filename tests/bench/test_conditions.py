@@ -39,7 +39,9 @@ def test_cpu_share_of_other_processes_is_never_negative() -> None:
 
 
 @pytest.mark.parametrize(("others", "verdict"), [(0.04, "quiet"), (0.4, "NOT QUIET")])
-def test_machine_is_quiet_if_other_processes_use_little_cpu(others, verdict) -> None:
+def test_benchmark_machine_counts_as_idle_if_other_processes_use_little_cpu(
+    others, verdict
+) -> None:
     output = str(Machine(processors=2, load=1.5, others=others))
     assert output.startswith(verdict)
     assert f"used {others:.0%} of 2 cores; load average before the run: 1.5" in output

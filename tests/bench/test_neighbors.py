@@ -9,7 +9,7 @@ from neighbors import Result
 HARMLESS = Result([0.01], Counter(), 0, 0, 0.05, 100 << 20, 356 << 20)
 
 
-def test_neighbor_benchmark_accepts_a_result_at_its_limits():
+def test_noisy_neighbor_benchmark_accepts_a_result_that_just_meets_its_goals():
     assert HARMLESS.missed_goals == []
 
 
@@ -23,5 +23,5 @@ def test_neighbor_benchmark_accepts_a_result_at_its_limits():
         ({"peak_bytes": 357 << 20}, "memory over budget"),
     ],
 )
-def test_neighbor_benchmark_names_the_goal_that_was_missed(change, goal):
+def test_noisy_neighbor_benchmark_names_the_goal_that_was_missed(change, goal):
     assert attrs.evolve(HARMLESS, **change).missed_goals == [goal]

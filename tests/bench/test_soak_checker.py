@@ -89,7 +89,7 @@ def test_unacknowledged_create_may_apply_after_a_later_delete():
     assert key.known == Record(7, b"late")
 
 
-def test_wrongly_failed_compare_is_detected(key):
+def test_txn_compare_that_fails_although_it_should_succeed_is_detected(key):
     with pytest.raises(Violation, match="compare failed"):
         key.record_compare_failed(key.record_sent(b"b"), Record(5, b"a"))
 
@@ -121,7 +121,9 @@ def test_wrong_range_result_is_detected(listed):
 
 
 @pytest.mark.parametrize("responded", [False, True])
-def test_key_changed_during_a_range_may_appear_in_either_state(key, responded):
+def test_key_changed_during_a_range_request_may_appear_with_its_old_or_new_value(
+    key, responded
+):
     before = {KEY: key.known}
     deletion = key.record_sent(b"")
     if responded:

@@ -68,7 +68,7 @@ def loads(*values, **more) -> tuple[Measurement, ...]:
     return tuple(Measurement(value, **more) for value in values)
 
 
-def test_reported_ratio_is_the_median_over_all_benchmark_rounds() -> None:
+def test_reported_performance_ratio_is_the_median_over_all_benchmark_rounds() -> None:
     etcd, kvd = loads(100.0, 200.0, 100.0), loads(90.0, 100.0, 120.0)
     figure = BenchResult("PUT", "requests/s", etcd, kvd)
     assert figure.ratios == [0.9, 0.5, 1.2]
@@ -80,7 +80,9 @@ def test_reported_ratio_is_the_median_over_all_benchmark_rounds() -> None:
 @pytest.mark.parametrize(
     ("kvd", "wide"), [((0.9, 1.0, 1.09), False), ((0.9, 1.0, 1.11), True)]
 )
-def test_spread_above_20_percent_is_flagged_as_wide(kvd, wide) -> None:
+def test_variation_above_20_percent_between_benchmark_rounds_is_flagged(
+    kvd, wide
+) -> None:
     assert BenchResult("x", "s", loads(1.0, 1.0, 1.0), loads(*kvd)).is_wide is wide
 
 
@@ -119,7 +121,9 @@ def test_server_counts_as_faster_only_if_it_wins_every_benchmark_round(
     assert text.splitlines()[-1].split()[-1] == ahead
 
 
-def test_table_shows_ratios_and_spreads_but_no_absolute_values() -> None:
+def test_results_table_shows_ratios_and_their_variation_but_no_absolute_values() -> (
+    None
+):
     times = {"median_ms": 2.0, "slowest_ms": 4.0}
     slower = loads(500.0, 1500.0, median_ms=3.0, slowest_ms=4.0)
     put = ("PUT, 64 connections", "requests/s")

@@ -213,7 +213,7 @@ def test_rejection_includes_the_servers_message(cluster):
         result(requested)
 
 
-def test_health_checks_only_the_given_member(cluster):
+def test_health_request_goes_only_to_the_given_member(cluster):
     client = cluster.client()
     requested = client.health(C)
     assert cluster.last.endpoint == C

@@ -53,7 +53,7 @@ def test_endpoint_path_is_the_prefix_of_every_request(cluster):
     assert urls == [f"{A}/kvd/version", f"{A}/kvd/v3/kv/range"]
 
 
-def test_endpoint_count_must_be_between_one_and_the_limit():
+def test_endpoint_list_must_be_nonempty_and_not_exceed_the_maximum_length():
     with pytest.raises(ValueError, match="at least one endpoint"):
         Endpoints([], Limits())
     with pytest.raises(ValueError, match="more than 2"):
@@ -81,7 +81,7 @@ def test_sync_adds_discovered_endpoints_to_configured_ones(cluster):
     assert result(synced) == (A, C)
 
 
-def test_discovered_endpoints_are_capped_at_the_limit(cluster):
+def test_number_of_discovered_endpoints_is_limited(cluster):
     client = cluster.client(A, limits=Limits(endpoints_max=2))
     client.sync()
     cluster.last.reply_with(200, members(B, C))
@@ -95,7 +95,7 @@ def test_plain_http_endpoints_are_ignored_when_all_configured_use_tls(cluster):
     assert client.endpoints == ("https://a:443", "https://c:443")
 
 
-def test_endpoints_are_synced_again_after_sync_seconds(cluster):
+def test_endpoints_are_synced_again_after_the_configured_interval(cluster):
     client = cluster.client(A, sync_seconds=60)
     first = client.get("/k")
     assert cluster.last.target == "/v2/members"

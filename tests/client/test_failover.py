@@ -211,7 +211,7 @@ def test_closed_client_sends_no_requests(cluster):
     assert cluster.endpoints == [A]
 
 
-def test_observe_callback_sees_each_attempt(cluster):
+def test_observer_callback_is_called_for_each_request_attempt(cluster):
     seen = []
 
     def observe(endpoint, request):

@@ -76,7 +76,7 @@ def test_v2_watch_on_a_path_under_a_file_survives_a_lagging_member(cluster):
     assert is_pending(change)
 
 
-def test_a_v3_watch_relists_when_the_cluster_is_behind_it(gateway):
+def test_v3_watch_relists_when_the_cluster_revision_is_lower_than_the_watchs(gateway):
     watch = v3_at(gateway, 22).watch("/k", after=22)
     change = watch.next()
     assert created(gateway, 3).dropped
@@ -91,7 +91,7 @@ def test_a_v3_watch_relists_when_the_cluster_is_behind_it(gateway):
     assert result(change).revision == 4
 
 
-def test_a_v3_watch_resumes_when_only_the_member_is_behind(gateway):
+def test_v3_watch_resumes_without_relisting_when_only_one_member_lags(gateway):
     change = v3_at(gateway, 22).watch("/k", after=22).next()
     created(gateway, 3)
     gateway.respond(22)
@@ -119,7 +119,7 @@ def test_v3_watch_with_relist_disabled_fails_after_a_restore(gateway):
         result(change)
 
 
-def test_a_v2_watch_relists_when_the_cluster_is_behind_it(cluster):
+def test_v2_watch_relists_when_the_cluster_index_is_lower_than_the_watchs(cluster):
     watch = v2_at(cluster, 22).watch("/k", after_index=22)
     change = watch.next()
     assert cluster.last.send_headers(Etcd_Index=3).dropped
@@ -131,7 +131,7 @@ def test_a_v2_watch_relists_when_the_cluster_is_behind_it(cluster):
     assert cluster.last.target == "/v2/keys/k?wait=true&waitIndex=4"
 
 
-def test_a_v2_watch_resumes_when_only_the_member_is_behind(cluster):
+def test_v2_watch_resumes_without_relisting_when_only_one_member_lags(cluster):
     change = v2_at(cluster, 22).watch("/k", after_index=22).next()
     cluster.last.send_headers(Etcd_Index=3)
     cluster.last.reply_with(200, event("get"), Etcd_Index=22)
@@ -162,7 +162,7 @@ def test_v2_watch_with_relist_disabled_fails_after_a_restore(cluster):
         result(change)
 
 
-def test_config_watcher_sees_new_value_at_a_reused_revision(gateway):
+def test_config_watcher_sees_a_new_value_at_a_revision_reused_after_a_restore(gateway):
     config = ConfigWatcher(gateway.client(), "/app")
     config.start()
     gateway.respond(22, kvs=[kv("/app/limit", "lost", 3)])
@@ -172,7 +172,9 @@ def test_config_watcher_sees_new_value_at_a_reused_revision(gateway):
     assert dict(config) == {"limit": "new"}
 
 
-def test_a_subscription_reports_a_gap_when_offsets_are_reused(cluster):
+def test_topic_subscription_reports_a_gap_when_offsets_are_reused_after_a_restore(
+    cluster,
+):
     item = Topic(cluster.client(), "/topic").subscribe(after=22).next()
     cluster.last.send_headers(Etcd_Index=3)
     for _ in range(2):

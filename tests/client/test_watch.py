@@ -119,7 +119,7 @@ def test_watch_delivers_a_fresh_listing_after_event_history_is_lost(cluster):
     assert "waitIndex=1902" in cluster.last.target
 
 
-def test_lost_history_is_an_error_when_relist_is_disabled(cluster):
+def test_lost_event_history_is_an_error_when_relisting_is_disabled(cluster):
     watch = cluster.client().watch("/d", after_index=4, relist=False)
     change = watch.next()
     cluster.last.reply_with(400, error_body(401, "outdated", "[900/5]", 1900))
@@ -165,7 +165,7 @@ def test_watch_on_a_hidden_key_delivers_its_events(cluster):
     assert result(change).index == 5
 
 
-def test_idle_watch_probes_its_member_and_fails_over(cluster):
+def test_idle_watch_health_checks_its_member_and_fails_over(cluster):
     client = cluster.client(A, B, limits=Limits(watch_idle_seconds=30))
     change = client.watch("/k", after_index=4).next()
     poll = cluster.last
@@ -188,7 +188,7 @@ def test_idle_watch_probes_its_member_and_fails_over(cluster):
     assert not cluster.clock.getDelayedCalls()
 
 
-def test_probe_skipped_at_the_request_limit_is_sent_later(cluster):
+def test_health_check_skipped_due_to_too_many_requests_in_flight_is_sent_later(cluster):
     """One skipped probe does not stop later probes."""
     client = cluster.client(A, limits=Limits(watch_idle_seconds=30, pending_max=1))
     client.watch("/k", after_index=4).next()
@@ -277,7 +277,7 @@ def test_watch_reports_when_it_was_last_up_to_date(cluster):
     assert result(change).unwatched_seconds == asked_seconds + 1 - 39
 
 
-def test_busy_watch_probes_its_member_periodically(cluster):
+def test_busy_watch_health_checks_its_member_periodically(cluster):
     """A live event after a probe shows that the watch was current at the probe."""
     clock = cluster.clock
     client = cluster.client(A, limits=Limits(watch_idle_seconds=30))
@@ -362,7 +362,7 @@ def test_watch_closed_during_start_sends_no_more_requests(cluster, when):
     assert len(cluster.requests) == 1
 
 
-def test_watch_started_from_a_local_read_is_not_known_to_be_current(cluster):
+def test_watch_started_from_a_non_quorum_read_is_not_reported_as_up_to_date(cluster):
     watch = cluster.client().watch("/k")
     watch.start()
     cluster.last.reply_with(200, event("get"), Etcd_Index=30)
@@ -382,7 +382,7 @@ def test_closing_the_client_closes_its_watches(cluster):
         result(later)
 
 
-def test_canceling_a_pending_next_call_loses_no_event(cluster):
+def test_canceling_a_wait_for_the_next_event_loses_no_event(cluster):
     watch = cluster.client().watch("/k", after_index=4)
     change = watch.next()
     change.cancel()
@@ -402,7 +402,7 @@ def test_number_of_pending_watches_is_limited(cluster):
         result(client.watch("/b", after_index=4).next())
 
 
-def test_each_method_awaits_the_callback_for_every_change(cluster):
+def test_callback_driven_watch_awaits_its_callback_for_every_change(cluster):
     watch = cluster.client().watch("/k", after_index=4)
     received, busy = [], Deferred()
 
@@ -421,7 +421,7 @@ def test_each_method_awaits_the_callback_for_every_change(cluster):
     assert result(finished) is None
 
 
-def test_each_method_fails_if_its_callback_raises(cluster):
+def test_callback_driven_watch_fails_if_its_callback_raises(cluster):
     watch = cluster.client().watch("/k", after_index=4)
 
     def on_change(change):

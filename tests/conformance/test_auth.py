@@ -550,7 +550,7 @@ def test_unauthenticated_endpoints_match_etcd(guarded_pair, item):
 
 
 @pytest.mark.oracle
-def test_only_authorized_requests_are_counted_as_received(guarded_pair):
+def test_only_authorized_requests_count_in_the_received_requests_metric(guarded_pair):
     name = "etcd_http_received_total"
     before = [scrape_metrics(side.port).values(name) for side in guarded_pair.sides]
     for side in guarded_pair.sides:

@@ -271,7 +271,7 @@ def test_invalid_server_responses_are_handled_like_etcdctl(command):
             assert ours == theirs, how
 
 
-def test_passwd_fails_for_an_unknown_user(servers):
+def test_kvctl_user_passwd_fails_for_an_unknown_user(servers):
     """etcdctl creates the user instead, and then fails silently."""
     for server in servers:
         status, output = run_command(server, kvctl, "user passwd nobody", "secret\n")

@@ -331,7 +331,7 @@ def test_gateway_rejects_methods_other_than_post(members, method):
     assert etcd == kvd
 
 
-def test_v3beta_prefix_is_an_alias(members):
+def test_v3beta_url_prefix_is_an_alias_of_v3(members):
     etcd, kvd = [member.fetch("/v3beta/kv/range", f"{{{KEY}}}") for member in members]
     assert etcd == kvd
     assert json.loads(kvd.partition("] ")[2])["header"]

@@ -169,7 +169,7 @@ def test_member_api_on_a_single_member_matches_etcd(row, lone_pair) -> None:
     check(lone_pair, row)
 
 
-def test_member_id_zero_is_not_found(lone_pair) -> None:
+def test_request_for_member_id_zero_returns_not_found(lone_pair) -> None:
     # The counters are not compared, because kvd rejects this without a proposal.
     steps = [put(urls("http://c:1"), target="/v2/members/00"), "DELETE /v2/members/0"]
     assert not next(lone_pair.step_differences(steps), "")
@@ -197,7 +197,9 @@ bodies = st.one_of(
     suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
 )
 @given(body=bodies)
-def test_random_member_bodies_are_parsed_like_etcd(body, lone_pair) -> None:
+def test_random_request_bodies_for_the_members_api_are_parsed_like_etcd(
+    body, lone_pair
+) -> None:
     difference = next(lone_pair.step_differences([put(body)]), "")
     assert not difference, difference
     # Whatever was accepted must be listed identically.
@@ -415,7 +417,9 @@ def test_random_membership_changes_match_etcd(drawn, leaders) -> None:
 # -- changes rejected to protect the quorum --------------------------------------------
 
 
-def test_change_that_would_lose_the_quorum_is_rejected(make_clusters) -> None:
+def test_membership_change_that_would_lose_the_quorum_is_rejected(
+    make_clusters,
+) -> None:
     """Covers requirement M08."""
     clusters = make_clusters(**{"join-as-voter": True, "election-timeout": 500})
     pair = ServerPair(*sides(clusters, leader=True))

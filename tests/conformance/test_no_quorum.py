@@ -81,7 +81,9 @@ def test_new_three_member_cluster_starts_at_v2_index_seven_like_etcd(clusters) -
         assert [server.etcd_index() for server in servers] == [7, 7, 7]
 
 
-def test_ids_are_derived_from_peer_urls_and_token(clusters) -> None:
+def test_member_and_cluster_ids_are_derived_from_peer_urls_and_the_cluster_token(
+    clusters,
+) -> None:
     for servers in clusters:
         members = json.loads(servers[0].fetch("/v2/members")[2])["members"]
         for member in members:
@@ -137,7 +139,9 @@ AT_A_FOLLOWER = (
 )
 
 
-def test_writes_are_counted_on_all_members_and_gets_only_locally(clusters) -> None:
+def test_statistics_count_writes_on_all_members_and_reads_only_on_the_serving_one(
+    clusters,
+) -> None:
     rises = []
     for servers in clusters:
         leader = servers[0].leader_name()
@@ -170,7 +174,9 @@ def test_writes_are_counted_on_all_members_and_gets_only_locally(clusters) -> No
     assert all(value for name, value in asked_rise.items() if name != "watchers")
 
 
-def test_watchers_are_counted_on_their_own_member(clusters) -> None:
+def test_watcher_statistics_count_only_the_watchers_of_the_queried_member(
+    clusters,
+) -> None:
     for servers in clusters:
         pending, *others = servers
         side = ComparedServer(pending.port)

@@ -82,7 +82,7 @@ def restart(servers: list[Server], *, index: int, kill: bool = False) -> None:
         server.wait_ready(index)
 
 
-def test_fresh_member_has_index_three_and_the_same_counters_as_etcd(
+def test_fresh_member_starts_at_v2_index_three_with_the_same_statistics_as_etcd(
     fresh_servers,
 ) -> None:
     servers = fresh_servers()
@@ -103,7 +103,9 @@ def test_fresh_member_has_index_three_and_the_same_counters_as_etcd(
 
 
 @pytest.mark.parametrize("kill", [False, True], ids=["stopped", "killed"])
-def test_restart_keeps_all_data_and_consumes_one_index(fresh_servers, kill) -> None:
+def test_restart_keeps_all_data_and_advances_the_v2_index_by_one(
+    fresh_servers, kill
+) -> None:
     servers = fresh_servers()
     pair = pair_of(servers)
     assert_same(pair, *BEFORE, "until gone /v2/keys/short")
@@ -118,7 +120,7 @@ def test_restart_keeps_all_data_and_consumes_one_index(fresh_servers, kill) -> N
     assert_same(pair, *AFTER)
 
 
-def test_a_restart_from_a_snapshot_keeps_everything(fresh_servers) -> None:
+def test_restart_from_a_snapshot_keeps_all_data(fresh_servers) -> None:
     servers = fresh_servers(**{"snapshot-count": 20})
     pair = pair_of(servers)
     many = (f"PUT /v2/keys/many/{number % 7} value={number}" for number in range(60))

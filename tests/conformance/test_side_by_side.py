@@ -32,7 +32,7 @@ def normalized(body: bytes, now: float = 0.0, **changes) -> NormalizedResponse:
     return normalize_response(response._replace(**changes), now, sorted_nodes=True)
 
 
-def test_equal_responses_have_no_difference() -> None:
+def test_comparing_equal_responses_reports_no_difference() -> None:
     assert describe_difference(normalized(b"x"), normalized(b"x")) == ""
 
 
@@ -50,7 +50,7 @@ def test_equal_responses_have_no_difference() -> None:
         {"chunks": (b"x\n",)},
     ],
 )
-def test_different_status_header_framing_or_body_is_reported(changes) -> None:
+def test_difference_in_status_headers_http_framing_or_body_is_reported(changes) -> None:
     assert describe_difference(normalized(b"x"), normalized(b"x", **changes)) != ""
 
 
@@ -91,7 +91,7 @@ def test_different_expirations_are_reported(body) -> None:
     assert describe_difference(first, normalized(body)) != ""
 
 
-def test_expirations_in_other_centuries_are_parsed() -> None:
+def test_expiration_times_in_other_centuries_are_parsed() -> None:
     body = b'"expiration":"1734-03-01T12:00:00Z"'
     assert normalize_body(body, 0.0)[1] == (-7442280000.0,)
     assert normalize_body(b'"expiration":"2262-04-11T23:47:16Z"', 0.0)[1] == (
@@ -117,14 +117,16 @@ def test_node_order_matters_only_in_a_sorted_listing() -> None:
     assert strict[0] != strict[1]
 
 
-def test_an_unsorted_listing_keeps_the_order_of_its_fields() -> None:
+def test_normalizing_an_unsorted_listing_keeps_the_order_of_its_json_fields() -> None:
     one = b'{"node":{"nodes":[{"key":"/a","value":"1"}]}}'
     two = b'{"node":{"nodes":[{"value":"1","key":"/a"}]}}'
     loose = [normalize_body(item, 0.0, sorted_nodes=False) for item in (one, two)]
     assert loose[0] != loose[1]
 
 
-def test_step_placeholders_are_replaced_by_prefix_and_index() -> None:
+def test_placeholders_in_a_test_request_are_replaced_by_the_key_prefix_and_index() -> (
+    None
+):
     step = fill_placeholders(
         "PUT $/a?prevIndex=@-1&waitIndex=@2 value=@@3", "/v2/keys/t", 10
     )
@@ -159,7 +161,7 @@ class ExpiringServer(ComparedServer):
 @pytest.mark.parametrize(
     ("ttl", "difference", "attempts"), [(1, "", 2), (1000, "gone", 1)]
 )
-def test_case_is_retried_if_it_ran_too_slowly_for_its_ttl(
+def test_comparison_case_is_retried_if_it_ran_too_slowly_for_its_ttl(
     ttl, difference, attempts
 ) -> None:
     oracle, subject = ExpiringServer([0.0, 0.0]), ExpiringServer([0.0, 0.6])

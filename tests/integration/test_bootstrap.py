@@ -177,7 +177,7 @@ def test_extra_member_falls_back_to_proxy_mode(discovered_cluster, start_members
     assert log_of(late).count("falling back to proxy") == 1
 
 
-def test_initial_member_without_its_data_is_rejected_as_duplicate(
+def test_discovery_rejects_an_initial_member_that_lost_its_data_as_a_duplicate(
     discovered_cluster, tmp_path
 ):
     first = discovered_cluster[0]
@@ -267,7 +267,7 @@ def test_cluster_bootstraps_from_dns_srv_records(start_members, tmp_path):
     ("size", "text"),
     [(None, "discovery: size key not found"), ("three", "discovery: size key is bad")],
 )
-def test_discovery_fails_if_token_size_is_missing_or_invalid(
+def test_discovery_fails_if_the_cluster_size_for_the_token_is_missing_or_invalid(
     service, start_members, size, text
 ):
     (member,) = start_members(1, discovery=token(service, size))

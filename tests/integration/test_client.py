@@ -255,7 +255,9 @@ def test_client_fails_over_when_its_member_is_killed(three):
     react(work)
 
 
-def test_watch_resumes_after_restart_and_relists_lost_history(make, tmp_path):
+def test_watch_resumes_after_a_restart_and_relists_when_event_history_is_lost(
+    make, tmp_path
+):
     server = single_member(make, tmp_path / "again")
     start_all([server])
 

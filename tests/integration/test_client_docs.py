@@ -49,12 +49,12 @@ def example(word):
     return found
 
 
-def test_every_documented_example_is_covered():
+def test_every_example_in_the_client_docs_is_run_by_a_test():
     assert len(EXAMPLES) == len(EXPECTED_OUTPUT) + 1
 
 
 @pytest.mark.parametrize("word", EXPECTED_OUTPUT)
-def test_example_prints_expected_output(alone, word):
+def test_client_docs_example_prints_the_expected_output(alone, word):
     program = example(word).replace("http://127.0.0.1:2379", alone.url)
     done = subprocess.run(
         [sys.executable, "-c", program],

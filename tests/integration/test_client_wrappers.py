@@ -142,7 +142,9 @@ def test_async_with_on_a_blocking_lock_fails_and_releases_the_lock(client):
     client.lock("misused", timeout=WAIT).release()
 
 
-def test_auth_given_as_one_string_is_rejected_with_the_expected_form(settings):
+def test_credentials_given_as_one_string_are_rejected_with_a_hint_at_the_right_form(
+    settings,
+):
     with pytest.raises(TypeError, match=r"\(user, password\) tuple"):
         sync.Client(**settings, auth="root:secret")
 
@@ -337,7 +339,9 @@ def test_certificate_or_password_identifies_the_user_without_a_global_reactor(
 
 
 @pytest.mark.parametrize("timeout", [0, 0.1])
-def test_lock_timeout_raises_and_leaves_the_queue(client, timeout):
+def test_lock_timeout_raises_and_removes_the_waiter_from_the_lock_queue(
+    client, timeout
+):
     with client.lock("lock", timeout=0):
         with pytest.raises(TimeoutError):
             client.lock("lock", timeout=timeout, ttl=FOREVER)
@@ -358,7 +362,9 @@ def test_lock_object_cannot_be_entered_again_while_it_is_held(client, run):
     run(main)
 
 
-def test_asyncio_timeout_withdraws_a_waiting_lock_before_the_client_closes(client, run):
+def test_asyncio_timeout_cancels_a_pending_lock_acquire_before_the_client_closes(
+    client, run
+):
     async def main(other):
         with pytest.raises(TimeoutError):
             async with asyncio.timeout(None) as scope:
@@ -416,7 +422,7 @@ def test_results_that_arrive_as_their_task_is_canceled_are_not_lost(client, run)
     run(main)
 
 
-def test_ctrl_c_releases_held_locks_and_withdraws_waiting_ones(client, script):
+def test_ctrl_c_releases_held_locks_and_cancels_pending_acquires(client, script):
     with client.lock("busy"):
         process = script(f"""
             with client.lock("lock", ttl={FOREVER}):
@@ -446,7 +452,7 @@ def test_lock_gives_mutual_exclusion_between_threads_that_share_a_client(client)
     assert (client.get("count").text, len(tokens)) == ("36", 36)
 
 
-def test_forked_child_reconnects_and_cannot_use_what_the_parent_holds(script):
+def test_forked_child_reconnects_and_cannot_use_objects_opened_by_its_parent(script):
     process = script("""
         import multiprocessing, threading, warnings
         warnings.simplefilter("ignore", DeprecationWarning)  # fork with threads
@@ -507,7 +513,7 @@ def test_interpreter_exits_quietly_with_an_open_client(client, script):
     assert contenders(client) == 1  # A daemon thread may still have been using it.
 
 
-def test_dropping_a_watch_or_a_live_view_closes_its_connection(client):
+def test_garbage_collecting_a_watch_or_a_live_view_closes_its_connection(client):
     for _ in client.watch("k", after=client.put("k", "v") - 1):
         assert open_watches(client) == 1
         break
@@ -537,7 +543,7 @@ def test_blocking_client_notifies_the_holder_when_its_lock_is_lost(client):
         assert not held.is_held
 
 
-def test_paused_holder_sees_the_loss_before_any_timer_has_run(client):
+def test_paused_holder_sees_that_its_lock_is_lost_before_any_timer_has_run(client):
     with (
         pytest.raises(LockLost, match="could not be renewed"),
         client.lock("lock", ttl=2, margin_seconds=1) as held,

@@ -65,7 +65,7 @@ def lock_violations(builder):
     return check_mutual_exclusion(builder.record, "lock", TTL)
 
 
-def test_consecutive_lock_holders_are_accepted(builder):
+def test_checker_accepts_lock_holders_that_do_not_overlap(builder):
     builder.hold("a", 5, 1.0, 2.0)
     builder.hold("b", 7, 2.0, 3.0, why="the TTL could not be renewed in time")
     builder.hold("c", 9, 3.5, None)
@@ -100,7 +100,7 @@ def test_duplicate_fencing_token_is_detected(builder):
     assert "one token" in lock_violations(builder)[0]
 
 
-def test_overlap_with_suspended_holder_is_accepted(builder):
+def test_checker_accepts_a_lock_overlap_if_one_holder_was_suspended(builder):
     builder.hold("a", 5, 1.0, 9.0, why="the TTL could not be renewed in time")
     builder.stall("a", 2.0, 9.0)
     builder.hold("b", 7, 6.0, 8.0)
@@ -108,7 +108,7 @@ def test_overlap_with_suspended_holder_is_accepted(builder):
     assert lock_violations(builder) == []
 
 
-def test_overlap_with_holder_killed_on_resume_is_accepted(builder):
+def test_checker_accepts_a_lock_overlap_if_the_holder_was_killed_on_resuming(builder):
     builder.hold("a", 5, 1.0, None)
     builder.note("a", 5.0, "stalled", since=2.0)
     builder.kill("a", 5.1)
@@ -116,20 +116,20 @@ def test_overlap_with_holder_killed_on_resume_is_accepted(builder):
     assert lock_violations(builder) == []
 
 
-def test_resumed_process_that_keeps_holding_is_detected(builder):
+def test_checker_detects_a_resumed_process_that_keeps_using_a_lost_lock(builder):
     builder.hold("a", 5, 1.0, 9.5, why="the TTL could not be renewed in time")
     builder.stall("a", 2.0, 9.0)
     builder.hold("b", 7, 6.0, 8.0)
     assert "held it while" in lock_violations(builder)[0]
 
 
-def test_unnoticed_loss_after_long_suspension_is_detected(builder):
+def test_checker_detects_a_holder_unaware_of_lock_loss_after_a_long_suspension(builder):
     builder.hold("a", 5, 1.0, 7.0)
     builder.stall("a", 1.5, 6.0)
     assert "did not notice" in lock_violations(builder)[0]
 
 
-def test_hold_that_never_ends_is_detected(builder):
+def test_checker_detects_a_lock_that_is_never_released(builder):
     builder.hold("a", 5, 1.0, None)
     assert "never ended" in lock_violations(builder)[0]
 
@@ -153,7 +153,7 @@ def test_leader_sequence_is_derived_from_event_history():
 
 
 @pytest.mark.parametrize("seen", [[], [0], [0, 3, 4, 0, 8], [4, 0], [8]])
-def test_observer_may_see_any_consecutive_run_of_leaders(builder, seen):
+def test_election_observer_may_see_any_consecutive_run_of_leaders(builder, seen):
     for at, token in enumerate(seen):
         builder.note("a", at, "saw", token=token, name="b")
     assert check_observers(builder.record, HISTORY, "/e") == []
@@ -182,7 +182,7 @@ def add(builder, who, started, over=None, number=None, what="added"):
 
 
 @pytest.mark.parametrize("final", [2, 3])
-def test_addition_with_unknown_outcome_may_or_may_not_count(builder, final):
+def test_counter_increment_with_unknown_outcome_may_or_may_not_count(builder, final):
     add(builder, "a", 1, 2, 1)
     add(builder, "b", 1, 3, 2)
     add(builder, "c", 1, 2, what="who knows")
@@ -191,7 +191,7 @@ def test_addition_with_unknown_outcome_may_or_may_not_count(builder, final):
 
 
 @pytest.mark.parametrize("final", [1, 4])
-def test_lost_or_duplicated_addition_is_detected(builder, final):
+def test_lost_or_duplicated_counter_increment_is_detected(builder, final):
     add(builder, "a", 1, 2)
     add(builder, "b", 1, 3)
     add(builder, "c", 1, 2, what="who knows")
@@ -243,7 +243,7 @@ def test_passing_a_blocked_barrier_is_detected(builder, notes):
     assert "it is blocked" in check_barriers(builder.record)[0]
 
 
-def test_never_passing_a_barrier_is_detected_unless_killed(builder):
+def test_process_that_never_passes_a_barrier_is_detected_unless_it_was_killed(builder):
     pass_gates(builder, ("a", "waiting"), ("b", "waiting"))
     builder.kill("b", 5)
     assert check_barriers(builder.record) == ["a never passed g"]
@@ -293,7 +293,7 @@ class QueueLogBuilder(LogBuilder):
         return check_queue(self.record, self.history, "/q", self.failed, 3)
 
 
-def test_a_queue_whose_items_were_done_is_accepted():
+def test_checker_accepts_a_queue_whose_items_were_all_completed():
     assert QueueLogBuilder().judged() == []
 
 
@@ -330,7 +330,7 @@ def test_dead_lettered_item_need_not_be_completed():
         (lambda builder: builder.failed.update(b=2), "set aside after 2"),
     ],
 )
-def test_queue_violations_are_detected(breach, output):
+def test_violations_of_the_queue_guarantees_are_detected(breach, output):
     builder = QueueLogBuilder()
     breach(builder)
     assert any(output in problem for problem in builder.judged())
@@ -382,7 +382,7 @@ def test_processes_enter_and_leave_a_double_barrier_together(builder):
     assert double_barrier_violations(builder) == []
 
 
-def test_overfull_double_barrier_round_is_detected(builder):
+def test_double_barrier_that_admits_too_many_processes_at_once_is_detected(builder):
     add_valid_round(builder)
     meet(builder, "c", 2.0, 3.0, 5.0)
     assert "3 met" in double_barrier_violations(builder)[0]

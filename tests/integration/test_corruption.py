@@ -99,7 +99,9 @@ def test_zeroed_last_wal_record_fails_startup_once_it_was_marked_durable(make_cl
     assert "the WAL is corrupt or truncated" in log
 
 
-def test_only_corruption_after_the_snapshot_prevents_startup(make_cluster, tmp_path):
+def test_only_wal_corruption_after_the_latest_snapshot_prevents_startup(
+    make_cluster, tmp_path
+):
     (server,) = make_cluster(1, **{"snapshot-count": 30})
     put(server, range(40))
     until(lambda: any(member_directory(server).glob("snap/*.snap")), "a snapshot")

@@ -33,7 +33,9 @@ def value(member: MemberProcess, key: bytes, **fields: object) -> bytes:
 
 
 @pytest.mark.parametrize("release", ["0.1"])
-def test_data_from_earlier_release_is_fully_readable(tmp_path, release):
+def test_data_directory_written_by_an_earlier_release_is_fully_readable(
+    tmp_path, release
+):
     unpack = ["tar", "-xz", "--no-same-owner", "-C", tmp_path, "-f"]
     subprocess.run([*unpack, DATA / f"{release}.tar.gz"], check=True)
 

@@ -35,7 +35,7 @@ def test_etcdctl_mk_fails_if_the_key_already_exists(etcdctl, key):
     assert lines(etcdctl("get", key)) == ["one"]
 
 
-def test_mk_in_order_keys_sort_by_creation(etcdctl, key):
+def test_keys_made_by_etcdctl_mk_in_order_sort_by_creation_time(etcdctl, key):
     for value in ("first", "second", "third"):
         etcdctl("mk", "--in-order", key, value)
     names = lines(etcdctl("ls", "--sort", key))

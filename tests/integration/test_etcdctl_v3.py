@@ -213,7 +213,7 @@ def test_etcdctl_member_endpoint_and_maintenance_commands_work(ctl, shared_clust
     assert "3.4" in ctl("version")
 
 
-def test_make_mirror_copies_keys(ctl, start_etcdctl, shared_cluster):
+def test_etcdctl_make_mirror_copies_keys(ctl, start_etcdctl, shared_cluster):
     ctl("put", "m/1", "1")
     port = shared_cluster[0].port
     to = ("--prefix", "m/", "--dest-prefix", "copy/", "--dest-insecure-transport")

@@ -107,7 +107,7 @@ def http_get(port):
         return answer.status, dict(answer.getheaders())
 
 
-def test_three_instances_share_a_rate_limit(programs):
+def test_rate_limiter_example_shares_one_limit_across_three_instances(programs):
     ports = free_ports(9)
     names = ("one", "two", "three")
     peers = [f"http://{HOST}:{port}" for port in ports[:3]]
@@ -168,7 +168,9 @@ def test_cron_job_runs_once_however_many_hosts_start_it(alone):
     assert second.startswith("skipped") or second > first  # unless midnight passed
 
 
-def test_fastapi_instances_register_elect_a_leader_and_follow_settings(programs, alone):
+def test_fastapi_example_registers_instances_elects_a_leader_and_reloads_settings(
+    programs, alone
+):
     def fetch(address, path="", data=None):
         with (
             contextlib.suppress(OSError),
@@ -199,7 +201,7 @@ def test_fastapi_instances_register_elect_a_leader_and_follow_settings(programs,
     assert all("Traceback" not in programs.output(name) for name in addresses)
 
 
-def test_fixture_example_passes_with_each_client(tmp_path):
+def test_pytest_fixture_example_passes_with_each_client_library(tmp_path):
     example = shutil.copy(EXAMPLES / "test_with_fixtures.py", tmp_path)
     done = run(
         sys.executable, "-m", "pytest", str(example), PYTEST_DISABLE_PLUGIN_AUTOLOAD="1"

@@ -352,7 +352,9 @@ def test_import_keeps_existing_keys_unless_overwrite_is_given(servers, tmp_path)
     remove(servers, "/tree")
 
 
-def test_non_utf8_values_are_marked_lossy_and_not_overwritten(servers):
+def test_non_utf8_values_are_marked_lossy_on_export_and_not_overwritten_on_import(
+    servers,
+):
     server = servers[0]
     assert server.fetch("/v2/keys/raw/bytes", "PUT", "value=%ff%fe")[0] == 201
     result = run_kvctl(*endpoint_flags(servers), "export", "-", "--prefix", "/raw")
@@ -557,7 +559,7 @@ def test_ctrl_c_does_not_wait_for_unresponsive_member(command):
     assert b"Traceback" not in output
 
 
-def test_second_ctrl_c_skips_cleanup():
+def test_second_ctrl_c_skips_the_cleanup_of_benchmark_keys():
     program = """
 import os, signal
 from kvd.cli.kvctl import __main__, program

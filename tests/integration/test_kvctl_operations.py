@@ -85,7 +85,7 @@ def enable_v3_auth(run, flags=""):
         run(f"--api 3 {flags} {line}")
 
 
-def test_kvctl_and_the_server_agree_on_the_certificate_option():
+def test_kvctl_and_the_server_use_the_same_name_for_the_client_certificate_option():
     assert transport.CLIENT_CERTIFICATE_OPTION == headers.CLIENT_CERTIFICATE_OPTION
 
 

@@ -290,7 +290,7 @@ class Terminal(io.StringIO):
         return True
 
 
-def test_missing_key_hints_at_other_api_on_a_terminal(member):
+def test_missing_key_error_on_a_terminal_suggests_the_other_api_version(member):
     assert kvctl(member, "put", "/hint/three", "3")[0] == 0
     assert member.fetch("/v2/keys/hint/two", "PUT", "value=2")[0] == 201
     for api, key, other in (("2", "/hint/three", "3"), ("3", "/hint/two", "2")):

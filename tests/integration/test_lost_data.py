@@ -93,7 +93,7 @@ def check_write_survived(*servers: Server) -> None:
         assert (status, b'"value":"1"' in body) == (200, True), body
 
 
-def test_empty_member_waits_for_stopped_initial_members(make_cluster):
+def test_member_with_an_empty_data_dir_waits_for_stopped_initial_members(make_cluster):
     # After a power failure, the first machine to boot has not mounted its disk.
     first, second, third = cluster_with_lost_replica(make_cluster)
     first.kill()
@@ -106,7 +106,9 @@ def test_empty_member_waits_for_stopped_initial_members(make_cluster):
     check_write_survived(first, second)
 
 
-def test_empty_member_waits_for_unresponsive_initial_members(make_cluster):
+def test_member_with_an_empty_data_dir_waits_for_unresponsive_initial_members(
+    make_cluster,
+):
     # For example, their VMs are being migrated, or a firewall is not open yet.
     first, second, third = cluster_with_lost_replica(make_cluster)
     os.kill(first.pid, signal.SIGSTOP)

@@ -170,7 +170,9 @@ def test_force_new_cluster_on_one_member_does_not_disrupt_the_others(grow) -> No
         check_writes_present(written, server)
 
 
-def test_member_joins_forced_cluster_with_a_long_log(grow) -> None:
+def test_member_can_join_a_cluster_with_a_long_log_after_force_new_cluster(
+    grow,
+) -> None:
     """
     The replicated log still mentions the forced member's earlier data directory ID.
     """

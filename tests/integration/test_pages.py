@@ -61,7 +61,7 @@ ELSEWHERE = (
 PAGES = ("README.rst", *(f"docs/{each.name}" for each in sorted(DOCS.glob("*.rst"))))
 
 
-def test_backslash_continues_a_command_line():
+def test_backslash_continues_a_command_line_in_a_documented_shell_session():
     text = "$ one \\\n  two\nsaid\nmore\n$ three\n"
     assert parse_console_block(text) == (
         Line("one \\\n  two", "said\nmore\n"),
@@ -108,7 +108,7 @@ def test_unexpected_output_or_exit_status_is_detected(reader, lines):
         reader.type(lines)
 
 
-def test_shell_state_persists_between_commands(reader):
+def test_shell_state_persists_between_the_commands_of_a_documentation_page(reader):
     reader.type([Line("export A=1"), Line("cd conf"), Line("f() { echo f$1; }")])
     reader.type(
         [Line("echo $A; f 2", "1\nf2\n"), Line("ls single.yml", "single.yml\n")]
@@ -129,7 +129,7 @@ def test_every_documented_command_is_run_by_a_test(document):
     ] == []
 
 
-def test_every_exempted_command_still_appears_in_its_page():
+def test_every_command_exempt_from_doc_testing_still_appears_in_its_page():
     for document, command in NOT_TYPED:
         lines = [each for _, each in commands(document)] + stray_commands(document)
         assert command in lines

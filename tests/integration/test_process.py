@@ -304,7 +304,7 @@ def test_garbage_on_peer_port_closes_only_that_connection(started, tmp_path):
     assert "Traceback" not in log_of(server)
 
 
-def test_cluster_survives_one_failure_and_recovers_from_two(started, tmp_path):
+def test_cluster_survives_one_member_failure_and_recovers_from_two(started, tmp_path):
     servers = cluster(Implementation.KVD, tmp_path, 3, **{"election-timeout": 1000})
     started.extend(servers)
     start_all(servers)
@@ -433,7 +433,7 @@ def test_signal_during_early_startup_exits_silently(tmp_path, number):
 
 
 @pytest.mark.netns
-def test_pid_1_handles_signals_during_early_startup(tmp_path):
+def test_kvd_running_as_pid_1_handles_signals_during_early_startup(tmp_path):
     # The kernel drops signals that PID 1 does not handle.
     require(os.geteuid() == 0, "root")
     beginning = BlockedStartup(

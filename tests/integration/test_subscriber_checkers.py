@@ -78,7 +78,7 @@ def builder():
 # Lists
 
 
-def test_instance_may_leave_list_if_it_knows_its_registration_was_lost(builder):
+def test_instance_may_be_unlisted_if_it_knows_that_its_registration_was_lost(builder):
     builder.found("a")
     builder.list("a", "a")
     builder.found("b")
@@ -100,7 +100,7 @@ def test_registered_instance_missing_from_list_is_detected(builder):
     assert "does not know it" in builder.lists()[0]
 
 
-def test_suspended_leaving_and_dead_instances_may_be_missing(builder):
+def test_service_list_may_omit_suspended_deregistering_and_dead_instances(builder):
     builder.found("a")
     builder.found("b")
     builder.list("a", "a", "b", "c", "d")
@@ -129,7 +129,7 @@ def test_dead_instance_that_stays_in_list_is_detected(builder):
     assert "c is dead, and a saw it" in builder.lists()[0]
 
 
-def test_duplicate_or_wrong_final_list_is_detected(builder):
+def test_duplicate_instance_list_or_wrong_final_instance_list_is_detected(builder):
     builder.list("a", "a", "b")
     assert not converged(builder.record, "each")
     builder.list("b", "a", "b")
@@ -177,7 +177,7 @@ def test_unpublished_messages_are_detected(builder):
     assert len(builder.messages()) == 2
 
 
-def test_message_skipped_outside_reported_gap_is_detected(builder):
+def test_message_skipped_without_being_reported_as_missed_is_detected(builder):
     for item in (5, 7, 9):
         builder.say(item)
     builder.listen("a", 4)
@@ -186,7 +186,7 @@ def test_message_skipped_outside_reported_gap_is_detected(builder):
     assert "did not hear [5]" in builder.messages()[0]
 
 
-def test_gap_in_fully_retained_topic_is_detected(builder):
+def test_gap_reported_in_a_topic_that_retains_all_messages_is_detected(builder):
     builder.miss("a", 3, 5)
     builder.say(5)
     assert check_no_gaps(builder.record, "t") == []
@@ -219,7 +219,7 @@ def durable_violations(builder, resumed, *, received=(9,)):
     return check_durable_subscription(builder.record, "t", "n")
 
 
-def test_durable_subscription_may_resume_after_saved_or_pending_position(builder):
+def test_durable_subscription_may_resume_from_a_saved_or_in_flight_position(builder):
     assert durable_violations(builder, 7) == []
     assert durable_violations(SubscriberLogBuilder(), 5, received=(7, 9)) == []
 
@@ -243,7 +243,9 @@ def test_message_missed_by_durable_subscription_is_detected(builder):
 # Configurations
 
 
-def test_config_values_matching_their_index_are_accepted(builder):
+def test_checker_accepts_config_values_that_match_the_store_at_their_reported_index(
+    builder,
+):
     builder.set("k", "1", 5)
     builder.set("k", "2", 0)
     builder.set("k", None, 7)
@@ -259,7 +261,9 @@ def test_config_values_matching_their_index_are_accepted(builder):
 @pytest.mark.parametrize(
     ("index", "values"), [(4, {"k": "1"}), (5, {}), (8, {"k": "1"}), (9, {"x": "1"})]
 )
-def test_config_values_from_another_index_are_detected(builder, index, values):
+def test_checker_detects_config_values_that_belong_to_another_store_index(
+    builder, index, values
+):
     builder.set("k", "1", 5)
     builder.set("k", None, 7)
     builder.config("a", index, **values)
@@ -273,7 +277,9 @@ def test_non_increasing_config_index_is_detected(builder):
     assert "went from 5 to 5" in check_config(builder.record)[0]
 
 
-def test_config_converges_when_all_processes_pass_the_last_write(builder):
+def test_config_counts_as_converged_once_all_processes_have_seen_the_last_write(
+    builder,
+):
     builder.set("k", "1", 5)
     builder.set("k", None, 9)  # a delete of a missing key, which creates no event
     builder.tell("a", "config reached", index=5)

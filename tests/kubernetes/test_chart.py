@@ -313,7 +313,9 @@ def corrupt_a_followers_wal(release):
     release.settle(3)
 
 
-def test_default_release_bootstraps_and_keeps_its_secret_in_an_upgrade(release):
+def test_default_helm_release_bootstraps_and_keeps_its_secret_across_an_upgrade(
+    release,
+):
     release.helm(BASE)
     release.settle(3)
     assert release.kvctl("put", "color", "red") == "OK\n"

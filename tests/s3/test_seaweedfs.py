@@ -64,11 +64,13 @@ def url(seaweedfs, monkeypatch, tmp_path):
     return f"s3://{_BUCKET}/clusters/{tmp_path.name}"
 
 
-def test_bucket_store_behaves_like_the_directory_store(url):
+def test_s3_archive_store_behaves_like_the_local_directory_store(url):
     check_store_contract(open_store(url))
 
 
-def test_credentials_are_read_from_the_shared_file(url, monkeypatch, tmp_path):
+def test_credentials_are_read_from_the_aws_shared_credentials_file(
+    url, monkeypatch, tmp_path
+):
     monkeypatch.delenv("AWS_ACCESS_KEY_ID")
     monkeypatch.delenv("AWS_SECRET_ACCESS_KEY")
     monkeypatch.setenv("AWS_SHARED_CREDENTIALS_FILE", str(tmp_path / "file"))

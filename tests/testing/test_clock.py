@@ -123,7 +123,7 @@ def test_exited_process_runs_no_more_calls(timeline):
     assert calls == []
 
 
-def test_process_reports_crashes_and_completed_iterations(timeline):
+def test_simulated_process_reports_crashes_and_completed_reactor_iterations(timeline):
     calls = []
     process = process_on(
         timeline,

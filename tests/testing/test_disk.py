@@ -136,7 +136,7 @@ def test_an_allocation_that_was_not_synced_may_be_lost():
     assert sizes == {0, 1, 2, 3, 7, 10}
 
 
-def test_trim_frees_unused_preallocated_space(disk):
+def test_trimming_a_file_frees_its_unused_preallocated_space(disk):
     file = disk.create("/d/a")
     file.allocate(10)
     file.append(b"abc")
@@ -145,7 +145,7 @@ def test_trim_frees_unused_preallocated_space(disk):
     assert disk.used == 3
 
 
-def test_power_loss_during_preallocation_may_leave_any_part_of_it():
+def test_power_loss_during_preallocation_may_keep_any_part_of_the_allocated_space():
     sizes = set()
     for seed in range(100):
         disk = fresh(seed)
@@ -259,7 +259,7 @@ def test_full_disk_writes_partially_and_raises_enospc(disk):
     assert disk.free_bytes("/d") == 3
 
 
-def test_space_is_counted_over_renames_truncation_and_restarts(disk):
+def test_used_disk_space_stays_correct_across_renames_truncation_and_restarts(disk):
     for name in ("a", "b"):
         file = disk.create("/d/" + name)
         file.append(b"abcd")
@@ -276,7 +276,7 @@ def test_space_is_counted_over_renames_truncation_and_restarts(disk):
         disk.truncate("/d/b", 9)
 
 
-def test_power_can_fail_at_any_chosen_mutating_call():
+def test_power_failure_can_be_injected_at_any_call_that_modifies_the_disk():
     for calls in range(4):
         disk = fresh(calls)
         disk.crash_after = calls
@@ -297,7 +297,7 @@ def test_power_can_fail_at_any_chosen_mutating_call():
         disk.list("/d")
 
 
-def test_a_lock_is_held_until_released_or_the_process_is_gone(disk):
+def test_directory_lock_is_held_until_released_or_its_process_exits(disk):
     lock = disk.lock("/d/lock")
     with pytest.raises(BlockingIOError):
         disk.lock("/d/lock")

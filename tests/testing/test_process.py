@@ -113,7 +113,7 @@ def test_reset_deletes_v3_keys_and_leases(member):
     assert "leases" not in call_v3(member, "lease/leases")
 
 
-def test_reset_replaces_a_member_that_cannot_be_cleared(member):
+def test_reset_replaces_a_member_whose_data_cannot_be_cleared(member):
     user = b'{"user": "root", "password": "secret"}'
     call_v2(member, "auth/users/root", "PUT", user)
     call_v2(member, "auth/enable", "PUT")

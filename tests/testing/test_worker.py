@@ -28,7 +28,7 @@ def world():
     return World()
 
 
-def test_jobs_run_in_order_in_later_iterations(world):
+def test_simulated_disk_jobs_run_in_order_in_later_reactor_iterations(world):
     results = []
     for number in range(3):
         world.worker.call(lambda number=number: number).addCallback(results.append)
@@ -107,7 +107,7 @@ def submit_save(world, *, sync_seconds=1.0):
     return results
 
 
-def test_power_loss_can_leave_a_job_durable_but_unreported(world):
+def test_power_loss_can_leave_a_jobs_write_durable_but_its_result_undelivered(world):
     results = submit_save(world)
     world.timeline.run(0.76)  # the job runs after 0.25 to 0.75 s
     assert results == []

@@ -111,7 +111,9 @@ def request_service(agent, path="/", method=b"GET", **more):
     return agent.request(method, b"service://web" + path.encode(), **more)
 
 
-def test_first_request_waits_for_the_instance_list(cluster, agent, network):
+def test_first_request_waits_until_the_service_instances_are_listed(
+    cluster, agent, network
+):
     headers = Headers({"X-A": ["b"]})
     pending = agent.request(b"PUT", b"service://web/a/%20b?c=d", headers)
     assert not network.sent
@@ -142,7 +144,7 @@ def test_instance_address_may_be_a_url_with_a_path(cluster, agent, network):
     assert network.last.url == "https://w1.example/base/x"
 
 
-def test_non_service_urls_are_passed_through(agent, network):
+def test_urls_that_name_no_service_are_passed_to_the_underlying_agent(agent, network):
     agent.request(b"GET", b"http://elsewhere/a")
     assert network.last.url == "http://elsewhere/a"
 
@@ -193,7 +195,7 @@ def test_error_of_last_instance_is_raised_when_all_fail(cluster, agent, network)
     assert len(network.sent) == 3
 
 
-def test_attempts_max_limits_the_instances_tried(cluster, registry, network):
+def test_number_of_instances_tried_per_request_is_limited(cluster, registry, network):
     agent = ServiceAgent(registry, network, attempts_max=2)
     pending = request_with_instances(
         cluster, agent, *(node(f"w{number}", 7) for number in range(5))
@@ -242,7 +244,9 @@ class IdleCooperator:
     def stop(self): ...
 
 
-def test_instance_that_returns_503_is_ejected(cluster, agent, network):
+def test_instance_that_returns_503_is_ejected_from_load_balancing(
+    cluster, agent, network
+):
     pending = request_with_instances(cluster, agent, node("w1", 7), node("w2", 8))
     network.last.send_headers(503)
     assert result(pending).code == 503
@@ -257,7 +261,9 @@ def test_instance_that_returns_503_is_ejected(cluster, agent, network):
     assert network.hosts[4:] == ["w1", "w2", "w1"]
 
 
-def test_instance_that_times_out_is_ejected(cluster, registry, network):
+def test_instance_that_times_out_is_ejected_from_load_balancing(
+    cluster, registry, network
+):
     agent = ServiceAgent(registry, network, response_seconds=3)
     pending = request_with_instances(cluster, agent, node("w1", 7), node("w2", 8))
     cluster.clock.advance(3)
@@ -367,7 +373,9 @@ def test_denied_instance_lookup_is_retried_by_the_next_request(cluster, agent, n
     assert network.hosts == ["w1"]
 
 
-def test_pending_requests_and_services_are_limited(cluster, registry, network):
+def test_numbers_of_pending_requests_and_tracked_services_are_limited(
+    cluster, registry, network
+):
     agent = ServiceAgent(registry, network, pending_max=2, services_max=1)
     pending = request_with_instances(cluster, agent, node("w1", 7))
     with pytest.raises(LimitExceeded, match="1 services"):

@@ -57,7 +57,7 @@ def test_round_robin_keeps_its_position_when_the_list_changes(clock):
     assert service.picks(2) == "ab"
 
 
-def test_least_requests_picks_instance_with_fewest_in_flight(clock):
+def test_least_requests_policy_picks_the_instance_with_fewest_requests_in_flight(clock):
     service = Service(clock, LeastRequests(), *"abc")
     for name in "aab":
         service.start_request(name)
@@ -69,7 +69,7 @@ def test_least_requests_picks_instance_with_fewest_in_flight(clock):
     assert service.picks(2) == "aa"
 
 
-def test_least_requests_spreads_load_evenly(clock):
+def test_least_requests_policy_spreads_load_evenly(clock):
     service = Service(clock, LeastRequests(), *"abc")
     counts = Counter()
     for _ in range(30):
@@ -121,7 +121,7 @@ def test_abandoned_trial_request_allows_another_trial(clock):
     assert service.pick() == "a"
 
 
-def test_concurrent_failures_count_as_one(clock):
+def test_concurrent_failures_of_an_instance_count_as_one_for_its_ejection_time(clock):
     service = Service(clock, RoundRobin(), *"ab")
     loads = [service.start_request("a") for _ in range(50)]
     for load in loads:
@@ -146,7 +146,7 @@ def test_request_is_not_retried_on_an_instance_that_it_already_tried(clock):
     assert Service(clock, RoundRobin()).pick() is None
 
 
-def test_load_of_unregistered_instance_is_dropped(clock):
+def test_balancer_forgets_an_unregistered_instance_once_its_requests_finish(clock):
     service = Service(clock, RoundRobin(), *"ab")
     busy = service.start_request("a")
     service.fail("b")

@@ -51,7 +51,7 @@ def test_barrier_without_a_key_is_open(cluster, barrier):
     assert result(checking) is False
 
 
-def test_first_block_creates_the_barrier_key(cluster, barrier):
+def test_first_call_to_block_creates_the_barrier_key(cluster, barrier):
     blocking = barrier.block()
     respond_to_read(cluster, None)
     assert last_form(cluster) == {"value": "blocked u1", "prevExist": "false"}
@@ -62,7 +62,7 @@ def test_first_block_creates_the_barrier_key(cluster, barrier):
     assert result(checking) is True
 
 
-def test_release_and_block_update_the_same_key(cluster, barrier):
+def test_releasing_and_blocking_the_barrier_update_the_same_key(cluster, barrier):
     releasing = barrier.release()
     respond_to_read(cluster, "blocked x", index=9)
     accept_swap(cluster, "open u1", 9)
@@ -77,7 +77,7 @@ def test_release_and_block_update_the_same_key(cluster, barrier):
     ("found", "compared"),
     [("open x", {"prevIndex": "9"}), (None, {"prevExist": "false"})],
 )
-def test_delayed_block_cannot_take_effect_after_a_release(
+def test_delayed_request_to_block_the_barrier_cannot_take_effect_after_a_release(
     cluster, barrier, found, compared
 ):
     """To prevent that, a release writes the key even if the barrier is already open."""
@@ -94,14 +94,16 @@ def test_delayed_block_cannot_take_effect_after_a_release(
     assert result(releasing) is None
 
 
-def test_delayed_release_cannot_take_effect_after_a_block(cluster, barrier):
+def test_delayed_request_to_release_the_barrier_cannot_undo_a_later_block(
+    cluster, barrier
+):
     blocking = barrier.block()
     respond_to_read(cluster, "blocked x", index=9)
     accept_swap(cluster, "blocked u1", 9)
     assert result(blocking) is None
 
 
-def test_block_rereads_the_key_after_losing_a_race(cluster, barrier):
+def test_blocking_the_barrier_rereads_its_key_after_losing_a_race(cluster, barrier):
     blocking = barrier.block()
     respond_to_read(cluster, "open x", index=9)
     cluster.last.reply_with(412, error_body(101))
@@ -110,7 +112,9 @@ def test_block_rereads_the_key_after_losing_a_race(cluster, barrier):
     assert result(blocking) is None
 
 
-def test_release_is_recognized_after_a_lost_response(cluster, barrier):
+def test_barrier_release_is_recognized_as_successful_after_a_lost_response(
+    cluster, barrier
+):
     releasing = barrier.release()
     respond_to_read(cluster, "blocked x", index=9)
     cluster.last.drop_connection()
@@ -118,7 +122,9 @@ def test_release_is_recognized_after_a_lost_response(cluster, barrier):
     assert result(releasing) is None
 
 
-def test_block_with_ambiguous_outcome_is_written_again(cluster, barrier):
+def test_request_to_block_the_barrier_is_resent_if_its_outcome_is_unknown(
+    cluster, barrier
+):
     """The first write can no longer be applied, so repeating the block is safe."""
     blocking = barrier.block()
     respond_to_read(cluster, "open x", index=9)
@@ -150,7 +156,9 @@ def test_waiting_clients_pass_when_barrier_is_released(cluster, barrier, change)
 
 
 @pytest.mark.parametrize("now", ["open z", None])
-def test_wait_uses_the_current_value_after_history_is_lost(cluster, barrier, now):
+def test_barrier_wait_uses_the_current_value_after_the_event_history_is_lost(
+    cluster, barrier, now
+):
     passing = barrier.wait()
     respond_to_read(cluster, "blocked x", etcd_index=50)
     cluster.last.reply_with(400, error_body(401, index=2000))
@@ -172,7 +180,7 @@ def test_canceling_a_wait_cancels_its_watch(cluster, barrier):
     assert not cluster.clock.getDelayedCalls()
 
 
-def test_block_retries_through_connection_failures(cluster, barrier):
+def test_blocking_the_barrier_is_retried_after_connection_failures(cluster, barrier):
     blocking = barrier.block()
     cluster.last.refuse()
     cluster.clock.advance(0.2)

@@ -53,7 +53,7 @@ class Listener:
         )
 
 
-def test_config_maps_the_keys_under_its_path(cluster, client):
+def test_config_exposes_the_keys_under_its_path_as_a_mapping(cluster, client):
     config = ConfigWatcher(client, "/config/web/")
     started = config.start()
     pool = directory("pool", node("pool/size", "4", 8))
@@ -179,7 +179,9 @@ def test_invalid_value_is_logged_when_there_is_no_callback(
     assert event["name"] == "a"
 
 
-def test_changes_missed_with_lost_history_are_applied_together(cluster, client):
+def test_changes_missed_when_the_event_history_was_lost_are_applied_together(
+    cluster, client
+):
     listener, reported = Listener(), []
     config = ConfigWatcher(
         client,
@@ -202,7 +204,7 @@ def test_changes_missed_with_lost_history_are_applied_together(cluster, client):
     assert len(reported) == 1, "an invalid value is reported only once"
 
 
-def test_config_keeps_its_values_during_an_outage_and_reports_their_growing_age(
+def test_config_keeps_its_values_during_an_outage_and_reports_how_stale_they_are(
     cluster, client
 ):
     config = ConfigWatcher(client, "/config/web")
@@ -238,7 +240,7 @@ def test_config_is_updated_before_the_callback_runs(cluster, client, logged_fail
     logged_failures.clear()
 
 
-def test_keys_max_limits_the_number_of_settings(cluster, client):
+def test_number_of_settings_is_limited_by_the_keys_max_argument(cluster, client):
     config = ConfigWatcher(client, "/config/web", keys_max=1)
     started = config.start()
     respond_with_listing(cluster, node("a", "1", 7), node("b", "2", 7))
@@ -255,7 +257,9 @@ def test_keys_max_limits_the_number_of_settings(cluster, client):
     assert config.problem is None
 
 
-def test_age_stays_accurate_when_the_watch_is_denied(cluster, client):
+def test_reported_config_staleness_stays_accurate_when_the_watch_is_denied(
+    cluster, client
+):
     config = ConfigWatcher(client, "/config/web")
     config.start()
     respond_with_listing(cluster, node("a", "1", 7))

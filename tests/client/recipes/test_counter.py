@@ -101,7 +101,7 @@ def test_addition_retries_after_losing_the_race_to_create_the_key(cluster, count
     assert result(adding) == 3
 
 
-def test_addition_is_recognized_after_a_lost_response(cluster, counter):
+def test_increment_is_recognized_as_applied_after_a_lost_response(cluster, counter):
     adding = counter.add()
     respond_to_read(cluster, "1 1 a")
     cluster.last.drop_connection()
@@ -109,7 +109,9 @@ def test_addition_is_recognized_after_a_lost_response(cluster, counter):
     assert result(adding) == 2
 
 
-def test_unapplied_addition_is_resent_with_the_same_index(cluster, counter):
+def test_unapplied_increment_is_resent_with_the_same_prev_index_condition(
+    cluster, counter
+):
     adding = counter.add()
     respond_to_read(cluster, "1 1 a")
     cluster.last.drop_connection()
@@ -131,7 +133,9 @@ def test_resent_addition_is_counted_once_if_the_first_attempt_applies(cluster, c
     assert result(adding) == 2
 
 
-def test_addition_is_recognized_after_later_additions_by_others(cluster, counter):
+def test_increment_is_recognized_as_applied_despite_later_increments_by_others(
+    cluster, counter
+):
     adding = counter.add()
     respond_to_read(cluster, "1 1 a")
     cluster.last.drop_connection()
@@ -248,7 +252,7 @@ def test_outcome_stays_unknown_when_retries_cannot_be_sent(cluster, counter):
         result(adding)
 
 
-def test_value_is_read_with_retries(cluster, counter):
+def test_reading_the_counter_is_retried_after_failures(cluster, counter):
     reading = counter.value()
     cluster.last.refuse()
     cluster.clock.advance(0.2)
@@ -288,6 +292,6 @@ def test_malformed_response_is_not_retried(cluster, counter):
         result(adding)
 
 
-def test_history_max_must_be_at_least_one(cluster):
+def test_number_of_remembered_operation_ids_must_be_at_least_one(cluster):
     with pytest.raises(ValueError, match="history_max"):
         Counter(cluster.client(A), "/hits", history_max=0)

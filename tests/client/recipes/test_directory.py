@@ -84,12 +84,12 @@ def test_shallow_view_tracks_only_direct_children(cluster):
     assert set(view.nodes) == {"/d/c"}
 
 
-def test_change_before_load_raises_runtime_error(cluster):
+def test_waiting_for_a_change_before_the_view_is_loaded_raises_runtime_error(cluster):
     with pytest.raises(RuntimeError, match="not been started"):
         DirectoryView(cluster.client(A), "/d").change()
 
 
-def test_closing_the_view_fails_a_pending_change(cluster):
+def test_closing_the_directory_view_fails_a_pending_wait_for_a_change(cluster):
     view = loaded_view(cluster)
     changing = view.change()
     view.close()

@@ -75,7 +75,7 @@ def entered(cluster, barrier):
     return result(entering)
 
 
-def test_last_client_to_arrive_starts_the_round(cluster, barrier):
+def test_last_client_to_arrive_opens_the_barrier(cluster, barrier):
     entering = barrier.enter()
     accept_creation(cluster, 7)
     respond_with_listing(cluster, participant_node(7, "u1"), participant_node(6))
@@ -88,7 +88,7 @@ def test_last_client_to_arrive_starts_the_round(cluster, barrier):
     assert (inside.round, inside.token, inside.is_held) == (51, 7, True)
 
 
-def test_earlier_client_enters_when_the_round_starts(cluster, barrier):
+def test_waiting_client_enters_when_the_barrier_opens(cluster, barrier):
     entering = barrier.enter()
     accept_creation(cluster, 7)
     respond_with_listing(cluster, participant_node(7, "u1"))
@@ -99,7 +99,9 @@ def test_earlier_client_enters_when_the_round_starts(cluster, barrier):
     assert result(entering).round == 52
 
 
-def test_round_start_is_recognized_after_a_lost_response(cluster, barrier):
+def test_opening_the_barrier_is_recognized_as_successful_after_a_lost_response(
+    cluster, barrier
+):
     entering = barrier.enter()
     accept_creation(cluster, 7)
     respond_with_listing(cluster, participant_node(7, "u1"), participant_node(6))
@@ -111,7 +113,7 @@ def test_round_start_is_recognized_after_a_lost_response(cluster, barrier):
     assert result(entering).round == 51
 
 
-def test_extra_client_waits_for_the_next_round(cluster, barrier):
+def test_client_beyond_the_barrier_size_waits_for_the_next_group(cluster, barrier):
     entering = barrier.enter()
     accept_creation(cluster, 7)
     before = round_of("05", "06", index=40)
@@ -130,7 +132,9 @@ def test_extra_client_waits_for_the_next_round(cluster, barrier):
     assert cluster.last.body == b"value=u2+07+51&prevIndex=40"
 
 
-def test_client_not_among_the_oldest_does_not_start_a_round(cluster, barrier):
+def test_client_that_arrived_after_the_barrier_filled_does_not_open_it(
+    cluster, barrier
+):
     barrier.enter()
     accept_creation(cluster, 9)
     respond_with_listing(
@@ -203,7 +207,9 @@ def test_canceling_a_wait_deletes_the_waiters_key(cluster, barrier):
     assert not cluster.clock.getDelayedCalls()
 
 
-def test_client_joins_round_started_by_another_after_a_lost_response(cluster, barrier):
+def test_client_enters_a_barrier_that_another_client_opened_after_a_lost_response(
+    cluster, barrier
+):
     entering = barrier.enter()
     accept_creation(cluster, 7)
     respond_with_listing(cluster, participant_node(7, "u1"), participant_node(6))
@@ -218,7 +224,9 @@ def test_client_joins_round_started_by_another_after_a_lost_response(cluster, ba
     ("status", "document", "problem"),
     [(401, error_body(110), Unauthorized), (200, b"hello", BadResponse)],
 )
-def test_non_retryable_error_fails_enter(cluster, barrier, status, document, problem):
+def test_entering_the_barrier_fails_on_a_non_retryable_error(
+    cluster, barrier, status, document, problem
+):
     entering = barrier.enter()
     accept_creation(cluster, 7)
     cluster.last.reply_with(status, document)

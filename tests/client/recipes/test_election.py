@@ -51,7 +51,7 @@ def test_first_candidate_stores_its_name_and_becomes_leader(cluster, election):
     assert result(campaign).token == 7
 
 
-def test_leader_returns_the_oldest_candidate_or_none(cluster, election):
+def test_leader_lookup_returns_the_oldest_candidate_or_none(cluster, election):
     pending = election.leader()
     respond_with_listing(cluster, key(9, "bo"), key(7, "ann lee"), key(3, "", dir=True))
     assert result(pending) == Leader("ann lee", 7)
@@ -96,7 +96,9 @@ def test_observer_yields_none_when_there_are_no_candidates(cluster, election):
     assert result(first) is None
 
 
-def test_observer_yields_current_leader_after_history_is_lost(cluster, election):
+def test_observer_yields_the_current_leader_after_the_event_history_is_lost(
+    cluster, election
+):
     observer = election.observe()
     first = observer.next()
     respond_with_listing(cluster, key(7, "ann"))

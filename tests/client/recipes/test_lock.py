@@ -151,7 +151,7 @@ def test_lock_key_is_refreshed_while_waiting(cluster, lock):
     accept_refresh(cluster)
 
 
-def test_failed_refresh_is_retried_promptly(cluster, lock):
+def test_failed_refresh_of_the_lock_key_is_retried_promptly(cluster, lock):
     held = acquired(cluster, lock)
     cluster.clock.advance(10)
     cluster.last.reply_with(500, b"no")
@@ -195,7 +195,9 @@ def test_holder_is_notified_before_its_key_can_expire(cluster, lock):
 
 
 @pytest.mark.parametrize("look", [lambda held: held.is_held, lambda held: None])
-def test_suspended_holder_sees_the_loss_before_its_timers_run(cluster, lock, look):
+def test_suspended_holder_sees_that_the_lock_is_lost_before_its_timers_run(
+    cluster, lock, look
+):
     held = acquired(cluster, lock)
     lost = held.when_lost()
     cluster.clock.rightNow += 27
@@ -205,7 +207,7 @@ def test_suspended_holder_sees_the_loss_before_its_timers_run(cluster, lock, loo
     assert result(held.when_lost()) == "the TTL could not be renewed in time"
 
 
-def test_loss_is_detected_on_time_even_if_its_timer_was_set_late(
+def test_lock_loss_is_detected_on_time_even_if_the_expiry_timer_was_set_late(
     cluster, lock, monkeypatch
 ):
     call_later = cluster.clock.callLater
@@ -225,7 +227,7 @@ def test_loss_is_detected_on_time_even_if_its_timer_was_set_late(
     assert not held.is_held
 
 
-def test_waiter_suspended_past_its_ttl_queues_again(cluster, lock):
+def test_waiter_suspended_past_its_ttl_rejoins_the_lock_queue(cluster, lock):
     acquiring = lock.acquire()
     accept_creation(cluster, 7)
     cluster.clock.rightNow += 27
@@ -259,7 +261,7 @@ def test_holder_is_notified_when_its_key_has_another_owner(cluster, lock):
     assert not cluster.clock.getDelayedCalls()
 
 
-def test_delayed_refresh_cannot_apply_after_a_later_one(cluster, lock):
+def test_delayed_lock_refresh_cannot_take_effect_after_a_later_refresh(cluster, lock):
     """Otherwise the key would expire earlier than the holder expects."""
     held = acquired(cluster, lock)
     cluster.clock.advance(10)
@@ -273,7 +275,7 @@ def test_delayed_refresh_cannot_apply_after_a_later_one(cluster, lock):
     assert held.is_held
 
 
-def test_renewal_continues_after_an_applied_refresh_loses_its_response(cluster, lock):
+def test_lock_renewal_continues_after_the_response_to_a_refresh_is_lost(cluster, lock):
     held = acquired(cluster, lock)
     lost = held.when_lost()
     cluster.clock.advance(10)
@@ -289,7 +291,9 @@ def test_renewal_continues_after_an_applied_refresh_loses_its_response(cluster, 
     assert is_pending(lost)
 
 
-def test_owner_check_is_retried_until_the_lock_is_lost(cluster, lock):
+def test_failed_check_of_lock_key_ownership_is_retried_until_the_lock_is_lost(
+    cluster, lock
+):
     held = acquired(cluster, lock)
     lost = held.when_lost()
     cluster.clock.advance(10)
@@ -381,7 +385,9 @@ def test_release_retries_for_a_full_ttl_after_an_in_flight_refresh(cluster, lock
     assert cluster.clock.seconds() > 15 + TTL - 1
 
 
-def test_release_is_retried_when_the_client_is_at_its_request_limit(cluster):
+def test_lock_release_is_retried_when_the_client_has_too_many_requests_in_flight(
+    cluster,
+):
     client = cluster.client(A, limits=Limits(watch_idle_seconds=1e6, pending_max=1))
     held = acquired(cluster, Lock(client, "/lock", ttl=TTL, unique=lambda: "u1"))
     client.set("/other", "v").addErrback(lambda _: None)
@@ -399,7 +405,9 @@ def test_release_is_retried_when_the_client_is_at_its_request_limit(cluster):
     assert result(released) is None
 
 
-def test_cleanup_after_cancel_stops_retrying_after_one_ttl(cluster, lock):
+def test_deleting_the_key_of_a_canceled_acquire_stops_retrying_after_one_ttl(
+    cluster, lock
+):
     acquiring = lock.acquire()
     acquiring.addErrback(lambda _: None).cancel()
     while cluster.clock.getDelayedCalls():
@@ -409,7 +417,7 @@ def test_cleanup_after_cancel_stops_retrying_after_one_ttl(cluster, lock):
     assert cluster.clock.seconds() > TTL - 1
 
 
-def test_deferreds_from_when_lost_are_not_retained_after_being_canceled(cluster, lock):
+def test_canceled_deferreds_waiting_for_lock_loss_are_not_retained(cluster, lock):
     held = acquired(cluster, lock)
     first, second = held.when_lost(), held.when_lost()
     first.addCallback(lambda _: second.cancel())
@@ -474,7 +482,9 @@ def test_async_with_releases_the_lock_on_error(cluster, lock):
         result(working)
 
 
-def test_discarded_async_with_block_releases_in_next_reactor_iteration(cluster, lock):
+def test_abandoned_async_with_block_releases_the_lock_in_the_next_reactor_iteration(
+    cluster, lock
+):
     """This happens on Ctrl-C under ``react``, where no further iteration runs."""
 
     async def work():
@@ -493,7 +503,7 @@ def test_discarded_async_with_block_releases_in_next_reactor_iteration(cluster, 
     assert cluster.last.method == "DELETE"
 
 
-def test_invalid_ttl_or_margin_is_rejected(cluster):
+def test_invalid_lock_ttl_or_safety_margin_is_rejected(cluster):
     for times in ({"ttl": 0}, {"ttl": 10, "margin_seconds": 6}, {"margin_seconds": -1}):
         with pytest.raises(ValueError, match="ttl"):
             Lock(cluster.client(), "/lock", **times)
@@ -510,7 +520,9 @@ def test_waiter_queues_again_when_lock_directory_is_deleted(cluster, lock):
     assert result(acquiring).token == 9
 
 
-def test_lookup_of_possibly_created_key_is_retried(cluster, lock):
+def test_lookup_of_a_lock_key_whose_creation_had_an_unknown_outcome_is_retried(
+    cluster, lock
+):
     acquiring = lock.acquire()
     cluster.last.drop_connection()
     cluster.last.refuse()

@@ -128,7 +128,7 @@ def test_put_appends_an_item(cluster, queue):
     assert result(putting) == "007"
 
 
-def test_put_is_recognized_after_a_lost_response(cluster, queue):
+def test_put_is_recognized_as_successful_after_a_lost_response(cluster, queue):
     putting = queue.put("sweep")
     cluster.last.drop_connection()
     cluster.last.refuse()
@@ -141,7 +141,9 @@ def test_put_is_recognized_after_a_lost_response(cluster, queue):
     assert result(putting) == "08", "although the item is already claimed"
 
 
-def test_put_is_recognized_even_if_its_item_has_already_failed(cluster, queue):
+def test_put_is_recognized_as_successful_even_if_its_item_has_already_failed(
+    cluster, queue
+):
     putting = queue.put("sweep")
     cluster.last.drop_connection()
     respond_with_listing(cluster, failed=[file("failed/08", "1 9 u1 sweep", 8)])
@@ -186,7 +188,7 @@ def test_put_raises_bad_response_for_a_malformed_response(cluster, queue):
         result(putting)
 
 
-def test_put_to_a_full_queue_raises_full(cluster, make):
+def test_put_to_a_full_queue_raises_the_queue_full_error(cluster, make):
     queue = make(size_max=2)
     putting = queue.put("sweep")
     items, failed = [file("items/07", "x", 7)], [file("failed/03", "y", 5)]
@@ -201,7 +203,7 @@ def test_put_to_a_full_queue_raises_full(cluster, make):
     assert result(putting) == "09"
 
 
-def test_missing_queue_directory_is_not_full(cluster, make):
+def test_queue_whose_directory_is_missing_does_not_count_as_full(cluster, make):
     make(size_max=1).put("sweep")
     cluster.last.reply_with(404, error_body(100))
     assert cluster.last.method == "POST"
@@ -251,7 +253,9 @@ def test_worker_rereads_the_queue_after_losing_a_claim_race(cluster, queue):
     assert is_pending(queue)
 
 
-def test_item_completed_during_the_claim_is_skipped(cluster, queue):
+def test_item_that_another_worker_completes_while_it_is_being_claimed_is_skipped(
+    cluster, queue
+):
     queue = queue.take()
     items = [file(f"items/0{number}", "0 0 p sweep", number) for number in (7, 8)]
     respond_with_listing(cluster, items=items)
@@ -288,7 +292,9 @@ def test_item_is_redelivered_when_its_claim_is_gone(cluster, queue, action):
     assert result(queue).item.attempts == 2
 
 
-def test_take_uses_current_listing_after_history_is_lost(cluster, queue):
+def test_taking_an_item_relists_the_queue_after_the_event_history_is_lost(
+    cluster, queue
+):
     queue = queue.take()
     respond_with_listing(cluster)
     cluster.last.reply_with(400, error_body(401, index=2000))
@@ -307,7 +313,9 @@ def test_plain_text_key_in_the_queue_directory_is_treated_as_an_item(cluster, qu
     assert result(queue).item == Item("07", "sweep the floor", 1)
 
 
-def test_claim_is_recognized_after_a_lost_response(cluster, queue):
+def test_claiming_an_item_is_recognized_as_successful_after_a_lost_response(
+    cluster, queue
+):
     queue = queue.take()
     respond_with_listing(cluster, items=[file("items/07", "0 0 p sweep", 7)])
     claims(cluster, "07")
@@ -319,7 +327,9 @@ def test_claim_is_recognized_after_a_lost_response(cluster, queue):
     assert result(queue).token == 51
 
 
-def test_claim_with_lost_response_may_belong_to_another_worker(cluster, queue):
+def test_worker_does_not_assume_it_owns_an_item_after_a_lost_claim_response(
+    cluster, queue
+):
     queue = queue.take()
     items = [file(f"items/0{number}", "0 0 p sweep", number) for number in (7, 8)]
     respond_with_listing(cluster, items=items)
@@ -355,7 +365,7 @@ def test_late_write_from_an_older_claim_does_not_block_a_new_claim(cluster, queu
     assert result(queue).item.attempts == 2
 
 
-def test_worker_yields_to_a_newer_claim_on_the_item(cluster, queue):
+def test_worker_gives_up_an_item_that_another_worker_claimed_later(cluster, queue):
     queue = queue.take()
     respond_with_listing(cluster, items=[file("items/07", "0 0 p sweep", 7)])
     accept_claim(cluster, "07", 51)
@@ -369,7 +379,9 @@ def test_worker_yields_to_a_newer_claim_on_the_item(cluster, queue):
     assert is_pending(queue)
 
 
-def test_claim_lost_before_it_is_recorded_is_abandoned(cluster, queue):
+def test_worker_abandons_an_item_if_its_claim_expires_before_the_attempt_is_counted(
+    cluster, queue
+):
     queue = queue.take()
     respond_with_listing(cluster, items=[file("items/07", "0 0 p sweep", 7)])
     accept_claim(cluster, "07", 51)
@@ -395,7 +407,7 @@ def test_worker_suspended_during_its_claim_does_not_get_the_item(cluster, queue)
     assert is_pending(queue)
 
 
-def test_canceling_take_cancels_its_watch(cluster, queue):
+def test_canceling_a_wait_for_an_item_cancels_its_watch(cluster, queue):
     queue = queue.take()
     respond_with_listing(cluster)
     queue.cancel()
@@ -405,7 +417,7 @@ def test_canceling_take_cancels_its_watch(cluster, queue):
     assert not cluster.clock.getDelayedCalls()
 
 
-def test_take_canceled_during_its_claim_releases_the_claim(cluster, queue):
+def test_canceling_while_an_item_is_being_claimed_releases_the_claim(cluster, queue):
     queue = queue.take()
     respond_with_listing(cluster, items=[file("items/07", "0 0 p sweep", 7)])
     claims(cluster, "07")
@@ -425,7 +437,7 @@ def test_permission_denied_error_is_raised_to_the_caller(cluster, queue):
         result(queue)
 
 
-def test_closing_the_client_fails_a_pending_take(cluster, make):
+def test_closing_the_client_fails_a_pending_wait_for_an_item(cluster, make):
     client = cluster.client(A)
     queue = Queue(client, "/q").take()
     respond_with_listing(cluster)
@@ -516,7 +528,7 @@ def test_marking_an_item_done_is_not_retried_after_a_malformed_response(cluster,
     assert claim.is_held, "the call may be retried"
 
 
-def test_claim_is_renewed_and_its_loss_is_reported(cluster, queue):
+def test_claim_on_an_item_is_renewed_and_its_loss_is_reported(cluster, queue):
     claim = take_item(cluster, queue)
     lost = claim.when_lost()
     cluster.clock.advance(10)
@@ -530,7 +542,7 @@ def test_claim_is_renewed_and_its_loss_is_reported(cluster, queue):
     assert result(lost) == "the key expired or was deleted"
 
 
-def test_release_deletes_the_claim_key(cluster, queue):
+def test_releasing_an_item_deletes_its_claim_key(cluster, queue):
     claim = take_item(cluster, queue)
     releasing = claim.release()
     assert not claim.is_held
@@ -601,7 +613,7 @@ def test_worker_that_cannot_dead_letter_an_item_leaves_it_to_the_next_worker(
     assert is_pending(queue)
 
 
-def test_malformed_response_fails_take(cluster, make):
+def test_taking_an_item_fails_on_a_malformed_response(cluster, make):
     queue = make(attempts_max=1).take()
     respond_with_listing(cluster, items=[file("items/07", "1 40 p poison", 7, 41)])
     accept_claim(cluster, "07", 51)
@@ -623,7 +635,9 @@ def test_claim_token_imported_from_another_cluster_does_not_block_a_new_claim(
     assert result(queue).item == Item("07", "sweep", 3)
 
 
-def test_item_with_oversized_numbers_is_treated_as_plain_text(cluster, queue):
+def test_item_whose_header_has_oversized_numbers_is_treated_as_plain_text(
+    cluster, queue
+):
     looking = queue.items()
     text = f"{'1' * 5000} 2 p sweep"
     node = {"key": "/q/items", "dir": True, "nodes": [file("items/07", text, 7)]}

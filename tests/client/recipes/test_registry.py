@@ -145,7 +145,9 @@ def test_stop_removes_the_key_even_if_its_deferred_is_canceled(cluster, registry
     assert not cluster.clock.getDelayedCalls()
 
 
-def test_canceled_listener_deferreds_are_not_retained(cluster, registry):
+def test_canceled_deferreds_waiting_for_registration_changes_are_not_retained(
+    cluster, registry
+):
     registration = registered(cluster, registry)
     requested = []
 
@@ -366,7 +368,9 @@ def test_callback_runs_once_for_each_change_to_the_instance_list(cluster, regist
     assert lists[3:] == [[]]
 
 
-def test_relisting_after_lost_history_calls_back_only_on_a_change(cluster, registry):
+def test_relisting_after_lost_event_history_runs_the_callback_only_on_a_change(
+    cluster, registry
+):
     lists = []
     instances = registry.instances("web", lists.append)
     instances.start()
@@ -382,7 +386,7 @@ def test_relisting_after_lost_history_calls_back_only_on_a_change(cluster, regis
     assert instances.index == 4000
 
 
-def test_instance_list_reports_its_age(cluster):
+def test_instance_list_reports_how_stale_it_is(cluster):
     client = cluster.client(
         A, B, limits=Limits(watch_idle_seconds=20, request_seconds=5)
     )
@@ -425,7 +429,9 @@ def test_malformed_registrations_are_listed_as_unreadable(cluster, registry):
     assert instances.unreadable == tuple(f"/services/web/x{item}" for item in range(5))
 
 
-def test_denied_instance_list_can_be_started_again(cluster, registry):
+def test_instance_list_can_be_started_again_after_permission_was_denied(
+    cluster, registry
+):
     instances = registry.instances("web")
     started = instances.start()
     cluster.last.reply_with(401, error_body(110))
@@ -458,7 +464,7 @@ def test_instance_list_reports_a_denied_watch_and_recovers(
     assert len(logged_warnings) == 1
 
 
-def test_instances_max_limits_the_instance_list(cluster):
+def test_size_of_the_instance_list_is_limited_by_the_instances_max_argument(cluster):
     registry = ServiceRegistry(cluster.client(A), instances_max=2)
     instances = registry.instances("web")
     started = instances.start()
@@ -511,7 +517,7 @@ def test_instance_list_may_be_closed_by_its_callback(cluster, registry):
     assert not cluster.clock.getDelayedCalls()
 
 
-def test_canceling_start_stops_its_retries(cluster, registry):
+def test_canceling_the_start_of_an_instance_list_stops_its_retries(cluster, registry):
     started = registry.instances("web").start()
     cluster.last.refuse()
     started.cancel()

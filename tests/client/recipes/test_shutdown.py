@@ -79,7 +79,9 @@ async def use_every_recipe(client):
     return stops
 
 
-def test_all_recipes_together_stop_within_one_deadline(cluster, client, cut_off):
+def test_all_recipes_together_stop_within_a_single_shutdown_timeout(
+    cluster, client, cut_off
+):
     stops = cluster.result_of(use_every_recipe(client))
     cluster.advance(1)
     cut_off()
@@ -102,7 +104,9 @@ def test_lock_canceled_during_key_creation_cleans_up_within_the_shutdown_deadlin
     assert seconds_for(cluster, lock.withdrawn()) < DEADLINE + 0.1
 
 
-def test_a_release_completes_after_its_deadline_if_the_cluster_returns(cluster, client):
+def test_release_still_completes_after_the_shutdown_timeout_if_the_cluster_returns(
+    cluster, client
+):
     held = cluster.result_of(Lock(client, "/lock", ttl=600).acquire())
     other = cluster.result_of(Lock(client, "/other", ttl=600).acquire())
     for member in cluster.members:
@@ -119,7 +123,7 @@ def test_a_release_completes_after_its_deadline_if_the_cluster_returns(cluster, 
 
 
 @pytest.mark.parametrize("is_leader", [True, False])
-def test_when_leader_service_stops_within_one_shutdown_deadline(
+def test_leader_only_service_stops_within_a_single_shutdown_timeout(
     cluster, client, cut_off, is_leader
 ):
     if not is_leader:

@@ -150,7 +150,7 @@ def test_publish_trims_the_oldest_messages_before_it_completes(cluster, client):
     assert result(publishing) == 9
 
 
-def test_topic_is_trimmed_each_time_a_tenth_of_the_retention_limit_is_published(
+def test_topic_is_trimmed_each_time_a_tenth_of_its_maximum_size_has_been_published(
     cluster, client
 ):
     topic = topic_with_retain_max(client, 40)
@@ -225,7 +225,7 @@ def test_subscription_starts_after_the_given_offset(cluster, topic):
         topic.subscribe(after=-1)
 
 
-def test_subscription_after_zero_starts_with_oldest_message(cluster, topic):
+def test_subscription_after_offset_zero_starts_with_the_oldest_message(cluster, topic):
     subscription = topic.subscribe(after=0)
     started = subscription.start()
     respond_with_listing(cluster, 9, 7, 8, index=50)
@@ -259,7 +259,9 @@ def test_only_key_creations_in_the_topic_are_messages(cluster, topic):
         assert result(item).text == odd
 
 
-def test_retained_messages_arrive_once_and_in_order_after_lost_history(cluster, topic):
+def test_retained_messages_arrive_once_and_in_order_after_event_history_is_lost(
+    cluster, topic
+):
     subscription = subscribed(cluster, topic)
     items = [subscription.next()]
     published(cluster, 45)
@@ -297,7 +299,7 @@ def test_possibly_expired_messages_are_reported_as_missed(cluster, topic):
         node(45, ttl=15),  # with clock skew, a newer message may have expired
     ],
 )
-def test_missed_messages_are_reported_if_a_surviving_older_one_proves_nothing(
+def test_gap_is_reported_after_lost_history_even_if_an_older_message_is_retained(
     cluster, topic, seen
 ):
     subscription = topic.subscribe(after=45)
@@ -308,7 +310,7 @@ def test_missed_messages_are_reported_if_a_surviving_older_one_proves_nothing(
     assert result(item) == Missed(45, 77)
 
 
-def test_no_messages_are_reported_missed_while_the_last_one_is_far_from_expiry(
+def test_no_gap_is_reported_while_the_last_received_message_is_far_from_expiry(
     cluster, topic
 ):
     subscription = topic.subscribe(after=45)
@@ -332,7 +334,7 @@ def test_no_messages_are_reported_missed_within_the_retention_time(cluster, topi
     assert result(item) == Missed(40, 77)
 
 
-def test_no_messages_are_reported_missed_if_probes_showed_the_subscription_current(
+def test_no_gap_is_reported_if_recent_health_checks_showed_the_watch_was_up_to_date(
     cluster, topic
 ):
     subscription = subscribed(cluster, topic)
@@ -350,7 +352,7 @@ def test_no_messages_are_reported_missed_if_probes_showed_the_subscription_curre
     assert result(item) == Message(77, "m77")
 
 
-def test_missed_messages_are_reported_despite_an_event_buffered_during_a_pause(
+def test_gap_is_reported_despite_an_event_buffered_during_a_process_pause(
     cluster, topic
 ):
     """An event that arrived during a pause says nothing about later messages."""
@@ -430,7 +432,7 @@ def test_subscription_closed_during_start_stops_retrying(cluster, topic, after):
         result(subscription.start())
 
 
-def test_canceling_a_pending_next_call_loses_no_message(cluster, topic):
+def test_canceling_a_wait_for_the_next_message_loses_no_message(cluster, topic):
     subscription = subscribed(cluster, topic)
     item = subscription.next()
     with pytest.raises(RuntimeError):
@@ -478,7 +480,9 @@ def respond_to_save(cluster, status=200, document=None, **fields):
     cluster.last.reply_with(status, document or event())
 
 
-def test_new_durable_subscription_starts_now_and_saves_its_position(cluster, topic):
+def test_new_durable_subscription_starts_with_new_messages_and_saves_its_position(
+    cluster, topic
+):
     subscription = topic.durable("bill")
     started = subscription.start()
     position(cluster, None)
@@ -526,7 +530,9 @@ def test_durable_subscription_reports_missed_messages(cluster, topic):
     assert result(done) is None
 
 
-def test_concurrent_starts_with_one_name_share_the_saved_position(cluster, topic):
+def test_durable_subscriptions_started_concurrently_with_one_name_share_a_position(
+    cluster, topic
+):
     started = topic.durable("bill").start()
     position(cluster, None)
     respond_to_save(cluster, 412, error_body(105), value="40", prevExist="false")
@@ -534,7 +540,9 @@ def test_concurrent_starts_with_one_name_share_the_saved_position(cluster, topic
     assert result(started) == 38
 
 
-def test_initial_position_is_found_after_a_lost_response(cluster, topic):
+def test_newly_saved_subscription_position_is_found_after_a_lost_response(
+    cluster, topic
+):
     started = topic.durable("bill").start()
     position(cluster, None)
     cluster.last.drop_connection()
@@ -564,7 +572,9 @@ def test_marking_a_message_done_saves_the_position_despite_failures(cluster, top
 
 
 @pytest.mark.parametrize("found", ["60", None, "x"])
-def test_a_position_saved_by_another_subscription_is_noticed(cluster, topic, found):
+def test_subscription_detects_that_another_one_overwrote_its_saved_position(
+    cluster, topic, found
+):
     subscription = topic.durable("bill")
     subscription.start()
     position(cluster, "40")
@@ -598,7 +608,7 @@ def test_non_numeric_saved_position_is_rejected(cluster, topic):
         result(done)
 
 
-def test_forget_deletes_the_saved_position(cluster, topic):
+def test_forgetting_a_durable_subscription_deletes_its_saved_position(cluster, topic):
     for status, document in ((200, event("delete")), (404, error_body(100))):
         forgotten = topic.forget("bill")
         assert (cluster.last.method, cluster.last.target) == ("DELETE", POSITION)

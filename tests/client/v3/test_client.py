@@ -55,7 +55,9 @@ def test_get_of_a_missing_key_returns_none(gateway):
         (Interval("a", "c"), b"a", b"c"),
     ],
 )
-def test_prefix_and_interval_have_the_expected_bounds(keys, first, end):
+def test_prefix_and_interval_key_ranges_have_the_expected_start_and_end(
+    keys, first, end
+):
     assert (keys.first, keys.end) == (first, end)
 
 
@@ -116,7 +118,7 @@ def test_delete_returns_the_number_of_deleted_keys(gateway):
     assert result(pending) == 0
 
 
-def test_false_condition_raises_compare_failed(gateway):
+def test_write_with_a_false_condition_raises_the_compare_failed_error(gateway):
     client = gateway.client()
     read = client.get("/k")
     gateway.respond(kvs=[kv("/k", revision=7)])
@@ -168,7 +170,7 @@ def test_integer_value_is_rejected_locally(gateway):
         gateway.client().put("/a", 5)
 
 
-def test_get_rejects_a_prefix_and_suggests_range(gateway):
+def test_get_rejects_a_prefix_argument_and_suggests_the_range_method(gateway):
     with pytest.raises(TypeError, match=r"range\(\) to read"):
         gateway.client().get(prefix("/a"))
 
@@ -220,7 +222,9 @@ def test_only_idempotent_requests_are_resent(gateway, problem):
             result(item)
 
 
-def test_rejection_after_a_lost_response_gives_unknown_outcome(gateway):
+def test_rejection_of_a_retry_after_a_lost_response_is_reported_as_unknown_outcome(
+    gateway,
+):
     txn = gateway.client().txn(then=[Put("/a", "1")], idempotent=True)
     gateway.last.drop_connection()
     gateway.refuse(429, 8, "etcdserver: mvcc: database space exceeded")

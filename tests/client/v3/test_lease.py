@@ -108,7 +108,7 @@ def test_lease_deadline_counts_from_when_the_request_was_sent(gateway):
     assert result(lost) == "the TTL could not be renewed in time"
 
 
-def test_lease_is_seen_as_lost_right_after_a_process_pause(gateway):
+def test_lease_is_seen_as_lost_immediately_after_a_long_process_pause(gateway):
     lease = granted(gateway)
     lost = lease.when_lost()
     gateway.clock.rightNow += 27  # no timer has run yet
@@ -127,7 +127,7 @@ def test_lease_revoked_by_the_cluster_is_lost_at_next_renewal(gateway):
     assert not gateway.clock.getDelayedCalls()
 
 
-def test_release_retries_the_revocation_until_a_member_responds(gateway):
+def test_releasing_a_lease_retries_the_revocation_until_a_member_responds(gateway):
     lease = granted(gateway)
     lost, released = lease.when_lost(), lease.release()
     assert (result(lost), lease.is_held) == ("released by this client", False)
@@ -141,7 +141,7 @@ def test_release_retries_the_revocation_until_a_member_responds(gateway):
     assert not gateway.clock.getDelayedCalls()
 
 
-def test_release_stops_retrying_after_the_ttl(gateway):
+def test_releasing_a_lease_stops_retrying_after_the_ttl(gateway):
     released = granted(gateway, ttl=2).release()
     while is_pending(released):
         for _ in range(3):
@@ -194,7 +194,9 @@ def test_put_with_expired_lease_raises_lease_not_found(gateway):
         result(pending)
 
 
-def test_renewal_is_retried_when_the_client_is_at_its_request_limit(gateway):
+def test_lease_renewal_is_retried_when_the_client_has_too_many_requests_in_flight(
+    gateway,
+):
     client = gateway.client(limits=Limits(pending_max=1))
     lease = granted(gateway, client)
     reading = client.get("/a")

@@ -91,7 +91,7 @@ def test_a_wrong_password_is_an_error_and_the_next_request_tries_again(gateway):
             result(pending)
 
 
-def test_canceling_one_request_does_not_block_others_from_a_token(gateway):
+def test_canceling_one_request_does_not_stop_others_from_getting_an_auth_token(gateway):
     client = gateway.client(auth=USER)
     first, second = client.get("/a"), client.get("/b")
     first.addErrback(lambda _: None)

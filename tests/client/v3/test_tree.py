@@ -118,6 +118,6 @@ def test_config_watcher_applies_a_transaction_atomically(gateway):
     config.close()
 
 
-def test_topic_rejects_v3_client_and_suggests_watch(gateway):
+def test_topic_recipe_rejects_a_v3_client_and_suggests_using_a_watch(gateway):
     with pytest.raises(TypeError, match=r"watch.*after=revision"):
         Topic(gateway.client(), "/topic")

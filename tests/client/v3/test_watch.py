@@ -104,7 +104,7 @@ def test_response_lines_may_be_split_across_chunks(gateway):
     assert [summarize(change)[0] for change in changes] == [5, 6, 7]
 
 
-def test_watch_resumes_at_the_revision_of_a_truncated_line(gateway):
+def test_watch_resumes_at_the_revision_whose_response_line_was_cut_off(gateway):
     watch = gateway.client().watch(KEYS, after=4)
     change = watch.next()
     response = open_stream(gateway)
@@ -232,7 +232,7 @@ def test_watch_canceled_by_the_server_raises_its_reason(gateway):
         "rpc error: code = PermissionDenied desc = etcdserver: permission denied",
     ],
 )
-def test_rejected_watch_token_is_renewed_once(gateway, text):
+def test_auth_token_rejected_by_a_watch_is_renewed_once(gateway, text):
     change = gateway.client(auth=("ann", "secret")).watch(KEYS, after=4).next()
     for token in ("t.1", "t.2"):
         assert gateway.methods[-1] == "auth/authenticate"
@@ -265,7 +265,7 @@ def test_watch_resumes_from_its_last_revision_after_token_expiry(gateway):
         assert gateway.last.headers["Authorization"] == f"t.{revision}"
 
 
-def test_error_is_raised_once_after_the_buffered_changes(gateway):
+def test_watch_error_is_raised_once_after_the_buffered_changes_are_delivered(gateway):
     watch = gateway.client().watch(KEYS, after=4)
     change = watch.next()
     response = open_stream(gateway)
@@ -291,7 +291,9 @@ def test_error_response_with_a_stalled_body_times_out(gateway):
     assert [gateway.methods, is_pending(change)] == [["watch"] * 2, True]
 
 
-def test_closing_a_paused_watch_resumes_reading_to_disconnect(gateway):
+def test_closing_a_paused_watch_resumes_reading_so_that_the_connection_can_close(
+    gateway,
+):
     """A TLS shutdown has to read the member's close_notify."""
     watch = gateway.client(limits=Limits(changes_max=1)).watch(KEYS, after=4)
     watch.next()

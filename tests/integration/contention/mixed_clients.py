@@ -104,7 +104,7 @@ def contenders(members, tmp_path):
         process.wait()
 
 
-def test_all_clients_exclude_each_other_while_leaders_are_killed(
+def test_lock_is_mutually_exclusive_across_all_clients_while_leaders_are_killed(
     members, contenders, tmp_path
 ):
     def journal():

@@ -66,7 +66,7 @@ def test_isolated_member_serves_only_stale_reads(cluster):
         cluster.result_of(alone.set("/a", "nobody hears it"))
 
 
-def test_isolated_member_catches_up_after_heal(cluster):
+def test_isolated_member_catches_up_after_the_partition_heals(cluster):
     leader = cluster.leader
     leader.isolate()
     other = cluster.wait_for_leader(other_than=leader)
@@ -79,7 +79,7 @@ def test_isolated_member_catches_up_after_heal(cluster):
     assert not leader.is_leader
 
 
-def test_healing_one_member_leaves_another_isolated(cluster):
+def test_reconnecting_one_isolated_member_leaves_another_isolated(cluster):
     first, second, _ = cluster.members
     first.isolate()
     second.isolate()
@@ -124,7 +124,7 @@ def test_client_fails_over_from_an_unreachable_member(cluster):
         cluster.result_of(cluster.client(out).get("/"))
 
 
-def test_request_to_unreachable_member_arrives_after_heal(member):
+def test_request_to_an_unreachable_member_arrives_after_the_partition_heals(member):
     client = member.client()
     member.result_of(client.get("/"))
     member.isolate(clients=True)
@@ -177,7 +177,7 @@ def test_stopping_leader_transfers_leadership_and_finishes_requests(cluster):
     assert cluster.result_of(written).node.value == "1"
 
 
-def test_killed_member_raises_not_running(member):
+def test_using_a_killed_member_raises_the_not_running_error(member):
     member.kill()
 
     down = (lambda: member.etcd_index, lambda: member.member_id)
@@ -319,7 +319,7 @@ def test_watch_misses_no_event_after_a_lost_response(member):
     assert member.result_of(changed).node.value == "1"
 
 
-def test_fault_applies_only_to_matching_member_method_and_key(cluster):
+def test_injected_fault_applies_only_to_the_matching_member_method_and_key(cluster):
     first, second, _ = cluster.members
     first.fail_next(method="PUT", key="/a/")
 
@@ -375,7 +375,7 @@ def test_invalid_fault_arguments_are_rejected(member):
         member.delay_next(-1.0)
 
 
-def test_number_of_pending_faults_is_limited(member, monkeypatch):
+def test_number_of_pending_injected_faults_is_limited(member, monkeypatch):
     monkeypatch.setattr("kvd.testing.memory.fault_plan.PLANNED_MAX", 3)
     for _ in range(3):
         member.fail_next()
@@ -422,7 +422,7 @@ def test_metrics_health_and_stats_endpoints_are_served(member, page):
     member.settle()
 
 
-def test_client_created_by_the_application_works(member):
+def test_client_created_by_application_code_reaches_the_in_memory_cluster(member):
     client = Client(member.reactor, [member.url])
     member.result_of(client.set("/a", "1"))
     member.result_of(client.close())

@@ -21,7 +21,7 @@ def leftovers(member):
     return [str(warning.message) for warning in reported]
 
 
-def test_a_program_that_closes_everything_leaves_no_warning():
+def test_closing_the_cluster_gives_no_warning_if_the_program_closed_everything():
     member = InMemoryMember()
     client = member.client()
     member.result_of(client.set("/a", "1"))
@@ -35,7 +35,7 @@ def test_a_program_that_closes_everything_leaves_no_warning():
     assert leftovers(member) == []
 
 
-def test_close_finishes_requests_in_flight():
+def test_closing_the_cluster_finishes_requests_in_flight():
     member = InMemoryMember()
     written = member.client().set("/a", "1")
 
@@ -43,7 +43,7 @@ def test_close_finishes_requests_in_flight():
     assert written.result.node.value == "1"
 
 
-def test_open_watch_causes_a_leftover_warning():
+def test_closing_the_cluster_warns_about_an_open_watch():
     member = InMemoryMember()
     watch = member.client().watch("/a")
     watch.each(lambda _: None)
@@ -53,7 +53,7 @@ def test_open_watch_causes_a_leftover_warning():
     assert reported.startswith("watches that were not closed: GET /v2/keys/a?wait=true")
 
 
-def test_unclosed_client_causes_a_leftover_warning():
+def test_closing_the_cluster_warns_about_an_unclosed_client():
     member = InMemoryMember()
     client = Client(member.reactor, [member.url])
     member.result_of(client.set("/a", "1"))
@@ -62,7 +62,7 @@ def test_unclosed_client_causes_a_leftover_warning():
     assert reported[0] == ("client connections that were not closed: to 10.0.0.1:2379")
 
 
-def test_pending_timer_is_named_in_a_leftover_warning():
+def test_closing_the_cluster_warns_about_a_pending_timer_by_name():
     member = InMemoryMember()
     for _ in range(7):
         member.reactor.callLater(5, leftovers, member)
@@ -73,14 +73,14 @@ def test_pending_timer_is_named_in_a_leftover_warning():
     assert reported.endswith("and 2 more")
 
 
-def test_open_port_causes_a_leftover_warning():
+def test_closing_the_cluster_warns_about_an_open_port():
     member = InMemoryMember()
     port = member.reactor.listenTCP(8080, Factory()).getHost().port
 
     assert leftovers(member) == [f"ports that were not closed: {port}"]
 
 
-def test_untriggered_fault_causes_a_leftover_warning():
+def test_closing_the_cluster_warns_about_an_injected_fault_that_never_triggered():
     member = InMemoryMember()
     member.lose_next_response(method="PUT", key="/a")
     member.fail_next(2, method="GET")

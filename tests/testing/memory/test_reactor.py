@@ -120,7 +120,7 @@ def test_data_flows_in_both_directions(member, ends):
     ends.client.transport.setTcpKeepAlive(True)
 
 
-def test_data_written_before_a_close_arrives(member, ends):
+def test_data_written_before_closing_a_connection_still_arrives(member, ends):
     ends.client.transport.write(b"bye")
     ends.client.transport.loseConnection()
     ends.client.transport.write(b"nobody hears this")
@@ -278,7 +278,7 @@ class PullProducer:
         self.left = 0
 
 
-def test_pull_producer_is_limited_by_the_reader(member, ends):
+def test_pull_producer_produces_only_as_fast_as_the_peer_reads(member, ends):
     ends.client.transport.pauseProducing()
     pulled = PullProducer(ends.server.transport, 300)
     ends.server.transport.registerProducer(pulled, False)
@@ -307,7 +307,7 @@ def test_in_memory_web_server_is_reachable_with_treq(member):
     member.settle()
 
 
-def test_treq_sends_bodies_with_a_cooperator_of_this_reactor(member):
+def test_treq_sends_request_bodies_using_the_in_memory_reactors_cooperator(member):
     reactor = member.reactor
     cooperator = Cooperator(scheduler=lambda call: reactor.callLater(0, call))
     client = treq.client.HTTPClient(

@@ -133,7 +133,7 @@ def test_v3_lock_has_one_holder_under_random_faults(cluster):
     cluster.settle()
 
 
-def test_lead_method_cancels_its_work_on_lost_leadership_and_restarts_it_later(
+def test_leader_task_is_canceled_on_lost_leadership_and_restarted_on_reelection(
     cluster, connect
 ):
     ours, theirs = cluster.members[:2]

@@ -40,7 +40,7 @@ def test_key_expires_after_advancing_by_its_ttl(member):
         member.result_of(client.get("/session"))
 
 
-def test_watchers_see_the_expiry_before_advance_returns(cluster):
+def test_watchers_see_a_key_expire_before_advancing_the_clock_returns(cluster):
     client = cluster.client()
     cluster.result_of(client.set("/session", "ann", ttl=30))
     watch = client.watch("/session")
@@ -52,7 +52,7 @@ def test_watchers_see_the_expiry_before_advance_returns(cluster):
     assert cluster.result_of(changed, seconds=0).action == "expire"
 
 
-def test_settle_completes_in_flight_requests_within_milliseconds(cluster):
+def test_settling_the_cluster_completes_requests_within_virtual_milliseconds(cluster):
     before = cluster.seconds
     pending = cluster.client().set("/a", "1")
 
@@ -63,7 +63,7 @@ def test_settle_completes_in_flight_requests_within_milliseconds(cluster):
     assert cluster.seconds - before < 0.1
 
 
-def test_settle_does_not_wait_for_timers(member):
+def test_settling_the_cluster_does_not_wait_for_timers(member):
     ran = []
     waiting = member.reactor.callLater(0.05, ran.append, 1)
 
@@ -73,7 +73,7 @@ def test_settle_does_not_wait_for_timers(member):
     waiting.cancel()
 
 
-def test_settle_times_out_when_activity_never_stops(member):
+def test_settling_the_cluster_times_out_when_activity_never_stops(member):
     def again():
         if not ended:
             client.get("/").addCallback(lambda _: again())
@@ -86,7 +86,7 @@ def test_settle_times_out_when_activity_never_stops(member):
     ended.append(True)
 
 
-def test_timers_run_at_their_time(member):
+def test_timers_fire_at_their_scheduled_virtual_time(member):
     reactor, ran = member.reactor, []
     for seconds in (3, 1, 2):
         reactor.callLater(seconds, ran.append, seconds)
@@ -97,7 +97,7 @@ def test_timers_run_at_their_time(member):
     assert ran == [1, 2, 3]
 
 
-def test_timers_scheduled_by_other_timers_fire_within_the_same_advance(member):
+def test_timers_scheduled_by_other_timers_fire_within_the_same_clock_advance(member):
     ran = []
 
     def again():
@@ -126,7 +126,7 @@ def test_a_looping_call_runs_once_each_interval(member):
     assert min(gaps) > 0.09
 
 
-def test_exception_in_a_timer_propagates_from_advance(member):
+def test_exception_in_a_timer_propagates_to_the_caller_that_advances_the_clock(member):
     def fail():
         raise LookupError("of the program")
 
@@ -137,7 +137,7 @@ def test_exception_in_a_timer_propagates_from_advance(member):
     member.advance(2)
 
 
-def test_result_of_helper_returns_the_value_or_raises_the_error(member):
+def test_waiting_for_a_deferred_returns_its_value_or_raises_its_error(member):
     async def work():
         await deferLater(member.clock, 5)
         return "done"
@@ -147,7 +147,7 @@ def test_result_of_helper_returns_the_value_or_raises_the_error(member):
         member.result_of(member.client().get("/none"))
 
 
-def test_wait_timeout_lists_the_requests_in_flight(cluster):
+def test_timeout_error_of_a_wait_lists_the_requests_in_flight(cluster):
     leader = cluster.leader
     client = cluster.client(leader)
     watch = client.watch("/never")
@@ -167,7 +167,7 @@ def test_wait_timeout_lists_the_requests_in_flight(cluster):
     watch.close()
 
 
-def test_wait_timeout_lists_the_active_faults(cluster):
+def test_timeout_error_of_a_wait_lists_the_active_injected_faults(cluster):
     cluster.fail_next(3, method="GET", key="/k")
     with pytest.raises(NoResponse):
         cluster.result_of(cluster.client(cluster.members[0]).get("/k"))
@@ -196,7 +196,7 @@ def test_wait_timeout_lists_the_active_faults(cluster):
     pending.cancel()
 
 
-def test_wait_timeout_lists_the_pending_timers(member):
+def test_timeout_error_of_a_wait_lists_the_pending_timers(member):
     async def keep_alive():
         await deferLater(member.clock, 60)
 
@@ -231,7 +231,7 @@ def test_reactor_iteration_limit_applies_per_virtual_second():
         member.advance(60)
 
 
-def test_advance_cannot_be_called_reentrantly(member):
+def test_clock_cannot_be_advanced_reentrantly(member):
     member.reactor.callLater(1, member.advance, 1)
 
     with pytest.raises(RuntimeError, match="already advancing"):
