@@ -92,7 +92,7 @@ class AmpTransport:
         self._unflushed: set[SendQueue] = set()
         self._unreachable: set[int] = set()
         self._is_flush_scheduled = (
-            # Whether _flush_and_report_unreachable is scheduled to run once pending socket input
+            # Whether a flush of the send queues is scheduled for when socket input
             # has been read.
             False
         )
