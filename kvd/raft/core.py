@@ -196,7 +196,7 @@ class Raft(State):
         ready.on_applied(self, index)
 
     def apply_change(self, change: ConfigChange) -> Configuration:
-        """Apply a committed membership change. Call this before :meth:`on_applied`."""
+        """Apply a committed membership change. Call this before :meth:`applied`."""
         return membership.apply(self, change)
 
     def skip_change(self) -> None:
