@@ -142,11 +142,8 @@ class WatcherHub:
             for at in self._ancestor_lengths(key):
                 self._queue_for_path(key[:at] or "/", event, recursive=True)
             if recorded.removes_directory:
-                for path in list(
-                    self._watched_paths_under(key)
-                    # The watched paths under the removed key include that key itself, which
-                    # sorts first.
-                ):
+                # The paths under the removed key include that key, which sorts first.
+                for path in list(self._watched_paths_under(key)):
                     self._queue_for_path(path, event)
             else:
                 self._queue_for_path(key, event)
