@@ -1417,7 +1417,7 @@ def test_follower_acknowledges_an_append_only_once_it_is_durable():
     assert world.clock.seconds() - sent[0] >= 1.0
 
 
-def test_x():
+def test_long_running_apply_does_not_delay_heartbeats():
     world = World(3).start()
     leader = world.leader
     term = leader.node.status().raft.term

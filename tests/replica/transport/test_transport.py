@@ -443,7 +443,7 @@ def test_short_lived_connections_do_not_cause_a_reconnect_storm():
     assert len(world.streams(one, two)) < 40
 
 
-def test_x():
+def test_peer_url_update_reconnects():
     # Covers failure scenario M18.
     world = World().start()
     one, two = world.members

@@ -314,7 +314,7 @@ class OversizedSource(V3Store):
             yield attrs.evolve(item, value=b"x" * (12 << 20))
 
 
-def test_switchover_waits_for_writer_that_pauses_less_than_quiet_time(clusters):
+def test_switchover_waits_for_a_writer_that_pauses_less_than_the_quiet_period(clusters):
     source = clusters.source
     put_all(source, {"/a": "1"})
     move = clusters.move(2, 3, quiet=4)
