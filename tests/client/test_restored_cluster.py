@@ -76,7 +76,7 @@ def test_v2_watch_on_a_path_under_a_file_survives_a_lagging_member(cluster):
     assert is_pending(change)
 
 
-def test_v3_watch_relists_when_the_cluster_revision_is_lower_than_the_watchs(gateway):
+def test_v3_watch_relists_when_it_is_ahead_of_the_cluster_revision(gateway):
     watch = v3_at(gateway, 22).watch("/k", after=22)
     change = watch.next()
     assert created(gateway, 3).dropped
@@ -119,7 +119,7 @@ def test_v3_watch_with_relist_disabled_fails_after_a_restore(gateway):
         result(change)
 
 
-def test_v2_watch_relists_when_the_cluster_index_is_lower_than_the_watchs(cluster):
+def test_v2_watch_relists_when_it_is_ahead_of_the_cluster_index(cluster):
     watch = v2_at(cluster, 22).watch("/k", after_index=22)
     change = watch.next()
     assert cluster.last.send_headers(Etcd_Index=3).dropped

@@ -211,7 +211,7 @@ def an_old_leader_finds_the_raise(seed):
     return old in leaders
 
 
-def test_leader_on_old_release_commits_a_higher_feature_level_and_exits_unapplied():
+def test_old_release_leader_commits_a_new_feature_level_but_exits_before_applying_it():
     assert any(an_old_leader_finds_the_raise(str(seed)) for seed in range(20))
 
 

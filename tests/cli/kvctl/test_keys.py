@@ -176,7 +176,7 @@ def test_watch_fails_when_event_history_is_cleared():
         ("\udcff\ud800", '"\\ufffd\\ufffd"'),
     ],
 )
-def test_json_output_is_escaped_like_gos_json_encoder(text, shown):
+def test_json_output_uses_the_same_escapes_as_the_go_json_encoder(text, shown):
     response = KeysResponse(
         "get", Node("/a", is_dir=False, value=text, nodes=None), None, 0
     )

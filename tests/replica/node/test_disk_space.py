@@ -175,7 +175,7 @@ def test_undecodable_forwarded_request_is_rejected_when_disk_space_is_low():
     assert not guard.try_reserve_entry(EntryKind.NORMAL, b"")
 
 
-def test_compare_and_swap_to_the_same_value_needs_only_a_ttl_refreshs_disk_space():
+def test_compare_and_swap_to_same_value_needs_no_more_disk_space_than_a_ttl_refresh():
     """Clients that predate ``refresh=true`` renew their locks this way."""
 
     def swap(value, **fields):

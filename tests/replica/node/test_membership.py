@@ -136,7 +136,7 @@ def test_joining_member_counts_learners_in_the_majority_to_confirm_its_removal()
     assert newcomer.removed == ["it is gone"]
 
 
-def test_joining_member_not_yet_in_its_member_list_ignores_one_peer_saying_removed():
+def test_joining_member_not_yet_in_its_member_list_ignores_a_single_removal_notice():
     world = World(2).start()
     newcomer = world.network.members[3] = FakeMember(world, 3)
     newcomer.remotes = world.leader.cluster.members()
