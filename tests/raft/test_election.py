@@ -180,7 +180,7 @@ def test_member_adopts_the_higher_term_of_a_pre_vote_rejection():
     assert (member.raft.role, member.raft.term) == (Role.FOLLOWER, 9)
 
 
-def test_voter_compares_logs_by_last_term_and_then_by_last_index():  # R12, raft paper 5.4.1
+def test_voter_compares_logs_by_last_term_then_last_index():  # R12, raft paper 5.4.1
     for last, granted in (
         ((2, 3), True),  # equal
         ((2, 4), True),  # longer
@@ -194,7 +194,7 @@ def test_voter_compares_logs_by_last_term_and_then_by_last_index():  # R12, raft
             assert take_vote_response(member).granted is granted, (last, pre)
 
 
-def test_member_votes_for_one_candidate_per_term_and_may_repeat_that_vote():  # raft paper 5.2
+def test_member_votes_for_one_candidate_per_term_even_if_asked_twice():  # raft paper 5.2
     member = start_lone_member()
     for sender, granted in ((2, True), (3, False), (2, True)):
         member.step(vote_request(1, sender=sender))

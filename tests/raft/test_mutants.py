@@ -499,7 +499,7 @@ PLANTED = [
     (
         "R08",
         every_append_truncates,
-        A.test_delayed_append_does_not_truncate_later_entries_that_match_the_leaders_log,
+        A.test_stale_append_does_not_truncate_matching_log_entries,
     ),
     ("R09", truncation_is_not_guarded, A.test_committed_entries_are_never_truncated),
     (
@@ -525,7 +525,7 @@ PLANTED = [
     (
         "R12",
         longer_log_wins,
-        E.test_voter_compares_logs_by_last_term_and_then_by_last_index,
+        E.test_voter_compares_logs_by_last_term_then_last_index,
     ),
     ("R13", no_pre_vote, E.test_isolated_member_keeps_its_term_with_pre_vote),
     (
@@ -579,7 +579,7 @@ PLANTED = [
     (
         "M01",
         change_before_a_commit_in_the_term,
-        M.test_leader_accepts_no_config_change_before_committing_an_entry_in_its_term,
+        M.test_config_change_is_rejected_until_leader_commits_in_its_term,
     ),
     ("M02", changes_overlap, M.test_only_one_config_change_can_be_in_flight),
     (

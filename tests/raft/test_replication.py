@@ -161,7 +161,7 @@ def test_ack_beyond_the_leaders_log_is_ignored():
     assert member.has_notice("invalid_append_response")
 
 
-def test_delayed_append_does_not_truncate_later_entries_that_match_the_leaders_log():  # R08, raft paper 5.3
+def test_stale_append_does_not_truncate_matching_log_entries():  # R08, raft paper 5.3
     member = start_lone_member((1, 1, 1, 1))
     make_follower(member, 2, term=1)
     before = list(member.log.entries)

@@ -1152,7 +1152,7 @@ def test_simulator_finds_removed_member_that_is_readmitted(monkeypatch):  # M06
         removed_member_comes_back()
 
 
-def test_simulator_finds_single_member_that_responds_before_the_write_is_durable():  # S14
+def test_simulator_finds_single_member_that_responds_before_fsyncing_a_write():  # S14
     class Hasty(PersistenceWrapper):
         def save_with_callback(self, saved, hard_state, entries, snapshot):
             self._real.free_bytes().addCallback(lambda _: saved(None))
