@@ -194,7 +194,7 @@ def test_voter_compares_logs_by_last_term_then_last_index():  # R12, raft paper 
             assert take_vote_response(member).granted is granted, (last, pre)
 
 
-def test_member_votes_for_one_candidate_per_term_even_if_asked_twice():  # raft paper 5.2
+def test_member_votes_for_only_one_candidate_per_term():  # raft paper 5.2
     member = start_lone_member()
     for sender, granted in ((2, True), (3, False), (2, True)):
         member.step(vote_request(1, sender=sender))

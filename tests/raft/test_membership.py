@@ -52,7 +52,7 @@ def make_ready_leader(**how):
     return member
 
 
-def test_config_change_is_rejected_until_leader_commits_in_its_term():  # M01, Ongaro 2015
+def test_no_config_change_until_the_leader_commits_in_its_term():  # M01, Ongaro 2015
     member = start_lone_member((1, 1), commit=2)
     make_leader(member)
     assert member.change(ChangeKind.ADD_VOTER, 4) is ChangeRejection.NOT_READY

@@ -579,7 +579,7 @@ PLANTED = [
     (
         "M01",
         change_before_a_commit_in_the_term,
-        M.test_config_change_is_rejected_until_leader_commits_in_its_term,
+        M.test_no_config_change_until_the_leader_commits_in_its_term,
     ),
     ("M02", changes_overlap, M.test_only_one_config_change_can_be_in_flight),
     (
