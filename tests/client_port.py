@@ -97,7 +97,7 @@ class FakeMember:
             listener.applied, lambda failure: listener.failed(failure.value)
         )
 
-    def forget(self, proposal: Deferred) -> None:
+    def abandon_proposal(self, proposal: Deferred) -> None:
         proposal.cancel()
 
     def read_index(self) -> Deferred:

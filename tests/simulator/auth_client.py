@@ -48,7 +48,7 @@ class AuthClient(RandomClient):
             command = Command(
                 Op.SET,
                 path,
-                value=f"granted {self._number_option}.{self._count}",
+                value=f"granted {self._number}.{self._count}",
                 by=principal,
             )
             machine, body = "v2", encode_command(command)

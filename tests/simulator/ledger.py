@@ -89,7 +89,7 @@ class LedgerClient(RandomClient):
 
     def _send_request(self, run: CheckedRun) -> None:
         self._count += 1
-        line = f"{self._number_option}.{self._count}"
+        line = f"{self._number}.{self._count}"
         run.node.propose(Ledger.name, line.encode()).addCallbacks(
             self._applied, self._failed, callbackArgs=(line,), errbackArgs=(line,)
         )

@@ -91,7 +91,7 @@ class V3Client(RandomClient):
         self._random.choice(self._asks)(run)
 
     def _value(self) -> bytes:
-        return b"%d.%d" % (self._number_option, self._count)
+        return b"%d.%d" % (self._number, self._count)
 
     def _call(
         self,

@@ -108,8 +108,9 @@ def test_every_proposal_type_has_a_defined_free_disk_space_requirement():
         MEMBERSHIP,
         checksums.NAME,
     }
+    wire_names = {"encode_publish_request": "publish", "encode_feature_level": "level"}
     assert {kind for name, kind in REQUIRED_SPACE_BY_PROPOSAL if name == "cluster"} == {
-        name.removeprefix("encode_")
+        wire_names.get(name, name.removeprefix("encode_"))
         for name in vars(codec)
         if name.startswith("encode_")
     } - {"record"}

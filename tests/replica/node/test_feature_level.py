@@ -76,7 +76,7 @@ def test_learner_below_the_cluster_feature_level_is_not_promoted():
     requested = []
     context = SimpleNamespace(
         raft=SimpleNamespace(
-            commit=7, promotable=lambda among: requested.append(among) or NOBODY
+            commit=7, promotable_learner=lambda among: requested.append(among) or NOBODY
         ),
         cluster=cluster,
         clock=Clock(),
