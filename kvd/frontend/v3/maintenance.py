@@ -6,7 +6,7 @@ from collections.abc import Callable, Generator
 from functools import partial
 from math import inf
 from typing import Final, cast
-from weakref import WeakKeyDictionary
+from weakref import WeakValueDictionary
 
 import attrs
 from twisted.internet.defer import Deferred, DeferredLock
@@ -55,9 +55,10 @@ class Maintenance:
         # Only one hash is computed at a time, because each one scans all keys.
         self._hashes = DeferredLock()
         # One lock per client. Each client then has at most one request waiting for the
-        # shared hash lock, so clients take turns.
-        self._hashes_of: WeakKeyDictionary[Principal, DeferredLock] = (
-            WeakKeyDictionary()
+        # shared hash lock, so clients take turns. An entry lasts while a request uses
+        # its lock.
+        self._hashes_of: WeakValueDictionary[Principal, DeferredLock] = (
+            WeakValueDictionary()
         )
         self._snapshots = SharedLimit(SNAPSHOTS_MAX)
         self._pinned = PinnedReads(self._context)
