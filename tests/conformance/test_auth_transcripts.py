@@ -223,6 +223,9 @@ def test_user_and_role_commands_print_the_same_as_etcdctl(servers, commands):
         for place, (command, status, *stdin) in enumerate(commands):
             for server in servers:
                 output = run_command(server, program, command, *stdin)
+                if command.startswith("--debug member"):
+                    # kvctl tries the v3 API first, so it sends other requests.
+                    output = output[0], re.sub("cURL Command: .*\n", "", output[1])
                 reported = expected.setdefault(f"{place}: {command}", output)
                 assert output == reported, (name, server.implementation, command)
                 assert output[0] == status, (name, server.implementation, output)
@@ -268,6 +271,10 @@ def test_invalid_server_responses_are_handled_like_etcdctl(command):
                     output._replace(err=re.sub("(error #0: ).*", r"\1", output.err))
                     for output in (theirs, ours)
                 )
+            # Only kvctl says which credentials the member list needs.
+            if how == "401" and command in ("member list", "cluster-health"):
+                assert "this command needs a v3 user" in ours.err
+                theirs = theirs._replace(err=ours.err)
             assert ours == theirs, how
 
 

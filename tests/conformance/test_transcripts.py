@@ -47,6 +47,8 @@ class Operator:
                 "unix or "
                 "unixs, and no path)"
             ): "<no URL>",
+            # kvctl changes members through the v3 API, which words this differently.
+            "etcdserver: Peer URLs already exists": "membership: peerURL exists",
         }
         self.ids: dict[str, str] = {}
         members = json.loads(servers[0].fetch("/v2/members")[2])["members"]

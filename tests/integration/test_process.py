@@ -299,6 +299,9 @@ def test_garbage_on_peer_port_closes_only_that_connection(started, tmp_path):
             peer.settimeout(WAIT_TIMEOUT_SECONDS)
             peer.sendall(data)
             with contextlib.suppress(ConnectionResetError):
+                if data.startswith(b"GET"):
+                    with peer.makefile("rb") as response:
+                        assert b"listen-client-urls" in response.read()
                 assert peer.recv(1000) == b""
     assert put(server, "/fine", 1)
     assert "Traceback" not in log_of(server)

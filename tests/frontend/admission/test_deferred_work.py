@@ -77,7 +77,7 @@ def test_requests_awaiting_one_password_check_each_use_their_own_clients_cpu_sha
 
     def authorize(principal, request, parsed):
         flows.append(scheduler.current is request.client.flow)
-        scheduler._since -= QUANTUM_SECONDS
+        scheduler.since -= QUANTUM_SECONDS
         return execute(principal, request, parsed)
 
     port.site._keys._authorize = authorize

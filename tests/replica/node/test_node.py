@@ -1139,7 +1139,9 @@ def test_rejected_learner_promotion_is_retried():
     requested = []
     learner = attrs.evolve(learner_9()[0], learner=True, client_urls=("http://c:1",))
     context = SimpleNamespace(
-        raft=SimpleNamespace(commit=1, promotable_learner=lambda among: min(among, default=0)),
+        raft=SimpleNamespace(
+            commit=1, promotable_learner=lambda among: min(among, default=0)
+        ),
         cluster=SimpleNamespace(members=lambda: [learner], can_vote=lambda _: True),
         clock=world.clock,
         settings=SimpleNamespace(election_seconds=1.0),
