@@ -247,10 +247,8 @@ def _parse_response(body: bytes, status: int) -> Message:
     document = parse_object(body, _convert_int64_strings)
     error = document.get("error")
     if status != 200 or error is not None:
-        raise ErrorResponse(
-            text_field(error if isinstance(error, dict) else document, "message"),
-            status,
-        )
+        reason = text_field(error if isinstance(error, dict) else document, "message")
+        raise ErrorResponse(reason or f"unexpected status code {status}", status)
     response: Message = document.get("result", document)
     return response
 

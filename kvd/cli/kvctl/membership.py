@@ -157,10 +157,12 @@ class Membership:
         body = (encode_json(message).encode(), JSON) if message else ()
         request = Request(method, f"{MEMBERS_PATH}/{name}".rstrip("/"), *body)
         response = self.cluster.send(request, deadline=self._deadline)
-        if response.status == HTTPStatus.NO_CONTENT:
+        if response.status == HTTPStatus.NO_CONTENT and method in ("PUT", "DELETE"):
             return {}
         if response.status == HTTPStatus.NOT_FOUND and b"{" not in response.body:
             raise _V2Disabled
+        if method == "GET":
+            documents.check_status(response, 200)
         documents.check_status_with_message(response, (200, 201))
         return documents.parse_object(response.body)
 
