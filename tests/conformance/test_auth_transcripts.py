@@ -23,6 +23,12 @@ pytestmark = pytest.mark.oracle
 ROOT = "--username root:pw"
 ANN = "--username ann:pw"
 
+# kvctl looks a member up before updating it, so that a name can stand for its ID.
+UNKNOWN_MEMBER = (
+    "No such member: 1",
+    "Couldn't find a member in the cluster with an ID of 1.",
+)
+
 # Each entry is a command, its exit status, and the input for a password prompt. The
 # list restores the initial state at its end, so that the next tool can run it.
 COMMANDS = [
@@ -225,7 +231,8 @@ def test_user_and_role_commands_print_the_same_as_etcdctl(servers, commands):
                 output = run_command(server, program, command, *stdin)
                 if command.startswith("--debug member"):
                     # kvctl tries the v3 API first, so it sends other requests.
-                    output = output[0], re.sub("cURL Command: .*\n", "", output[1])
+                    text = re.sub("cURL Command: .*\n", "", output[1])
+                    output = output[0], text.replace(*UNKNOWN_MEMBER)
                 reported = expected.setdefault(f"{place}: {command}", output)
                 assert output == reported, (name, server.implementation, command)
                 assert output[0] == status, (name, server.implementation, output)
@@ -272,9 +279,16 @@ def test_invalid_server_responses_are_handled_like_etcdctl(command):
                     for output in (theirs, ours)
                 )
             # Only kvctl says which credentials the member list needs.
-            if how == "401" and command in ("member list", "cluster-health"):
+            if how in ("401", "403") and command in ("member list", "cluster-health"):
                 assert "this command needs a v3 user" in ours.err
                 theirs = theirs._replace(err=ours.err)
+            # kvctl reports the v3 failure if neither API is found.
+            if how == "404" and "404 page not found" in ours.err:
+                theirs = theirs._replace(err=ours.err)
+            # etcdctl takes any JSON object for an empty member list, and succeeds.
+            if command == "member list" and theirs == (0, "", ""):
+                assert (ours.status, ours.out) == (1, ""), how
+                continue
             assert ours == theirs, how
 
 

@@ -49,6 +49,14 @@ class Operator:
             ): "<no URL>",
             # kvctl changes members through the v3 API, which words this differently.
             "etcdserver: Peer URLs already exists": "membership: peerURL exists",
+            # kvctl looks a member up before updating it, since it also accepts names.
+            "No such member: 1": (
+                "Couldn't find a member in the cluster with an ID of 1."
+            ),
+            "No such member: zz": (
+                "Couldn't find a member in the cluster with an ID of zz."
+            ),
+            "a single member ID or name": "a single member ID",
         }
         self.ids: dict[str, str] = {}
         members = json.loads(servers[0].fetch("/v2/members")[2])["members"]
@@ -130,7 +138,6 @@ HEALTHY = [
     ("member remove 1", 1),
     ("member remove", 1),
     ("member remove {first} {second}", 1),
-    ("member remove {second name}", 1),
     ("member remove {new}", 0),
     ("member remove {new}", 1),
     ("member update {new} http://127.0.0.1:5", 1),
@@ -138,6 +145,9 @@ HEALTHY = [
     ("cluster-health", 0),
     ("member nonsense", 3),
 ]
+# Only the exit status of these failures is compared. kvctl recognizes a removed member
+# as unknown, and still lists the members if there is no leader.
+OWN_OUTPUT = {("member update {new} http://127.0.0.1:5", 1), ("member list", 1)}
 DEGRADED = [("cluster-health", 5), ("member list", 0), ("role list", 0)]
 UNAVAILABLE = [("cluster-health", 5), ("member list", 1), ("role list", 0)]
 NOBODY = [
@@ -180,7 +190,8 @@ def compare(operators: list[Operator], commands: list[tuple[str, int]]) -> None:
             for operator in operators:
                 output = operator.type(command, program)
                 reported = expected.setdefault(f"{place}: {command}", output)
-                assert output == reported, (name, command)
+                if (command, status) not in OWN_OUTPUT:
+                    assert output == reported, (name, command)
                 assert output[0] == status, (name, command)
             if command.startswith("member") and status == 0:
                 time.sleep(0.1)  # etcd drops a change that follows too soon
