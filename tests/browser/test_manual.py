@@ -22,7 +22,7 @@ FIRST_RESULTS = {
     "WAL": "tuning",
     "fsync": "tuning",
     "CPU": "tuning",
-    "Kubernetes": "kubernetes",
+    "Kubernetes": "helm",
 }
 
 
