@@ -7,7 +7,7 @@ from playwright.sync_api import expect
 
 from tests.browser.data import put, put_v3
 
-SCREENS = {"k": "keys", "c": "cluster", "l": "leases", "e": "events"}
+SCREENS = {"k": "keys", "c": "cluster", "l": "leases", "t": "clients", "e": "events"}
 # Maps each link to text that appears once its screen has loaded.
 LINKS = {
     "#/keys/web/title": "Our orders",

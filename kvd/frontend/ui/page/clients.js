@@ -23,7 +23,7 @@ function Ranking({ seconds, clients, sort }) {
 function Clients({ me }) {
   const [sort, setSort] = useState("cpu");
   const { found, problem } = usePolled("clients", { root: "v3" }, me.user);
-  return html`<main class="screen report" aria-label="Clients">
+  return html`<main class="screen report" id="clients" aria-label="Clients">
     <div class="now scroll">
       <header class="verdict">
         <h1>Heaviest clients of ${me.member}</h1>

@@ -45,7 +45,7 @@ function Leases() {
   const [match, setMatch] = useState("");
   const { found, problem } = usePolled("leases", { root: "v3", match }, match, match ? TYPING_MS : 0);
   const label = "Filter by key or lease ID";
-  return html`<main class="screen report" aria-label="Leases">
+  return html`<main class="screen report" id="leases" aria-label="Leases">
     <div class="now scroll">
       <header class="verdict">
         <h1>Leases and locks</h1>
