@@ -94,7 +94,8 @@ class FakeMember:
         if self.rejection is not None:
             raise self.rejection
         return self.propose(machine, body, observer).addCallbacks(
-            listener.applied, lambda failure: listener.failed(failure.value)
+            listener.proposal_applied,
+            lambda failure: listener.proposal_failed(failure.value),
         )
 
     def abandon_proposal(self, proposal: Deferred) -> None:

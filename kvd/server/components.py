@@ -142,7 +142,7 @@ def node_settings(
         proposals_pending_max=config.proposals_pending_max,
         outbox_bytes_max=config.outbox_bytes_max,
         request_bytes_max=config.request_bytes_max + _COMMAND_OVERHEAD_BYTES,
-        disk_floor_bytes=config.disk_reserve_bytes,
+        disk_reserve_bytes=config.disk_reserve_bytes,
         disk_check_seconds=config.disk_check_interval / 1000,
         cluster_size=config.intended_voters,
         state_check_seconds=config.state_check_interval / 1000,

@@ -455,7 +455,11 @@ class KvdService(PortService):
 
     async def _transfer_leadership(self, components: Components) -> None:
         """Transfer leadership, so that the cluster need not wait for an election."""
-        target = components.node.successor() if components.node.is_leader else 0
+        target = (
+            components.node.best_leadership_successor()
+            if components.node.is_leader
+            else 0
+        )
         if target:
             done = await components.node.transfer_leadership(target)
             self._log.info(

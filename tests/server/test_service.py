@@ -1067,7 +1067,7 @@ def test_joining_member_keeps_its_term_across_a_restart(harness, monkeypatch):
     )
     harness.start(EXISTING)
     harness.run(0.5)
-    harness.service._components.node.received(Heartbeat(1, 2, 7, 0, 1))
+    harness.service._components.node.message_received(Heartbeat(1, 2, 7, 0, 1))
     harness.run(0.5)
     assert harness.service._components.node.status().raft.term == 7
     harness.run(5)
@@ -1093,7 +1093,7 @@ def test_joined_member_ignores_the_initial_cluster_options_on_restart(
     harness.start(EXISTING)
     harness.run(0.5)
     if received:
-        harness.service._components.node.received(Heartbeat(1, 2, 7, 0, 1))
+        harness.service._components.node.message_received(Heartbeat(1, 2, 7, 0, 1))
         harness.run(0.5)
     harness.stop()
     harness.lines.clear()
@@ -1402,7 +1402,7 @@ def test_leader_transfers_leadership_before_closing_anything(harness, handed):
         "node",
         calls,
         is_leader=True,
-        successor=lambda: 7,
+        best_leadership_successor=lambda: 7,
         transfer_leadership=lambda _: succeed(handed),
     )
     service._components.v3_api = Recorder("v3 api", calls)
@@ -1419,7 +1419,7 @@ def test_leader_transfers_leadership_before_closing_anything(harness, handed):
     service._opened.persistence = Recorder("storage", calls)
     harness.stop()
     assert calls == [
-        ("node.successor",),
+        ("node.best_leadership_successor",),
         ("node.transfer_leadership", 7),
         ("v3 api.stop",),
         ("page.stop",),

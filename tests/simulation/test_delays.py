@@ -46,7 +46,7 @@ def test_simulator_catches_bug_where_lease_time_stops_while_applying_entries_lag
 
 
 def test_random_simulation_finds_writes_lost_after_a_process_pause(monkeypatch):
-    monkeypatch.setattr(LeaderContact, "check", lambda _self, now: True)
+    monkeypatch.setattr(LeaderContact, "may_send_proposals", lambda _self, now: True)
     assert "a write that queued failed" in first_problem()
 
 
@@ -141,7 +141,7 @@ def test_follower_that_lost_its_leader_queues_writes_for_the_next_leader():
     world, leader = settled_world()
     follower = world.others(leader)[0]
     world.isolate(leader.member_id)
-    follower.process.after(0, follower.node.unreachable, leader.member_id)
+    follower.process.after(0, follower.node.peer_unreachable, leader.member_id)
     results = world.begin(follower, Op.SET, "/key", "value")
     assert isinstance(world.until(lambda: results)[0], AppliedResult)
 

@@ -17,7 +17,7 @@ def test_forwarded_request_held_by_old_leader_is_dropped_after_timeout():
     world.submit(leader, lambda run: run.node.transfer_leadership(target.member_id))
     results = world.begin(follower, Op.SET, "/owner", "old")
     held = leader.node.proposals
-    world.until(lambda: leader.raft.leader == 0 and held.has_outgoing)
+    world.until(lambda: leader.raft.leader == 0 and held.has_queued_proposals)
     world.isolate(leader.member_id)
     world.run(30.0)
     assert isinstance(results[0], Unavailable)

@@ -161,7 +161,7 @@ def strike(random, cluster, machine):
     else:
 
         def hand_over():
-            done = run.node.transfer_leadership(run.node.successor())
+            done = run.node.transfer_leadership(run.node.best_leadership_successor())
             if way == "hand over":
                 done.addCallback(lambda _: cluster.stop(run))
 

@@ -611,12 +611,12 @@ def test_simulator_finds_forwarded_request_that_stays_queued_without_a_timeout(
     monkeypatch,
 ):
     """The bug: a request forwarded during a leadership transfer never times out."""
-    original = ProposalTracker.hold
+    original = ProposalTracker.enqueue_forwarded
 
     def hold(self, message, *, now):
         original(self, message, now=math.inf)
 
-    monkeypatch.setattr(ProposalTracker, "hold", hold)
+    monkeypatch.setattr(ProposalTracker, "enqueue_forwarded", hold)
     expect(
         "took effect over a write that was asked for",
         faults=("while_holding", "partition"),
@@ -814,7 +814,7 @@ def test_simulator_finds_learner_promoted_before_catching_up(monkeypatch):  # M1
 def test_simulator_finds_rejected_membership_change_not_reported_to_its_client(
     monkeypatch,
 ):  # M02
-    monkeypatch.setattr(Node, "_on_change_rejected", lambda self, message: None)
+    monkeypatch.setattr(Node, "_on_config_change_rejected", lambda self, message: None)
     with pytest.raises(AssertionError):
         two_changes_at_once()
 
@@ -1048,13 +1048,13 @@ def ring_keeps_its_leader():
 
 
 def test_simulator_finds_read_that_does_not_wait_for_apply(monkeypatch):  # R24
-    original = LinearizableReads.confirm
+    original = LinearizableReads.confirm_read_index
 
     def confirm(self, context, index):
         original(self, context, index)
         self.release(1 << 62)
 
-    monkeypatch.setattr(LinearizableReads, "confirm", confirm)
+    monkeypatch.setattr(LinearizableReads, "confirm_read_index", confirm)
     expect(
         "stale read|had been answered|linearizable",
         faults=("delay", "slow_disk", "reorder"),
@@ -1127,7 +1127,7 @@ def test_simulator_finds_leader_with_a_full_disk_that_drops_member_attribute_upd
 def test_simulator_finds_full_disk_that_blocks_essential_requests(
     monkeypatch, kind, pattern
 ):
-    monkeypatch.setitem(REQUIRED_SPACE_BY_PROPOSAL, kind, RequiredSpace.FLOOR)
+    monkeypatch.setitem(REQUIRED_SPACE_BY_PROPOSAL, kind, RequiredSpace.FULL)
     expect(f"full disks: {pattern}", faults=("kill",), lasting=True, seeds=5)
 
 

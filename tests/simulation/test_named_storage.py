@@ -49,7 +49,7 @@ def single_node(factories=None):
 
 
 def test_follower_without_space_for_leaders_snapshot_keeps_running():
-    world = World(3, snapshot_count=20, catchup_entries=0, disk_floor_bytes=20_000)
+    world = World(3, snapshot_count=20, catchup_entries=0, disk_reserve_bytes=20_000)
     leader = world.lead()
     world.put(leader, "/seen", "by all")
     world.settle()
@@ -77,7 +77,7 @@ def reduce_free_space(world, *machines):
     """Reduce the machines' free space to just below the reserve."""
     for machine in machines:
         disk = machine.disk
-        disk.capacity = disk.used + world.cluster.tuning.disk_floor_bytes - 1
+        disk.capacity = disk.used + world.cluster.tuning.disk_reserve_bytes - 1
 
 
 def leaders_during(world, seconds):
@@ -125,7 +125,7 @@ def test_requests_allowed_to_use_the_reserved_disk_space_do_not_fill_the_disk():
         )
         world.until(lambda got=results: got)
         assert isinstance(results[0], AppliedResult)
-    floor = world.cluster.tuning.disk_floor_bytes
+    floor = world.cluster.tuning.disk_reserve_bytes
     assert floor / 2 < 400 * 100, "it would have been full"
     for machine in machines:
         assert machine.disk.capacity - machine.disk.used > 0.7 * floor

@@ -359,7 +359,7 @@ class Nemesis:
         if machine is None:
             return None
         disk = machine.disk
-        disk.capacity = disk.used + self._cluster.tuning.disk_floor_bytes - 1
+        disk.capacity = disk.used + self._cluster.tuning.disk_reserve_bytes - 1
         machine.storage_may_fail = True
 
         def undo() -> None:

@@ -102,7 +102,7 @@ class AvailabilityChecker:
 
         :raises Violated: a request that must succeed failed.
         """
-        serving, floor = self._cluster.serving, self._cluster.tuning.disk_floor_bytes
+        serving, floor = self._cluster.serving, self._cluster.tuning.disk_reserve_bytes
         self._wait(
             "members to see that their disks have room again",
             lambda: all(
@@ -137,7 +137,7 @@ class AvailabilityChecker:
         if leader is None or leader.cluster.feature_level < _LEVEL:
             return
         members = leader.raft.status().configuration
-        floor = cluster.tuning.disk_floor_bytes
+        floor = cluster.tuning.disk_reserve_bytes
         runs = [run for run in cluster.serving() if run.member_id in members.voters]
         if len(runs) < 3:
             return
@@ -377,7 +377,7 @@ class AvailabilityChecker:
 
     def _fill(self) -> None:
         """Refill the space that members free by deleting old files."""
-        floor = self._cluster.tuning.disk_floor_bytes
+        floor = self._cluster.tuning.disk_reserve_bytes
         for disk in self._full:
             if disk.capacity - disk.used >= floor:
                 disk.capacity = disk.used + floor - 1

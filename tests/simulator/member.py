@@ -378,7 +378,7 @@ class CheckedRun(Run):
                 commit=raft.commit,
                 term_at=self.core.log.term,
             )
-            compared = self.node.comparison.index
+            compared = self.node.corruption_check.index
             if compared != self._compared:
                 self._compared = compared
                 self.owner.count_event("states_compared")

@@ -211,7 +211,7 @@ class SimulatedTransport:
         """
         return self.reaches(member_id)
 
-    def connected(self) -> frozenset[int]:
+    def connected_peers(self) -> frozenset[int]:
         return frozenset(
             peer
             for peer in self.peers
@@ -290,7 +290,7 @@ class SimulatedTransport:
 
     def _report_unreachable(self, member_id: int) -> None:
         self._pending_unreachable.discard(member_id)
-        self.owner.events.unreachable(member_id)
+        self.owner.events.peer_unreachable(member_id)
 
     def _report_removed(self, member_id: int, reason: str) -> None:
-        self.owner.events.removed(member_id, reason)
+        self.owner.events.removal_reported(member_id, reason)

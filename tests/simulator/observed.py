@@ -26,8 +26,8 @@ class ObservedApplier:
         self._inner = inner
         self._run = run
         self.index = start
-        self.due = inner.due
-        self.is_supported = inner.is_supported
+        self.due_requests = inner.due_requests
+        self.is_request_supported = inner.is_request_supported
         self.checksums = inner.checksums
 
     def apply(self, entry: Entry) -> ApplyResult:
@@ -52,10 +52,10 @@ class ObservedApplier:
         self._applied(entry, outcome)
         return outcome
 
-    def publish(self) -> bool:
+    def deliver_watch_events(self) -> bool:
         """Notify watchers, and re-raise any error that a real member would only log."""
         try:
-            return self._inner.publish()
+            return self._inner.deliver_watch_events()
         except WatchersFailed as failed:
             raise failed.__cause__ or failed from None
 

@@ -67,7 +67,7 @@ class Tuning:
     segment_bytes: int = 8192
     ahead_bytes: int = 1024
     append_bytes_max: int = 4096
-    disk_floor_bytes: int = 1 << 16
+    disk_reserve_bytes: int = 1 << 16
     state_check_seconds: float = 0.0
     watch_matches_max: int = MATCHES_MAX
     promote_learners: bool = True
@@ -218,7 +218,7 @@ class Run:
                 ahead_bytes=tuning.ahead_bytes,
                 snapshots_keep=2,
                 wals_keep=1,
-                floor_bytes=tuning.disk_floor_bytes,
+                reserve_bytes=tuning.disk_reserve_bytes,
             ),
             random_bytes=machine.random.randbytes,
             progress=lambda _: None,
@@ -310,7 +310,7 @@ class Run:
                 request_timeout_seconds=tuning.request_timeout_seconds,
                 snapshot_count=tuning.snapshot_count,
                 catchup_entries=tuning.catchup_entries,
-                disk_floor_bytes=tuning.disk_floor_bytes,
+                disk_reserve_bytes=tuning.disk_reserve_bytes,
                 state_check_seconds=tuning.state_check_seconds,
                 promote_learners=tuning.promote_learners,
             ),
@@ -366,7 +366,7 @@ class Run:
 
     async def hand_over(self) -> None:
         """Transfer the leadership, as the real service does before it stops."""
-        target = self.node.successor() if self.node.is_leader else 0
+        target = self.node.best_leadership_successor() if self.node.is_leader else 0
         if target:
             await self.node.transfer_leadership(target)
 

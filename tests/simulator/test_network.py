@@ -97,16 +97,16 @@ class FakeMember:
         self.writers.append(Writer())
         return self.writers[-1]
 
-    def received(self, message):
+    def message_received(self, message):
         self.recorded.append(message)
 
-    def unreachable(self, member_id):
+    def peer_unreachable(self, member_id):
         self.recorded.append(("unreachable", member_id))
 
     def snapshot_sent(self, member_id, *, ok):
         self.recorded.append(("sent", member_id, ok))
 
-    def removed(self, member_id, reason):
+    def removal_reported(self, member_id, reason):
         self.recorded.append(("removed", member_id, reason))
 
 
@@ -147,7 +147,7 @@ def test_messages_arrive_asynchronously_and_in_order(world):
 
 def test_cutting_a_link_affects_one_direction_and_is_reported_once(world):
     world.network.cut(1, 2)
-    assert world.one.transport.connected() == frozenset()
+    assert world.one.transport.connected_peers() == frozenset()
     world.beat(1, 2, 3)
     world.timeline.run(1)
     assert world.two.recorded == []
@@ -156,7 +156,7 @@ def test_cutting_a_link_affects_one_direction_and_is_reported_once(world):
     world.timeline.run(2)
     assert world.one.recorded[1:] == [Heartbeat(1, 2, 1, 0, 9)]
     world.network.heal()
-    assert world.one.transport.connected() == {2}
+    assert world.one.transport.connected_peers() == {2}
 
 
 def test_link_cut_drops_messages_in_flight(world):
@@ -196,7 +196,7 @@ def test_member_can_respond_over_an_inbound_connection(world):
 def test_member_is_reachable_only_at_its_current_address(world):
     world.two.addresses = {"http://elsewhere:2380"}
     world.beat(1)
-    assert world.one.transport.connected() == frozenset()
+    assert world.one.transport.connected_peers() == frozenset()
     world.timeline.run(1)
     assert world.two.recorded == [beat(1)], "the inbound connection is used"
     world.two.transport.set_peers({1: ("http://wrong:2380",)})

@@ -62,11 +62,11 @@ class DialingTransport(SimulatedTransport):
                 and self._works_both_ways(peer)
             ):
                 if rejection := target.rejection_reason(self._member_id):
-                    self.owner.events.removed(peer, rejection)
+                    self.owner.events.removal_reported(peer, rejection)
                 elif rejection := target.replaced_disk_reason(
                     self.owner.hello_for(peer)
                 ):
-                    self.owner.events.on_already_bootstrapped(rejection)
+                    self.owner.events.data_loss_reported(rejection)
 
     def _urls(self, member_id: int) -> tuple[str, ...]:
         known = self.peers.get(member_id)

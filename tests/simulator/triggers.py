@@ -50,7 +50,7 @@ def _is_transferring(run: CheckedRun) -> bool:
 
 def _holds_requests(run: CheckedRun) -> bool:
     """Return True if a member is holding requests for the next leader."""
-    return run.ready and not run.raft.leader and run.node.proposals.has_outgoing
+    return run.ready and not run.raft.leader and run.node.proposals.has_queued_proposals
 
 
 def _is_campaigning(run: CheckedRun) -> bool:

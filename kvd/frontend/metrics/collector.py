@@ -141,7 +141,7 @@ class MemberCollector(Collector):
             etcd_server_proposals_pending=len(node.proposals),
             etcd_server_proposals_failed_total=node.proposals.expired,
             etcd_server_read_indexes_failed_total=node.reads.expired,
-            etcd_server_snapshot_apply_in_progress_total=node.driver.is_restoring,
+            etcd_server_snapshot_apply_in_progress_total=node.driver.is_restoring_snapshot,
             etcd_server_slow_apply_total=node.driver.slow_applies,
             kvd_feature_level=cluster.feature_level,
             kvd_feature_level_max=cluster.feature_level_max,
@@ -228,7 +228,7 @@ class MemberCollector(Collector):
                 yield Sample("kvd_authentication", is_on, (api,))
 
     def _consistency_samples(self, raft: RaftStatus) -> Iterator[Sample]:
-        comparison = self.node.comparison
+        comparison = self.node.corruption_check
         yield Sample("kvd_state_compared_index", comparison.index)
         configuration = raft.configuration
         for member_id, differs in sorted(comparison.differing.items()):
@@ -245,7 +245,7 @@ class MemberCollector(Collector):
             etcd_debugging_snap_save_total_duration_seconds=snapshots.save_seconds,
             kvd_storage_jobs=storage.load.jobs,
             kvd_storage_job_seconds=storage.load.job_seconds,
-            kvd_save_seconds=self.node.driver.saving_seconds,
+            kvd_save_seconds=self.node.driver.wal_write_seconds,
             kvd_disk_free_bytes=self.node.disk_space.free_bytes,
             kvd_disk_reserve_bytes=member.config.disk_reserve_bytes,
             kvd_snapshot_out_of_space=snapshots.is_out_of_space
@@ -285,7 +285,7 @@ class MemberCollector(Collector):
     def _queue_samples(self) -> Iterator[Sample]:
         node, site = self.node, self.site
         config = site.member.config
-        requests, size = node.proposals.outbox
+        requests, size = node.proposals.queue_size
         yield Sample("kvd_outbox_requests", requests)
         yield Sample("kvd_reads_pending", len(node.reads))
         watchers = max(site.watches.watcher_count, self.watches.watcher_count)

@@ -66,7 +66,7 @@ class LocalReportBuilder:
             term=raft.term,
             commit=raft.commit,
             applied=raft.applied,
-            restoring=self._member.node.driver.is_restoring,
+            restoring=self._member.node.driver.is_restoring_snapshot,
             healthy=bool(status.leader) and ALARMS[2] not in alarms,
             store_is_full=ALARMS[1] in alarms or status.out_of_space,
             version=self._member.config.reported_etcd_version,

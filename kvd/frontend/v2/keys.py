@@ -435,7 +435,7 @@ class _PendingWrite:
         self._keys: Final = keys
         self._parsed: Final = parsed
 
-    def applied(self, applied: AppliedResult) -> None:
+    def proposal_applied(self, applied: AppliedResult) -> None:
         """Respond to the client with the result of its applied write."""
         try:
             response = self._keys.applied(applied, self._parsed)
@@ -459,7 +459,7 @@ class _PendingWrite:
         )
         self.response.deliver(INTERNAL_ERROR)
 
-    def failed(self, error: KvdError) -> None:
+    def proposal_failed(self, error: KvdError) -> None:
         """Respond to the client with the error that its write failed with."""
         self.response.deliver(self._keys.failed(error, self._parsed))
 

@@ -620,7 +620,7 @@ class _Proposal(PendingResponse):
         # Set while a large response is being encoded.
         self._rendering: Deferred[Encoded] | None = None
 
-    def applied(self, applied: AppliedResult) -> None:
+    def proposal_applied(self, applied: AppliedResult) -> None:
         """Build the response from the result of the applied proposal."""
         listener = self._release_reservations()
         if listener is None:
@@ -642,7 +642,7 @@ class _Proposal(PendingResponse):
             self._rendering = response
             response.addCallbacks(*listener)
 
-    def failed(self, error: KvdError) -> None:
+    def proposal_failed(self, error: KvdError) -> None:
         """Report the proposal's failure to the client as a v3 error."""
         listener = self._release_reservations()
         if listener is not None:

@@ -509,7 +509,7 @@ class LeaseClock:
             )
             for lease_id in expired
         ]
-        if due and self._member.submit_as_leader("v3", bodies):
+        if due and self._member.propose_if_leader("v3", bodies):
             self.expired += len(set(expired) - self._revoking)
             self._revoked[-1] += len(expired)
             self._revoking.update(due)
@@ -542,7 +542,9 @@ class LeaseClock:
             for lease_id, end in page
             if not self._unapplied.has_grant_or_revoke(lease_id, last_index)
         }
-        if not left or self._member.submit_as_leader("v3", [_encode_checkpoints(left)]):
+        if not left or self._member.propose_if_leader(
+            "v3", [_encode_checkpoints(left)]
+        ):
             self._cursor = cursor
 
 

@@ -108,7 +108,7 @@ class Applier:
         self.applied_index = entry.index
         return ApplyResult(None, value)
 
-    def is_supported(self, name: str, body: bytes) -> bool:
+    def is_request_supported(self, name: str, body: bytes) -> bool:
         """
         Return whether the cluster's feature level allows proposing this request.
 
@@ -183,7 +183,7 @@ class Applier:
             for machine in self._machines.values():
                 machine.internal_writes(writes)
 
-    def publish(self) -> bool:
+    def deliver_watch_events(self) -> bool:
         """
         Deliver pending events to the watchers of all state machines.
 
@@ -196,7 +196,7 @@ class Applier:
             is_publishing |= machine.publish()
         return is_publishing
 
-    def due(self, time_ns: int) -> list[tuple[str, bytes]]:
+    def due_requests(self, time_ns: int) -> list[tuple[str, bytes]]:
         """
         Return the timed requests, such as key expirations, that the leader should
         propose now, as pairs of state machine name and body.

@@ -66,7 +66,7 @@ class ReplayedState:
 
     def free_memory(self) -> None:
         """Free undelivered watch events and compacted key history during a replay."""
-        while self.applier.publish():
+        while self.applier.deliver_watch_events():
             pass
         while self.v3.has_garbage:
             self.v3.collect_garbage(_GARBAGE_STEP)

@@ -80,7 +80,7 @@ class BackupSource:
         :raises Unavailable: there is no quorum.
         """
         await self.node.read_index()
-        while self.node.driver.is_changing_state:
+        while self.node.driver.is_apply_in_progress:
             await deferLater(self.clock, 0.001)
         # Round down to milliseconds, the precision of printed times, so that an
         # operator can pass a printed time as the restore target.

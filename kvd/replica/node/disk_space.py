@@ -33,7 +33,7 @@ class RequiredSpace(Enum):
     Each value is the number by which ``disk-reserve-bytes`` is divided.
     """
 
-    FLOOR = 1
+    FULL = 1
     """All of ``disk-reserve-bytes`` must be free. For proposals that add data."""
 
     HALF = 2
@@ -56,7 +56,7 @@ class RequiredSpace(Enum):
     """
 
 
-_FLOOR, _HALF, _QUARTER = RequiredSpace.FLOOR, RequiredSpace.HALF, RequiredSpace.QUARTER
+_FULL, _HALF, _QUARTER = RequiredSpace.FULL, RequiredSpace.HALF, RequiredSpace.QUARTER
 _NOTHING: Final = RequiredSpace.NOTHING
 
 REQUIRED_SPACE_BY_PROPOSAL: Final[dict[tuple[str, str], RequiredSpace]] = {
@@ -67,45 +67,45 @@ REQUIRED_SPACE_BY_PROPOSAL: Final[dict[tuple[str, str], RequiredSpace]] = {
     # member with a larger one.
     (MEMBERSHIP, ""): _QUARTER,
     (CHECKSUMS, ""): _HALF,
-    ("v2", "SET"): _FLOOR,
-    ("v2", "CREATE"): _FLOOR,
-    ("v2", "CREATE_IN_ORDER"): _FLOOR,
-    ("v2", "UPDATE"): _FLOOR,
-    ("v2", "COMPARE_AND_SWAP"): _FLOOR,
-    ("v2", "IMPORT"): _FLOOR,
+    ("v2", "SET"): _FULL,
+    ("v2", "CREATE"): _FULL,
+    ("v2", "CREATE_IN_ORDER"): _FULL,
+    ("v2", "UPDATE"): _FULL,
+    ("v2", "COMPARE_AND_SWAP"): _FULL,
+    ("v2", "IMPORT"): _FULL,
     # Refreshing a TTL is allowed on low disk space, so that a client can keep its lock.
     ("v2", "refresh"): _HALF,
     ("v2", "DELETE"): _HALF,
     ("v2", "COMPARE_AND_DELETE"): _HALF,
     ("v2", "SYNC"): _HALF,
-    ("auth", "PutUser"): _FLOOR,
-    ("auth", "PutRole"): _FLOOR,
+    ("auth", "PutUser"): _FULL,
+    ("auth", "PutRole"): _FULL,
     ("auth", "RemoveUser"): _HALF,
     ("auth", "RemoveRole"): _HALF,
     ("auth", "SetAuthEnabled"): _HALF,
-    ("v3", "put"): _FLOOR,
-    ("v3", "txn that puts"): _FLOOR,
-    ("v3", "import_keys"): _FLOOR,
+    ("v3", "put"): _FULL,
+    ("v3", "txn that puts"): _FULL,
+    ("v3", "import_keys"): _FULL,
     ("v3", "txn"): _HALF,
     ("v3", "delete_range"): _HALF,
     ("v3", "compaction"): _HALF,
-    ("v3", "lease_grant"): _FLOOR,
+    ("v3", "lease_grant"): _FULL,
     ("v3", "lease_revoke"): _HALF,
-    ("v3", "lease_checkpoint"): _FLOOR,
+    ("v3", "lease_checkpoint"): _FULL,
     # Renewing a lease requires clearing its checkpointed remaining TTL, so that must
     # work on a nearly full disk.
     ("v3", "lease_checkpoint cleared"): _QUARTER,
     ("v3", "alarm"): _HALF,
     ("v3", "auth_enable"): _HALF,
     ("v3", "auth_disable"): _HALF,
-    ("v3", "user_add"): _FLOOR,
+    ("v3", "user_add"): _FULL,
     ("v3", "user_delete"): _HALF,
     ("v3", "user_change_password"): _HALF,
-    ("v3", "user_grant_role"): _FLOOR,
+    ("v3", "user_grant_role"): _FULL,
     ("v3", "user_revoke_role"): _HALF,
-    ("v3", "role_add"): _FLOOR,
+    ("v3", "role_add"): _FULL,
     ("v3", "role_delete"): _HALF,
-    ("v3", "role_grant_permission"): _FLOOR,
+    ("v3", "role_grant_permission"): _FULL,
     ("v3", "role_revoke_permission"): _HALF,
     ("v3", "issue_token"): _HALF,
 }
@@ -149,10 +149,10 @@ def required_space(machine: str, body: bytes) -> RequiredSpace:
     """Return the free disk space below which this proposal is rejected."""
     try:
         return REQUIRED_SPACE_BY_PROPOSAL.get(
-            (machine, _proposal_kind(machine, body)), RequiredSpace.FLOOR
+            (machine, _proposal_kind(machine, body)), RequiredSpace.FULL
         )
     except (RequestError, DecodeError):
-        return RequiredSpace.FLOOR
+        return RequiredSpace.FULL
 
 
 class DiskSpaceGuard:
@@ -167,8 +167,8 @@ class DiskSpaceGuard:
     :ivar is_low: whether the last measurement was below ``disk-reserve-bytes``.
     """
 
-    def __init__(self, floor_bytes: int) -> None:
-        self._floor_bytes = floor_bytes
+    def __init__(self, reserve_bytes: int) -> None:
+        self._reserve_bytes = reserve_bytes
         self._remaining_bytes = 1 << 62
         self.free_bytes: int | None = None
         self.is_low = False
@@ -177,13 +177,13 @@ class DiskSpaceGuard:
         """
         Record the measured free disk space; log if it crossed ``disk-reserve-bytes``.
         """
-        is_low = free_bytes < self._floor_bytes
+        is_low = free_bytes < self._reserve_bytes
         if is_low and not self.is_low:
             _log.error(
                 "only {free} bytes of disk space are free, less than "
                 "disk-reserve-bytes ({floor}); rejecting writes until space is freed",
                 free=free_bytes,
-                floor=self._floor_bytes,
+                floor=self._reserve_bytes,
             )
         elif self.is_low and not is_low:
             _log.info(
@@ -201,42 +201,42 @@ class DiskSpaceGuard:
         below that, it may use most of the reserve, which the growing WAL would
         otherwise fill.
         """
-        required = self._floor_bytes
+        required = self._reserve_bytes
         if self.is_low:
             required = required_free_bytes(required, RequiredSpace.QUARTER.value)
         return self._remaining_bytes - size >= required
 
-    def reserve(self, machine: str, body: bytes) -> None:
+    def reserve_for_proposal(self, machine: str, body: bytes) -> None:
         """
         Subtract the size of a proposal from the estimated free disk space.
 
         :raises Unavailable: too little space is free for this type of proposal.
         """
-        if self._remaining_bytes < self._floor_bytes:
-            self._check_space(machine, body)
+        if self._remaining_bytes < self._reserve_bytes:
+            self._check_free_space(machine, body)
         self._remaining_bytes -= len(body) + _ENTRY_BYTES
 
     def try_reserve_entry(self, kind: EntryKind, data: bytes) -> bool:
         """
         Reserve disk space for an encoded entry; return False if too little is free.
         """
-        if self._remaining_bytes < self._floor_bytes:
+        if self._remaining_bytes < self._reserve_bytes:
             try:
                 if kind is EntryKind.CHANGE:
-                    self._check_space(MEMBERSHIP, data)
+                    self._check_free_space(MEMBERSHIP, data)
                 else:
                     request = decode_request(data)
-                    self._check_space(request.machine, request.body)
+                    self._check_free_space(request.machine, request.body)
             except (RequestError, Unavailable):
                 return False
         self._remaining_bytes -= len(data)
         return True
 
-    def _check_space(self, machine: str, body: bytes) -> None:
+    def _check_free_space(self, machine: str, body: bytes) -> None:
         required = required_space(machine, body)
-        if required is RequiredSpace.FLOOR:
+        if required is RequiredSpace.FULL:
             raise Unavailable(UnavailableReason.NO_SPACE, may_take_effect=False)
         if required is not RequiredSpace.NOTHING and self._remaining_bytes < (
-            required_free_bytes(self._floor_bytes, required.value)
+            required_free_bytes(self._reserve_bytes, required.value)
         ):
             raise Unavailable(UnavailableReason.DISK_FULL, may_take_effect=False)

@@ -165,17 +165,17 @@ class Driver:
         self._unfinished_seconds = 0.0
         # The number of entries that took more than _SLOW_APPLY_SECONDS to apply.
         self.slow_applies = 0
-        self._is_publishing = False
+        self._has_pending_events = False
         # Watchers have received all events up to this Raft index.
-        self._published_index = 0
+        self._notified_index = 0
         # The last time at which every committed entry had been applied.
         self._applied_all_at = 0.0
         # The results of applied membership changes that removed a voter. They are
         # withheld from clients until the removed member can safely shut down; see
-        # acknowledge_removals.
-        self._unestablished: list[tuple[RequestId, AppliedResult]] = []
-        self.saves = 0  # The number of completed WAL writes.
-        self.last_save_seconds = 0.0
+        # acknowledge_member_removals.
+        self._withheld_removals: list[tuple[RequestId, AppliedResult]] = []
+        self.wal_write_count = 0  # The number of completed WAL writes.
+        self.last_wal_write_seconds = 0.0
         self.applied_term = 0
         # The last Raft index that the continuous backup has uploaded, or None if this
         # member is not uploading. Later entries are kept in memory for it.
@@ -231,19 +231,19 @@ class Driver:
         return completion_of(gatherResults([completion_of(d) for d in pending]))
 
     @property
-    def is_restoring(self) -> bool:
+    def is_restoring_snapshot(self) -> bool:
         """Whether the state machines are being restored from a leader's snapshot."""
         return self._restoring is not None
 
     @property
-    def is_changing_state(self) -> bool:
+    def is_apply_in_progress(self) -> bool:
         """
         Whether a Raft entry or snapshot has been only partly applied to the store.
         """
         return self._restoring is not None or self._unfinished is not None
 
     @property
-    def saving_seconds(self) -> float:
+    def wal_write_seconds(self) -> float:
         """The duration so far of the WAL write in flight, or 0 if there is none."""
         if self._saving is None:
             return 0.0
@@ -269,11 +269,11 @@ class Driver:
         self.run_guarded(self._run_iteration)
 
     def _run_iteration(self) -> None:
-        if self._is_publishing:
+        if self._has_pending_events:
             self._notify_watchers()
         now = self._clock.seconds()
         self._apply_until = now + APPLY_SECONDS
-        may_propose = self.leader_contact.check(now=now)
+        may_propose = self.leader_contact.may_send_proposals(now=now)
         self._run_ready_loop(may_propose)
         if self.raft.leader != self._leader and not self.stopped:
             self._leader = self.raft.leader
@@ -286,9 +286,9 @@ class Driver:
             self._applied_all_at = now
         if not self.stopped:
             if self._reads.has_confirmed_reads:
-                self._reads.release(self.raft.applied_index)
-            if self._unestablished:
-                self.acknowledge_removals(self.raft.established)
+                self._reads.serve_confirmed_reads(self.raft.applied_index)
+            if self._withheld_removals:
+                self.acknowledge_member_removals(self.raft.established)
             if self._compact_to:
                 self._compact_log_batch()
             self._maybe_snapshot()
@@ -296,21 +296,21 @@ class Driver:
     def _run_ready_loop(self, may_propose: bool) -> None:
         raft = self.raft
         for _ in range(READY_ROUNDS_MAX):
-            if may_propose and self._proposals.has_outgoing:
+            if may_propose and self._proposals.has_queued_proposals:
                 batch = self._proposals.peek_batch()
                 if raft.propose(batch):
-                    self._proposals.drop_batch(len(batch))
+                    self._proposals.dequeue_batch(len(batch))
             if self._reads.has_queued_reads:
-                self._reads.start_round(now=self._clock.seconds())
+                self._reads.start_read_index_round(now=self._clock.seconds())
             if not raft.has_ready():
                 break
             ready = raft.ready()
             self._handle_ready(ready)
             if self.stopped:
                 return
-            if self._is_publishing:
+            if self._has_pending_events:
                 break
-            may_take_long = ready.committed or self._proposals.has_outgoing
+            may_take_long = ready.committed or self._proposals.has_queued_proposals
             if may_take_long and self._clock.seconds() >= self._apply_until:
                 self._schedule_iteration()
                 break
@@ -321,7 +321,7 @@ class Driver:
         for notice in ready.notices:
             # Skip leader changes, which the node logs from its leader_changed callback.
             if notice.kind != "leader_changed":
-                self._log_notice(notice)
+                self._log_raft_event(notice)
         if ready.messages:
             self._send_messages(ready.messages)
         if ready.persist is not None:
@@ -332,16 +332,16 @@ class Driver:
                 self._transport.flush()
             self._start_wal_write(ready.persist)
         if ready.restore is not None:
-            self._start_restore(ready.restore)
+            self._start_snapshot_restore(ready.restore)
         if ready.committed:
             self._apply_committed(ready.committed)
         for context in ready.dropped_reads:
-            self._reads.requeue_round(context)
+            self._reads.requeue_unconfirmed_reads(context)
         for read in ready.reads:
-            self._reads.confirm(read.context, read.index)
+            self._reads.confirm_read_index(read.context, read.index)
 
     def _send_messages(self, messages: Sequence[Message]) -> None:
-        self._traffic.sent(messages, now=self._clock.seconds())
+        self._traffic.record_sent(messages, now=self._clock.seconds())
         self._transport.send(messages)
 
     def _start_wal_write(self, persist: Persist) -> None:
@@ -358,8 +358,8 @@ class Driver:
         )
 
     def _on_wal_write_done(self, failure: Failure | None) -> None:
-        self.saves += 1
-        self.last_save_seconds = self.saving_seconds
+        self.wal_write_count += 1
+        self.last_wal_write_seconds = self.wal_write_seconds
         persist, self._saving = self._saving, None
         finished, self._save_finished = self._save_finished, None
         if failure is not None:
@@ -386,7 +386,7 @@ class Driver:
             self._restoring is None,
             "cannot apply entries while a snapshot is being restored",
         )
-        if self._is_publishing and self._is_ahead_of_watchers():
+        if self._has_pending_events and self._must_wait_for_watchers():
             # Apply nothing until watchers catch up. The Raft core returns these entries
             # again in a later Ready.
             self.raft.applied(self.raft.applied_index)
@@ -398,14 +398,14 @@ class Driver:
         for entry in committed:
             if entry.kind is EntryKind.CHANGE:
                 before = self.raft.configuration.voters
-                result = self._apply_change(entry)
+                result = self._apply_config_change(entry)
                 # Withhold the result of a change that removes a voter. The operator may
                 # shut that member down as soon as the change is acknowledged, and its
                 # vote may still be needed.
                 if before <= self.raft.configuration.voters:
                     results.append((*result, 0.0))
                 else:
-                    self._unestablished.append(result)
+                    self._withheld_removals.append(result)
                 membership_changed = True
             else:
                 outcome = self._apply_entry(entry)
@@ -431,12 +431,12 @@ class Driver:
         self.applied_term = last.term
         if membership_changed:
             self._callbacks.membership_changed()
-        resolve = self._proposals.resolve
+        resolve = self._proposals.deliver_result
         for request_id, applied, seconds in results:
             resolve(request_id, applied, seconds)
         # Deliver at most one batch of watch events per reactor iteration. If there was
         # a backlog, that batch was already delivered at the start of this iteration.
-        if not self._is_publishing:
+        if not self._has_pending_events:
             self._notify_watchers()
 
     def _apply_entry(self, entry: Entry) -> ApplyResult | None:
@@ -463,20 +463,22 @@ class Driver:
     def _notify_watchers(self) -> None:
         """Deliver one batch of watch events, and schedule the rest for later."""
         try:
-            self._is_publishing = self._applier.publish()
+            self._has_pending_events = self._applier.deliver_watch_events()
         except WatchersFailed:
             _log.failure(
                 "internal error while sending events to watchers; their watches were "
                 "canceled",
                 level=LogLevel.error,
             )
-            self._is_publishing = True  # Other watchers may still have pending events.
-        if self._is_publishing:
+            self._has_pending_events = (
+                True  # Other watchers may still have pending events.
+            )
+        if self._has_pending_events:
             self._schedule_iteration()
         else:
-            self._published_index = self.raft.applied_index
+            self._notified_index = self.raft.applied_index
 
-    def _is_ahead_of_watchers(self) -> bool:
+    def _must_wait_for_watchers(self) -> bool:
         """
         Return whether apply must pause until watchers have received their events.
 
@@ -485,14 +487,14 @@ class Driver:
         clients. After ``WATCHERS_FIRST_SECONDS``, apply may therefore run ahead by a
         bounded amount, and the store closes watches that fall too far behind.
         """
-        raft, published = self.raft, self._published_index
+        raft, published = self.raft, self._notified_index
         return (
             self._clock.seconds() < self._applied_all_at + WATCHERS_FIRST_SECONDS
             or raft.applied_index - published >= UNPUBLISHED_ENTRIES_MAX
             or raft.applied_bytes(published) >= UNPUBLISHED_BYTES_MAX
         )
 
-    def _apply_change(self, entry: Entry) -> tuple[RequestId, AppliedResult]:
+    def _apply_config_change(self, entry: Entry) -> tuple[RequestId, AppliedResult]:
         tagged = decode_change(entry.data)
         request_id, change = untag_change(tagged)
         outcome = self._applier.apply_change(entry, change)
@@ -502,29 +504,31 @@ class Driver:
             self.raft.skip_change()
         return request_id, AppliedResult(entry.index, entry.term, outcome.value)
 
-    def acknowledge_removals(self, established: int) -> None:
+    def acknowledge_member_removals(self, established: int) -> None:
         """
         Acknowledge voter removals once the removed member can safely shut down.
 
         :param established: the Raft index up to which a majority knows that removals
             are committed, and no longer needs the removed members' votes.
         """
-        results, self._unestablished = self._unestablished, []
+        results, self._withheld_removals = self._withheld_removals, []
         for request_id, applied in results:
             if applied.index <= established:
-                self._proposals.resolve(request_id, applied)
+                self._proposals.deliver_result(request_id, applied)
             else:
-                self._unestablished.append((request_id, applied))
+                self._withheld_removals.append((request_id, applied))
 
     # -- Snapshots ---------------------------------------------------------------------
 
     def _maybe_snapshot(self) -> None:
-        if not self.is_changing_state and self._snapshots.is_due():
+        if not self.is_apply_in_progress and self._snapshots.is_due():
             members = self.raft.status().configuration
             meta = SnapshotMeta(self.raft.applied_index, self.applied_term, members)
             self._snapshots.start_snapshot(meta, self._applier.snapshot())
 
-    def snapshot_made(self, meta: SnapshotMeta, before: SnapshotMeta | None) -> None:
+    def on_snapshot_saved(
+        self, meta: SnapshotMeta, before: SnapshotMeta | None
+    ) -> None:
         """
         Compact the Raft log and the WAL after a local snapshot has become durable.
         """
@@ -540,7 +544,7 @@ class Driver:
         # follower can catch up without a snapshot transfer.
         if len(members.voters) + len(members.learners) > 1:
             size_limit_index = self.raft.log.start_of_tail_within(
-                meta.index, self._snapshots.catchup_bytes
+                meta.index, self._snapshots.catchup_log_bytes_max
             )
             first = max(meta.index - self._catchup_entries, size_limit_index)
         archived = self.archived_index
@@ -567,19 +571,19 @@ class Driver:
         if log.offset > before:
             self._callbacks.log_compacted()
 
-    def _start_restore(self, meta: SnapshotMeta) -> None:
+    def _start_snapshot_restore(self, meta: SnapshotMeta) -> None:
         invariant(
             self._restoring is None,
             "started a snapshot restore while another was in progress",
         )
-        self._snapshots.installed(meta)
+        self._snapshots.on_leader_snapshot_installed(meta)
         self._unfinished = None  # The snapshot supersedes a partly applied entry.
         self._restoring = Deferred.fromCoroutine(self._restore_snapshot(meta))
         self._restoring.addErrback(self.on_failure)
 
     async def _restore_snapshot(self, meta: SnapshotMeta) -> None:
         _log.info("restoring state from the snapshot at index {i}", i=meta.index)
-        await self.load(meta)
+        await self.load_snapshot(meta)
         self._restoring = None
         if self.stopped:
             return
@@ -588,7 +592,7 @@ class Driver:
         self._notify_watchers()
         self._run_iteration()
 
-    async def load(self, meta: SnapshotMeta) -> None:
+    async def load_snapshot(self, meta: SnapshotMeta) -> None:
         """
         Load the newest durable snapshot, which must match ``meta``, into the store.
         """
@@ -626,7 +630,7 @@ class Driver:
             await deferLater(self._clock, 0)
         return False
 
-    def _log_notice(self, notice: Notice) -> None:
+    def _log_raft_event(self, notice: Notice) -> None:
         _log.info(
             "raft: {notice} {fields}",
             notice=notice.kind.replace("_", " "),

@@ -44,7 +44,7 @@ class Housekeeping:
 
     :param propose: proposes a request, like :meth:`kvd.replica.node.node.Node.propose`.
     :param submit: proposes a request without waiting for its result.
-    :param saving_seconds: returns the duration of the WAL write in flight, or 0.
+    :param wal_write_seconds: returns the duration of the WAL write in flight, or 0.
     :param yield_leadership: called if the leader's disk is nearly full or stuck.
         Returns whether another member can take over.
     :param published: called once, when this member's own record has been applied.
@@ -58,7 +58,7 @@ class Housekeeping:
         propose: Callable[[str, bytes], Deferred[AppliedResult]],
         submit: Callable[[str, bytes], None],
         published: Callable[[], None],
-        saving_seconds: Callable[[], float],
+        wal_write_seconds: Callable[[], float],
         yield_leadership: Callable[[], bool],
         failed: Callable[[Failure], None],
     ) -> None:
@@ -70,7 +70,7 @@ class Housekeeping:
         self._propose = propose
         self._submit = submit
         self._published = published
-        self._saving_seconds = saving_seconds
+        self._wal_write_seconds = wal_write_seconds
         self._yield_leadership = yield_leadership
         self._running = False
         self._timers = Timers(self._clock, failed)
@@ -90,9 +90,9 @@ class Housekeeping:
             self._settings.disk_check_seconds, self._check_disk, now=True
         )
         self._timers.every(
-            self._settings.election_seconds, self._step_down_if_disk_unhealthy
+            self._settings.election_timeout_seconds, self._step_down_if_disk_unhealthy
         )
-        self._timers.every(SEAL_SECONDS, self._context.persistence.seal_tail)
+        self._timers.every(SEAL_SECONDS, self._context.persistence.write_sync_marker)
         self._publish_member_record()
 
     def stop(self) -> None:
@@ -121,7 +121,7 @@ class Housekeeping:
             self._raising = True
             self._propose("cluster", encode_feature_level(level)).addCallbacks(
                 partial(self._on_feature_level_raised, level),
-                self._on_level_proposal_failed,
+                self._on_feature_level_proposal_failed,
             )
 
     def _on_feature_level_raised(self, level: int, _: AppliedResult) -> None:
@@ -134,14 +134,14 @@ class Housekeeping:
                 reached=level,
             )
 
-    def _on_level_proposal_failed(self, failure: Failure) -> None:
+    def _on_feature_level_proposal_failed(self, failure: Failure) -> None:
         failure.trap(Unavailable)  # type: ignore[no-untyped-call]  # untyped in Twisted
         self._raising = False
 
     def _propose_expirations(self) -> None:
         if self._is_leader():
             now_ns = self._context.wall_time_ns()
-            for machine, body in self._context.applier.due(now_ns):
+            for machine, body in self._context.applier.due_requests(now_ns):
                 self._submit(machine, body)
 
     def _publish_member_record(self) -> None:
@@ -155,10 +155,10 @@ class Housekeeping:
                 cluster_size=self._settings.cluster_size,
             )
             self._propose("cluster", body).addCallbacks(
-                lambda _: self._published(), self._on_record_publish_failed
+                lambda _: self._published(), self._on_member_publish_failed
             )
 
-    def _on_record_publish_failed(self, failure: Failure) -> None:
+    def _on_member_publish_failed(self, failure: Failure) -> None:
         failure.trap(Unavailable)  # type: ignore[no-untyped-call]  # untyped in Twisted
         if self._running:
             self._clock.callLater(PUBLISH_RETRY_SECONDS, self._publish_member_record)
@@ -169,7 +169,7 @@ class Housekeeping:
         )
 
     @property
-    def can_write(self) -> bool:
+    def is_disk_writable(self) -> bool:
         """
         Whether the disk is responsive and has free space, as reported to the leader.
 
@@ -179,7 +179,7 @@ class Housekeeping:
         """
         return (
             not self._disk_space.is_low
-            and self._saving_seconds() <= self._settings.election_seconds
+            and self._wal_write_seconds() <= self._settings.election_timeout_seconds
         )
 
     def _step_down_if_disk_unhealthy(self) -> None:
@@ -199,7 +199,7 @@ class Housekeeping:
         if now < self._next_transfer:
             return
         if self._yield_leadership():
-            pause = TRANSFER_PAUSE_ELECTIONS * self._settings.election_seconds
+            pause = TRANSFER_PAUSE_ELECTIONS * self._settings.election_timeout_seconds
             self._next_transfer = now + pause
         elif not self._logged_no_successor:
             self._logged_no_successor = True
@@ -215,7 +215,7 @@ class Housekeeping:
         Nothing is applied while the write is stuck, so local clients time out and the
         in-memory log grows.
         """
-        seconds = self._saving_seconds()
+        seconds = self._wal_write_seconds()
         was_stuck = self._is_stuck
         self._is_stuck = seconds > self._settings.request_timeout_seconds
         if self._is_stuck and not was_stuck:

@@ -29,9 +29,9 @@ class EntryApplier(Protocol):
 
     def apply(self, entry: Entry) -> ApplyResult: ...
     def apply_change(self, entry: Entry, change: ConfigChange) -> ApplyResult: ...
-    def is_supported(self, name: str, body: bytes) -> bool: ...
-    def publish(self) -> bool: ...
-    def due(self, time_ns: int) -> list[tuple[str, bytes]]: ...
+    def is_request_supported(self, name: str, body: bytes) -> bool: ...
+    def deliver_watch_events(self) -> bool: ...
+    def due_requests(self, time_ns: int) -> list[tuple[str, bytes]]: ...
     def snapshot(self) -> Iterator[bytes]: ...
     def prepare_restore(self, chunks: Iterable[bytes]) -> RestoreSteps: ...
 
@@ -98,7 +98,7 @@ class Persistence(Protocol):
             Deferred would add 5 % to the CPU instructions of an unbatched write.
         """
 
-    def seal_tail(self) -> Deferred[None]:
+    def write_sync_marker(self) -> Deferred[None]:
         """
         Record on disk the position up to which the WAL has been fsynced.
 
@@ -167,28 +167,28 @@ class Transport(Protocol):
     def set_peers(self, peer_urls: dict[int, tuple[str, ...]]) -> None:
         """Set the peers and their URLs, and disconnect from all other members."""
 
-    def connected(self) -> frozenset[int]:
+    def connected_peers(self) -> frozenset[int]:
         """Return the IDs of the peers that are currently connected."""
 
 
 class TransportEvents(Protocol):
     """The callbacks through which the peer transport notifies the node."""
 
-    def received(self, message: Message) -> None: ...
+    def message_received(self, message: Message) -> None: ...
 
     def rpc_received(self, kind: bytes, body: bytes) -> Deferred[bytes]:
         """Handle an RPC from a peer. A failure is sent back as an error response."""
 
-    def unreachable(self, member_id: int) -> None:
+    def peer_unreachable(self, member_id: int) -> None:
         """Report that messages to a peer were dropped or its connection was lost."""
 
     def snapshot_sent(self, member_id: int, *, ok: bool) -> None:
         """Report whether sending a snapshot to a peer succeeded."""
 
-    def removed(self, member_id: int, reason: str) -> None:
+    def removal_reported(self, member_id: int, reason: str) -> None:
         """Report a peer's claim that this member was removed from the cluster."""
 
-    def on_already_bootstrapped(self, reason: str) -> None:
+    def data_loss_reported(self, reason: str) -> None:
         """
         Report a peer's claim that this member has lost its original data directory.
         """
@@ -229,10 +229,10 @@ class ProposalListener(Protocol):
     Exactly one of the two methods is called, once, in a later reactor iteration.
     """
 
-    def applied(self, applied: AppliedResult) -> None:
+    def proposal_applied(self, applied: AppliedResult) -> None:
         """Receive the proposal's result. Must not raise, or other results are lost."""
 
-    def failed(self, error: KvdError) -> None:
+    def proposal_failed(self, error: KvdError) -> None:
         """
         Receive the error for a failed proposal (see ``Node.propose``). Must not raise.
         """

@@ -48,13 +48,13 @@ class LeaderContact:
         self._reads = reads
         self._on_restored = on_restored
         self._pause_seconds = settings.tick_seconds + min(
-            settings.election_seconds / 2, PAUSE_SECONDS_MAX
+            settings.election_timeout_seconds / 2, PAUSE_SECONDS_MAX
         )
         self._checked_at = inf
         self._in_doubt = False
         self._probe: Deferred[int] | None = None
 
-    def check(self, *, now: float) -> bool:
+    def may_send_proposals(self, *, now: float) -> bool:
         """
         Return whether proposals can be sent to the leader now.
 
@@ -69,18 +69,20 @@ class LeaderContact:
             self._in_doubt = True
         self._checked_at = now
         if self._in_doubt and self._probe is None:
-            self._start_probe(now)
+            self._start_leader_probe(now)
         return not self._in_doubt
 
-    def mark_unreachable(self) -> None:
+    def mark_leader_unreachable(self) -> None:
         """Hold back proposals, because messages to the leader were dropped."""
         self._in_doubt = True
 
-    def _start_probe(self, now: float) -> None:
-        probe = self._probe = self._reads.wait(now=now, needs_apply=False)
-        probe.addBoth(self._probe_completed)
+    def _start_leader_probe(self, now: float) -> None:
+        probe = self._probe = self._reads.wait_for_read_index(
+            now=now, needs_apply=False
+        )
+        probe.addBoth(self._on_leader_probe_completed)
 
-    def _probe_completed(self, result: int | Failure) -> None:
+    def _on_leader_probe_completed(self, result: int | Failure) -> None:
         self._probe = None
         if not isinstance(result, Failure):
             self._in_doubt = False

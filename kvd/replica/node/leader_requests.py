@@ -66,7 +66,7 @@ class LeaderRequests:
         self._raft = context.raft
         self._transport = context.transport
         self._now = context.clock.seconds
-        self._retry_seconds = context.settings.election_seconds / 2
+        self._retry_seconds = context.settings.election_timeout_seconds / 2
         self._handlers: dict[str, Callable[[bytes], Deferred[bytes]]] = {}
         self._any_role: set[str] = set()  # RPC kinds that followers serve too.
         # The RPCs awaiting the leader's response, oldest first. The dict is an ordered
@@ -79,7 +79,7 @@ class LeaderRequests:
 
     # -- Serving RPCs ------------------------------------------------------------------
 
-    def register(
+    def register_handler(
         self,
         kind: str,
         handler: Callable[[bytes], Deferred[bytes]],

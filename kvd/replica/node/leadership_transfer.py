@@ -57,7 +57,7 @@ def run_leadership_transfer(
     is_leaving = raft.is_leaving
     done: Deferred[bool] = Deferred()
 
-    def finish(succeeded: bool) -> None:
+    def finish_transfer(succeeded: bool) -> None:
         if timeout.active():
             timeout.cancel()
         callbacks.remove(leader_changed)
@@ -65,13 +65,13 @@ def run_leadership_transfer(
 
     def leader_changed(leader: int) -> None:
         if leader != raft.member_id and (leader or is_leaving):
-            finish(True)
+            finish_transfer(True)
 
     def start_transfer() -> None:
         if not raft.transfer(target) and not raft.is_leaving:
-            finish(False)
+            finish_transfer(False)
 
-    timeout = clock.callLater(seconds, finish, False)
+    timeout = clock.callLater(seconds, finish_transfer, False)
     callbacks.append(leader_changed)
     driver.run_guarded(start_transfer)
     driver.wake()

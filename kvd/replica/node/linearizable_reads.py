@@ -75,7 +75,9 @@ class LinearizableReads:
     def has_confirmed_reads(self) -> bool:
         return bool(self._confirmed or self._releasable)
 
-    def wait(self, *, now: float, needs_apply: bool = True) -> Deferred[int]:
+    def wait_for_read_index(
+        self, *, now: float, needs_apply: bool = True
+    ) -> Deferred[int]:
         """
         Queue a linearizable read. Fires with the applied index once it can be served.
 
@@ -99,7 +101,7 @@ class LinearizableReads:
         self._count += 1
         return result
 
-    def start_round(self, *, now: float) -> None:
+    def start_read_index_round(self, *, now: float) -> None:
         """Request one read index for all queued reads, provided there is a leader."""
         if not self._queued:
             return
@@ -108,7 +110,7 @@ class LinearizableReads:
             waiters, self._queued = self._queued, []
             self._rounds[self._context] = _ReadIndexRound(waiters, now)
 
-    def confirm(self, context: int, index: int) -> None:
+    def confirm_read_index(self, context: int, index: int) -> None:
         """Record a confirmed read index. Its reads are released once it is applied."""
         found = self._rounds.pop(context, None)
         if found is not None:
@@ -116,19 +118,19 @@ class LinearizableReads:
                 queue = self._confirmed if waiter.needs_apply else self._releasable
                 queue.append((index, waiter))
 
-    def requeue_round(self, context: int) -> None:
+    def requeue_unconfirmed_reads(self, context: int) -> None:
         """Requeue the reads of a ReadIndex round that will never be confirmed."""
         found = self._rounds.pop(context, None)
         if found is not None:
             self._queued.extend(found.waiters)
 
-    def retry(self, *, requested_before: float) -> None:
+    def retry_unconfirmed_reads(self, *, requested_before: float) -> None:
         """Retry the unconfirmed ReadIndex requests sent before ``requested_before``."""
         for context, lost in list(self._rounds.items()):
             if lost.requested_at <= requested_before:
-                self.requeue_round(context)
+                self.requeue_unconfirmed_reads(context)
 
-    def release(self, applied_index: int) -> None:
+    def serve_confirmed_reads(self, applied_index: int) -> None:
         """
         Serve the linearizable reads whose confirmed read index has been applied.
 

@@ -89,7 +89,7 @@ class MembershipTracker:
             if member_id not in self._peers and member_id not in excluded
         }
         self._transport.set_peers(self._removed_peers | self._peers)
-        self._traffic.retain_members(ids)
+        self._traffic.discard_former_members(ids)
         if me not in ids and (self._was_member or me in removed):
             self._start_leaving_cluster()
 
@@ -110,12 +110,12 @@ class MembershipTracker:
             self._leave_cluster("the change that removes this member was applied")
         self._leaderless_ticks = 0 if self._raft.leader else self._leaderless_ticks + 1
         if self._leaderless_ticks % REPEAT_TICKS == LEADERLESS_TICKS:
-            self._log_missing_majority()
+            self._log_missing_quorum()
 
-    def _log_missing_majority(self) -> None:
+    def _log_missing_quorum(self) -> None:
         """Log the unreachable voters if too few are connected to form a quorum."""
         voters = self._raft.configuration.voters
-        missing = voters - self._transport.connected() - {self._member_id}
+        missing = voters - self._transport.connected_peers() - {self._member_id}
         needed = majority(len(voters))
         if not voters or self.is_leaving or len(voters) - len(missing) >= needed:
             return
@@ -156,16 +156,16 @@ class MembershipTracker:
         """
         reporters = self._reporters
         reporters[member_id] += 1
-        for other in self._transport.connected():
+        for other in self._transport.connected_peers():
             del reporters[other]
-        voters = self._newest_voters()
+        voters = self._latest_known_voters()
         others = voters.difference(reporters)
         if self.is_leaving or not voters or len(others) < majority(len(voters)):
             self._leave_cluster(reason)
         elif reporters[member_id] == REPORTS_BEFORE_LOG:
             self._log_unconfirmed_removal(member_id, len(others), len(voters))
 
-    def _newest_voters(self) -> frozenset[int]:
+    def _latest_known_voters(self) -> frozenset[int]:
         """
         Return the latest known set of voters, or an empty set if none are known.
 

@@ -123,17 +123,17 @@ class Node:
         self._compaction_callbacks: list[Callable[[], None]] = []
         self._stopping = False
         self._transfers = 0  # The number of leadership transfers in progress.
-        self._bootstrap_reported_since: float | None = None
+        self._data_loss_reported_since: float | None = None
         self._ticks: Timers | None = None
         self.timeout_reasons = TimeoutReasons(context)
         self._readiness = Readiness(context.cluster)
-        self.disk_space = DiskSpaceGuard(settings.disk_floor_bytes)
+        self.disk_space = DiskSpaceGuard(settings.disk_reserve_bytes)
         self._membership = MembershipTracker(
             context,
             remotes=remotes,
             departing=departing,
             traffic=self.traffic,
-            removed=self._stop_as_removed,
+            removed=self._stop_after_removal,
         )
         self.proposals = ProposalTracker(
             context.admission,
@@ -159,7 +159,7 @@ class Node:
             context,
             newest=snapshot,
             has_space=self.disk_space.has_space_for_snapshot,
-            on_saved=self._snapshot_made,
+            on_saved=self._on_snapshot_saved,
             failed=self._on_failure,
         )
         self.driver = Driver(
@@ -181,7 +181,9 @@ class Node:
         clock = self._clock
         self._forwarded = ForwardedRequests(
             disk_space=self.disk_space,
-            hold=lambda message: self.proposals.hold(message, now=clock.seconds()),
+            hold=lambda message: self.proposals.enqueue_forwarded(
+                message, now=clock.seconds()
+            ),
             send=self._transport.send,
         )
         self._leader_requests = LeaderRequests(context)
@@ -193,10 +195,10 @@ class Node:
             context,
             disk_space=self.disk_space,
             propose=self.propose,
-            submit=self._submit,
-            published=self._readiness.published,
-            saving_seconds=lambda: self.driver.saving_seconds,
-            yield_leadership=self._yield_leadership,
+            submit=self._propose_without_waiting,
+            published=self._readiness.mark_member_published,
+            wal_write_seconds=lambda: self.driver.wal_write_seconds,
+            yield_leadership=self._transfer_leadership_to_writable_member,
             failed=self._on_failure,
         )
         self._slow_disk = SlowDiskDetector(
@@ -205,9 +207,9 @@ class Node:
             traffic=self.traffic,
             transfer=self.transfer_leadership,
         )
-        self.comparison = CorruptionCheck(
+        self.corruption_check = CorruptionCheck(
             context,
-            submit=self._submit,
+            submit=self._propose_without_waiting,
             on_corrupt=self._on_corrupt_state,
             on_failure=self._on_failure,
         )
@@ -222,7 +224,7 @@ class Node:
 
     async def _start(self) -> None:
         if self.snapshots.newest is not None:
-            await self.driver.load(self.snapshots.newest)
+            await self.driver.load_snapshot(self.snapshots.newest)
         if self._stopping:
             return
         self._membership.sync_members()
@@ -252,7 +254,7 @@ class Node:
         if not self._stopping:
             self._stopping = True
             self._housekeeping.stop()
-            self.comparison.stop()
+            self.corruption_check.stop()
             if self._ticks is not None:
                 self._ticks.stop()
             self.proposals.stop()
@@ -329,14 +331,16 @@ class Node:
             member is stopping, disk space is low, or the cluster's feature level is too
             low.
         """
-        request_id = self.proposals.next_id()
+        request_id = self.proposals.next_request_id()
         try:
             self._admit_proposal(machine, body)
-            result = self.proposals.wait(request_id, now=self._clock.seconds())
+            result = self.proposals.wait_for_result(
+                request_id, now=self._clock.seconds()
+            )
         except (RequestError, Unavailable) as error:
             return fail(error)
         if observer is not None:
-            self.proposals.observe(request_id, observer)
+            self.proposals.add_apply_observer(request_id, observer)
         self._enqueue_proposal(request_id, machine, body)
         return result
 
@@ -357,10 +361,12 @@ class Node:
         :raises Unavailable: the request was rejected before it was proposed.
         """
         self._admit_proposal(machine, body)
-        request_id = self.proposals.next_id()
-        self.proposals.listen(request_id, listener, now=self._clock.seconds())
+        request_id = self.proposals.next_request_id()
+        self.proposals.add_result_listener(
+            request_id, listener, now=self._clock.seconds()
+        )
         if observer is not None:
-            self.proposals.observe(request_id, observer)
+            self.proposals.add_apply_observer(request_id, observer)
         self._enqueue_proposal(request_id, machine, body)
         return request_id.sequence
 
@@ -375,9 +381,9 @@ class Node:
         reason = None
         if self._stopping or self._membership.is_leaving:
             reason = UnavailableReason.STOPPED
-        elif self.timeout_reasons.is_stale(now=self._clock.seconds()):
+        elif self.timeout_reasons.was_process_just_paused(now=self._clock.seconds()):
             reason = UnavailableReason.TIMED_OUT
-        elif not self._applier.is_supported(machine, body):
+        elif not self._applier.is_request_supported(machine, body):
             reason = UnavailableReason.FEATURE_LEVEL
         elif len(body) > self._settings.request_bytes_max:
             raise RequestError(ErrorCode.INVALID_FORM, "request too large")
@@ -385,26 +391,26 @@ class Node:
             reason = UnavailableReason.TOO_MANY_REQUESTS
         if reason is not None:
             raise Unavailable(reason, may_take_effect=False)
-        self.disk_space.reserve(machine, body)
+        self.disk_space.reserve_for_proposal(machine, body)
 
     def _enqueue_proposal(
         self, request_id: RequestId, machine: str, body: bytes
     ) -> None:
         request = Request(machine, request_id, self._wall_time_ns(), body)
         data = encode_request(request)
-        self.proposals.put(request_id, data, now=self._clock.seconds())
+        self.proposals.enqueue(request_id, data, now=self._clock.seconds())
         self.driver.wake()
 
-    def _submit(self, machine: str, body: bytes) -> None:
+    def _propose_without_waiting(self, machine: str, body: bytes) -> None:
         """
         Propose a request without waiting for it. Drop it if disk space is too low.
         """
         if not self._stopping:
             with suppress(Unavailable):
-                self.disk_space.reserve(machine, body)
-                self._enqueue_proposal(self.proposals.next_id(), machine, body)
+                self.disk_space.reserve_for_proposal(machine, body)
+                self._enqueue_proposal(self.proposals.next_request_id(), machine, body)
 
-    def submit_as_leader(self, machine: str, bodies: Sequence[bytes]) -> bool:
+    def propose_if_leader(self, machine: str, bodies: Sequence[bytes]) -> bool:
         """
         Propose requests without waiting for results, only if this member is the leader.
 
@@ -419,10 +425,10 @@ class Node:
             return False
         try:
             for body in bodies:
-                self.disk_space.reserve(machine, body)
+                self.disk_space.reserve_for_proposal(machine, body)
         except Unavailable:
             return False
-        now, next_id = self._wall_time_ns(), self.proposals.next_id
+        now, next_id = self._wall_time_ns(), self.proposals.next_request_id
         batch = [
             encode_request(Request(machine, next_id(), now, body)) for body in bodies
         ]
@@ -457,7 +463,9 @@ class Node:
         if self._stopping or self._membership.is_leaving:
             return fail(Unavailable(UnavailableReason.STOPPED, may_take_effect=False))
         try:
-            result = self.reads.wait(now=self._clock.seconds(), needs_apply=needs_apply)
+            result = self.reads.wait_for_read_index(
+                now=self._clock.seconds(), needs_apply=needs_apply
+            )
         except Unavailable as error:
             return fail(error)
         self.driver.wake()
@@ -492,7 +500,7 @@ class Node:
         now = self._clock.seconds()
         if self._stopping:
             return fail(Unavailable(UnavailableReason.STOPPED, may_take_effect=False))
-        if self.timeout_reasons.is_stale(now=now):
+        if self.timeout_reasons.was_process_just_paused(now=now):
             return fail(Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=False))
         known = self._cluster.member(change.member_id)
         if (
@@ -502,19 +510,23 @@ class Node:
             and not self._cluster.can_vote(known)
         ):
             return fail(ReconfigurationRejected(ChangeRejection.NOT_CAUGHT_UP.value))
-        request_id = self.proposals.next_id()
+        request_id = self.proposals.next_request_id()
         try:
-            self.disk_space.reserve(MEMBERSHIP, change.context)
-            result = self.proposals.wait(request_id, now=now)
+            self.disk_space.reserve_for_proposal(MEMBERSHIP, change.context)
+            result = self.proposals.wait_for_result(request_id, now=now)
         except Unavailable as error:
             return fail(error)
         if observer is not None:
-            self.proposals.observe(request_id, observer)
-        self.driver.run_guarded(partial(self._propose_change, change, request_id))
+            self.proposals.add_apply_observer(request_id, observer)
+        self.driver.run_guarded(
+            partial(self._propose_config_change, change, request_id)
+        )
         self.driver.wake()
         return result
 
-    def _propose_change(self, change: ConfigChange, request_id: RequestId) -> None:
+    def _propose_config_change(
+        self, change: ConfigChange, request_id: RequestId
+    ) -> None:
         reason = self._raft.propose_change(tag_change(change, request_id))
         if reason is not None:
             rejection = ReconfigurationRejected(reason.value)
@@ -534,11 +546,11 @@ class Node:
             target,
             driver=self.driver,
             clock=self._clock,
-            seconds=self._settings.election_seconds,
+            seconds=self._settings.election_timeout_seconds,
             callbacks=self._leader_callbacks,
-        ).addCallback(self._transfer_completed)
+        ).addCallback(self._on_leadership_transfer_done)
 
-    def _transfer_completed(self, succeeded: bool) -> bool:
+    def _on_leadership_transfer_done(self, succeeded: bool) -> bool:
         self._transfers -= 1
         return succeeded
 
@@ -571,7 +583,7 @@ class Node:
         The handler must complete in bounded time. If it fails with ``PeerError`` or
         ``Unavailable``, the caller retries, possibly at another leader.
         """
-        self._leader_requests.register(kind, handler)
+        self._leader_requests.register_handler(kind, handler)
 
     def call_peer(self, member_id: int, kind: str, body: bytes) -> Deferred[bytes]:
         """
@@ -593,9 +605,9 @@ class Node:
         self, kind: str, handler: Callable[[bytes], Deferred[bytes]]
     ) -> None:
         """Register the handler that serves :meth:`call_peer` in any Raft role."""
-        self._leader_requests.register(kind, handler, any_role=True)
+        self._leader_requests.register_handler(kind, handler, any_role=True)
 
-    def successor(self) -> int:
+    def best_leadership_successor(self) -> int:
         """
         Return the best voter to transfer leadership to, or 0 if none is connected.
         """
@@ -608,7 +620,7 @@ class Node:
             leader=self._raft.leader,
             is_leader=self.is_leader,
             ready_to_serve=self._readiness.reached,
-            connected=self._transport.connected(),
+            connected=self._transport.connected_peers(),
             out_of_space=self.disk_space.is_low,
             leader_since=self.timeout_reasons.leader_since,
         )
@@ -623,8 +635,10 @@ class Node:
         """Register a callback that runs whenever Raft log entries have been freed."""
         self._compaction_callbacks.append(callback)
 
-    def _snapshot_made(self, meta: SnapshotMeta, before: SnapshotMeta | None) -> None:
-        self.driver.snapshot_made(meta, before)
+    def _on_snapshot_saved(
+        self, meta: SnapshotMeta, before: SnapshotMeta | None
+    ) -> None:
+        self.driver.on_snapshot_saved(meta, before)
 
     def _log_compacted(self) -> None:
         for callback in self._compaction_callbacks:
@@ -632,27 +646,27 @@ class Node:
 
     # -- TransportEvents ------------------------------------------------------------
 
-    def received(self, message: Message) -> None:
+    def message_received(self, message: Message) -> None:
         """
         Handle a Raft message from a peer. Drop it if the node has not started yet.
         """
         if self._ticks is None:
             return
         now = self._clock.seconds()
-        self.traffic.received(message, now=now)
+        self.traffic.record_received(message, now=now)
         if type(message) is Propose:
-            if self.timeout_reasons.is_stale(now=now):
+            if self.timeout_reasons.was_process_just_paused(now=now):
                 return
             fresh = self._forwarded.admit(
                 message,
                 is_transferring=self._raft.is_transferring,
-                in_doubt=not self.driver.leader_contact.check(now=now),
+                in_doubt=not self.driver.leader_contact.may_send_proposals(now=now),
             )
             if fresh is None:
                 return
             message = fresh
         elif type(message) is ChangeRejected:
-            self._on_change_rejected(message)
+            self._on_config_change_rejected(message)
             return
         self.driver.run_guarded(partial(self._raft.step, message))
         if type(message) is InstallSnapshot and self._raft.incoming != message.meta:
@@ -660,7 +674,7 @@ class Node:
             self._persistence.discard_received_snapshot(message.meta)
         self.driver.wake()
 
-    def _on_change_rejected(self, message: ChangeRejected) -> None:
+    def _on_config_change_rejected(self, message: ChangeRejected) -> None:
         """
         Fail a forwarded membership change that the leader has rejected.
 
@@ -680,11 +694,11 @@ class Node:
         """Dispatch an RPC from a peer to its registered handler."""
         return self._leader_requests.handle_rpc(kind.decode("ascii", "replace"), body)
 
-    def unreachable(self, member_id: int) -> None:
+    def peer_unreachable(self, member_id: int) -> None:
         """Notify the Raft core that messages to a peer were lost."""
-        self.traffic.failed(member_id)
+        self.traffic.record_unreachable(member_id)
         if member_id == self._raft.leader:
-            self.driver.leader_contact.mark_unreachable()
+            self.driver.leader_contact.mark_leader_unreachable()
         self.driver.run_guarded(partial(self._raft.report_unreachable, member_id))
         self.driver.wake()
 
@@ -693,11 +707,11 @@ class Node:
         self.driver.run_guarded(partial(self._raft.report_snapshot, member_id, ok))
         self.driver.wake()
 
-    def removed(self, member_id: int, reason: str) -> None:
+    def removal_reported(self, member_id: int, reason: str) -> None:
         """Handle a peer's report that this member was removed from the cluster."""
         self._membership.removal_reported(member_id, reason)
 
-    def on_already_bootstrapped(self, reason: str) -> None:
+    def data_loss_reported(self, reason: str) -> None:
         """
         Handle a peer's report that this member once had a different data directory.
 
@@ -716,13 +730,14 @@ class Node:
         own = self._cluster.member(self.member_id)
         is_named = own is not None and own.directory_id == self._settings.directory_id
         if is_named or self.is_leader:
-            self._bootstrap_reported_since = None
+            self._data_loss_reported_since = None
             return
         now = self._clock.seconds()
-        if self._bootstrap_reported_since is None:
-            self._bootstrap_reported_since = now
+        if self._data_loss_reported_since is None:
+            self._data_loss_reported_since = now
         has_lasted = (
-            now - self._bootstrap_reported_since >= self._settings.election_seconds
+            now - self._data_loss_reported_since
+            >= self._settings.election_timeout_seconds
         )
         if has_lasted or not self._raft.status().last_index:
             self.driver.fail(DataLost(f"{reason}{MISSING_DATA_ADVICE}"))
@@ -731,7 +746,7 @@ class Node:
 
     def _leader_changed(self, leader: int) -> None:
         if leader:
-            self.timeout_reasons.leader_seen(now=self._clock.seconds())
+            self.timeout_reasons.record_leader_change(now=self._clock.seconds())
             _log.info(
                 "leader is {leader:x} in term {term}",
                 leader=leader,
@@ -744,14 +759,14 @@ class Node:
             callback(leader)
         self._leader_requests.leader_changed()
 
-    def _stop_as_removed(self, reason: str) -> None:
+    def _stop_after_removal(self, reason: str) -> None:
         """
         Stop this member after its removal, first answering pending removal requests.
         """
-        self.driver.acknowledge_removals(self._raft.applied_index)
+        self.driver.acknowledge_member_removals(self._raft.applied_index)
         self._on_removed(reason)
 
-    def _yield_leadership(self) -> bool:
+    def _transfer_leadership_to_writable_member(self) -> bool:
         """
         Transfer leadership to a member with a writable disk; False if there is none.
         """
@@ -766,21 +781,25 @@ class Node:
 
     def _tick(self) -> None:
         now = self._clock.seconds()
-        self.timeout_reasons.observe(self._transport.connected(), now=now)
+        self.timeout_reasons.record_connected_peers(
+            self._transport.connected_peers(), now=now
+        )
         before = now - self.request_timeout_seconds
         self.proposals.expire(before=before, reason=self.timeout_reasons.reason_for)
         self.reads.expire(before=before, reason=self.timeout_reasons.reason_for)
         self._leader_requests.tick(
             before=before, reason=self.timeout_reasons.reason_for
         )
-        self.reads.retry(requested_before=now - self._settings.election_seconds / 2)
-        self._raft.report_disk_health(writable=self._housekeeping.can_write)
+        self.reads.retry_unconfirmed_reads(
+            requested_before=now - self._settings.election_timeout_seconds / 2
+        )
+        self._raft.report_disk_health(writable=self._housekeeping.is_disk_writable)
         self.driver.run_guarded(self._raft.tick)
         self.driver.wake()
         self._housekeeping.tick()
         self._slow_disk.tick()
         self._readiness.tick()
         self._membership.tick()
-        self.comparison.tick()
+        self.corruption_check.tick()
         if self._settings.promote_learners:
             self.promotion.tick()

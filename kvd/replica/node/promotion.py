@@ -42,13 +42,13 @@ class LearnerPromoter:
         self._cluster = context.cluster
         self._reconfigure = reconfigure
         self._clock = context.clock
-        self._pause_seconds = context.settings.election_seconds
+        self._pause_seconds = context.settings.election_timeout_seconds
         self.is_wanted: Callable[[MemberRecord], bool] = lambda _: True
         self._in_flight = False
         self._not_before = 0.0
         # For each learner that may be promoted, the commit index at the time it became
         # eligible. Its log must reach that index before it is promoted.
-        self._published: dict[int, int] = {}
+        self._required_indexes: dict[int, int] = {}
 
     def tick(self) -> None:
         """Propose the promotion of a caught-up learner. Has no effect on followers."""
@@ -57,8 +57,8 @@ class LearnerPromoter:
         # Promote a learner only after it has acknowledged the commit index from the
         # time it became eligible. Older acknowledgments prove nothing, because it may
         # have lost its disk before it published its name and URLs.
-        before, commit = self._published, self._raft.commit
-        self._published = {
+        before, commit = self._required_indexes, self._raft.commit
+        self._required_indexes = {
             record.member_id: before.get(record.member_id, commit)
             for record in self._cluster.members()
             if record.learner
@@ -66,7 +66,7 @@ class LearnerPromoter:
             and self._cluster.can_vote(record)
             and self.is_wanted(record)
         }
-        learner = self._raft.promotable_learner(self._published)
+        learner = self._raft.promotable_learner(self._required_indexes)
         if learner == NOBODY:
             return
         _log.info(

@@ -36,7 +36,7 @@ class ProposalWaiter(ValueClass):
         against its share of CPU time.
     """
 
-    __slots__ = ("listener", "started_at", "flow", "timing")
+    __slots__ = ("flow", "listener", "started_at", "timing")
 
     def __init__(
         self,
@@ -59,11 +59,11 @@ class _DeferredListener:
     def __init__(self, result: Deferred[AppliedResult]) -> None:
         self.result: Final = result
 
-    def applied(self, applied: AppliedResult) -> None:
+    def proposal_applied(self, applied: AppliedResult) -> None:
         """Fire the Deferred with the proposal's result."""
         self.result.callback(applied)
 
-    def failed(self, error: KvdError) -> None:
+    def proposal_failed(self, error: KvdError) -> None:
         """Fail the Deferred with the proposal's error."""
         self.result.errback(error)
 
@@ -115,20 +115,20 @@ class ProposalTracker:
         return len(self._waiters)
 
     @property
-    def outbox(self) -> tuple[int, int]:
+    def queue_size(self) -> tuple[int, int]:
         """The number and total size of the requests that have not been proposed yet."""
         return len(self._outbox), self._outbox_bytes
 
     @property
-    def has_outgoing(self) -> bool:
+    def has_queued_proposals(self) -> bool:
         return bool(self._outbox)
 
-    def next_id(self) -> RequestId:
+    def next_request_id(self) -> RequestId:
         """Return a request ID that is unique in the cluster."""
         self._sequence += 1
         return RequestId(self._member_id, self._sequence)
 
-    def put(self, request_id: RequestId, data: bytes, *, now: float) -> None:
+    def enqueue(self, request_id: RequestId, data: bytes, *, now: float) -> None:
         """Queue an encoded request until the Raft core can accept it."""
         self._outbox[request_id.sequence] = now, data
         self._outbox_bytes += len(data)
@@ -155,7 +155,7 @@ class ProposalTracker:
             self._reservations.pop(sequence).release()
         return True
 
-    def hold(self, message: Propose, *, now: float) -> None:
+    def enqueue_forwarded(self, message: Propose, *, now: float) -> None:
         """
         Queue requests that a follower forwarded, to propose them to the next leader.
 
@@ -166,9 +166,11 @@ class ProposalTracker:
         """
         for kind, data in message.proposals:
             if kind is EntryKind.NORMAL and self.has_capacity(len(data)):
-                self.put(self.next_id(), data, now=now)
+                self.enqueue(self.next_request_id(), data, now=now)
 
-    def wait(self, request_id: RequestId, *, now: float) -> Deferred[AppliedResult]:
+    def wait_for_result(
+        self, request_id: RequestId, *, now: float
+    ) -> Deferred[AppliedResult]:
         """
         Return a Deferred that fires when this member has applied the request.
 
@@ -178,10 +180,10 @@ class ProposalTracker:
         result: Deferred[AppliedResult] = Deferred(
             lambda _: self.abandon_proposal(sequence)
         )
-        self.listen(request_id, _DeferredListener(result), now=now)
+        self.add_result_listener(request_id, _DeferredListener(result), now=now)
         return result
 
-    def listen(
+    def add_result_listener(
         self, request_id: RequestId, listener: ProposalListener, *, now: float
     ) -> None:
         """
@@ -200,7 +202,9 @@ class ProposalTracker:
             listener, now, self._scheduler.current, timing
         )
 
-    def observe(self, request_id: RequestId, observer: ApplyObserver) -> None:
+    def add_apply_observer(
+        self, request_id: RequestId, observer: ApplyObserver
+    ) -> None:
         """
         Register a callback for a proposal's result.
 
@@ -229,7 +233,7 @@ class ProposalTracker:
             batch.append(data)
         return batch
 
-    def drop_batch(self, count: int) -> None:
+    def dequeue_batch(self, count: int) -> None:
         """
         Dequeue the oldest ``count`` requests, because the Raft core has accepted them.
         """
@@ -241,7 +245,7 @@ class ProposalTracker:
         for sequence in list(outbox)[:count]:
             self._remove_from_outbox(sequence)
 
-    def resolve(
+    def deliver_result(
         self, request_id: RequestId, applied: AppliedResult, apply_seconds: float = 0.0
     ) -> None:
         """
@@ -264,7 +268,7 @@ class ProposalTracker:
                 if timing is not None:
                     timing.confirmed_at = self._scheduler.since - apply_seconds
                     timing.cpu_mark = timing.flow.cpu_seconds - apply_seconds
-                waiter.listener.applied(applied)
+                waiter.listener.proposal_applied(applied)
                 self._scheduler.switch(previous)
 
     def reject(self, request_id: RequestId, error: KvdError) -> None:
@@ -273,7 +277,7 @@ class ProposalTracker:
             self._observers.pop(request_id.sequence, None)
             waiter = self._waiters.pop(request_id.sequence, None)
             if waiter is not None:
-                waiter.listener.failed(error)
+                waiter.listener.proposal_failed(error)
 
     def expire(
         self, *, before: float, reason: Callable[[float], UnavailableReason]
@@ -298,7 +302,7 @@ class ProposalTracker:
             kept = self._withdraw_queued_request(sequence)
             if found is not None:
                 self.expired += 1
-                found.listener.failed(
+                found.listener.proposal_failed(
                     Unavailable(reason(found.started_at), may_take_effect=not kept)
                 )
         while self._outbox:

@@ -21,7 +21,7 @@ class AppendRate:
         self.count = 0
         self._window: deque[tuple[float, int]] = deque(maxlen=self.WINDOW)
 
-    def add(self, *, now: float, size: int) -> None:
+    def record_message(self, *, now: float, size: int) -> None:
         self.count += 1
         self._window.append((now, size))
 
@@ -87,21 +87,25 @@ class RaftTraffic:
         self.followers: dict[int, LatencyStats] = {}
         self._measured: dict[int, tuple[int, float]] = {}
 
-    def sent(self, messages: Sequence[Message], *, now: float) -> None:
+    def record_sent(self, messages: Sequence[Message], *, now: float) -> None:
         """Count outgoing AppendEntries messages, and start timing one per follower."""
         for message in messages:
             if type(message) is AppendEntries:
                 entries = message.entries
-                self.sent_appends.add(now=now, size=_total_data_bytes(entries))
+                self.sent_appends.record_message(
+                    now=now, size=_total_data_bytes(entries)
+                )
                 if entries and message.to not in self._measured:
                     self._measured[message.to] = (entries[-1].index, now)
 
-    def received(self, message: Message, *, now: float) -> None:
+    def record_received(self, message: Message, *, now: float) -> None:
         """
         Count an incoming AppendEntries, or record the latency of a follower's response.
         """
         if type(message) is AppendEntries:
-            self.received_appends.add(now=now, size=_total_data_bytes(message.entries))
+            self.received_appends.record_message(
+                now=now, size=_total_data_bytes(message.entries)
+            )
         elif type(message) is AppendResponse:
             measured = self._measured.get(message.sender)
             if measured is not None and (
@@ -113,12 +117,12 @@ class RaftTraffic:
                         (now - measured[1]) * 1000
                     )
 
-    def failed(self, member_id: int) -> None:
+    def record_unreachable(self, member_id: int) -> None:
         """Record that messages to a follower were lost."""
         self._measured.pop(member_id, None)
         self._follower_latency(member_id).fail += 1
 
-    def retain_members(self, member_ids: frozenset[int]) -> None:
+    def discard_former_members(self, member_ids: frozenset[int]) -> None:
         """Discard the statistics of members that have left the cluster."""
         for gone in [m for m in self.followers if m not in member_ids]:
             del self.followers[gone]

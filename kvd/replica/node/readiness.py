@@ -32,7 +32,7 @@ class Readiness:
         self._waiters.append(ready)
         return ready
 
-    def published(self) -> None:
+    def mark_member_published(self) -> None:
         """
         Record that the entry publishing this member's name and URLs has been applied.
         """

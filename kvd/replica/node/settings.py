@@ -6,7 +6,7 @@ from typing import Final
 
 import attrs
 
-RESERVE_BYTES: Final = 64 << 20
+ESSENTIAL_RESERVE_BYTES_MAX: Final = 64 << 20
 """
 The cap on ``disk-reserve-bytes`` for essential requests, such as deletes.
 
@@ -14,14 +14,14 @@ Such a request is accepted while a fraction of the capped amount of disk space i
 """
 
 
-def required_free_bytes(floor_bytes: int, divisor: int) -> int:
+def required_free_bytes(reserve_bytes: int, divisor: int) -> int:
     """
     Return the free disk space that an essential request, such as a delete, needs.
 
-    It is ``disk-reserve-bytes`` (``floor_bytes``), capped at ``RESERVE_BYTES``, divided
-    by ``divisor``.
+    It is ``disk-reserve-bytes`` (``reserve_bytes``), capped at
+    ``ESSENTIAL_RESERVE_BYTES_MAX``, divided by ``divisor``.
     """
-    return min(floor_bytes, RESERVE_BYTES) // divisor
+    return min(reserve_bytes, ESSENTIAL_RESERVE_BYTES_MAX) // divisor
 
 
 @attrs.frozen(kw_only=True)
@@ -47,7 +47,7 @@ class NodeSettings:
     :ivar cluster_size: the intended number of voters that the member publishes, or 0
         without autopilot.
     :ivar state_check_seconds: the interval between corruption checks; 0 disables them.
-    :ivar disk_floor_bytes: the free disk space below which new data is rejected.
+    :ivar disk_reserve_bytes: the free disk space below which new data is rejected.
     """
 
     member_id: int
@@ -69,12 +69,12 @@ class NodeSettings:
     request_bytes_max: int = 12 << 20
     promote_learners: bool = True
     cluster_size: int = 0
-    disk_floor_bytes: int = 64 << 20
+    disk_reserve_bytes: int = 64 << 20
     disk_check_seconds: float = 1.0
     expiry_seconds: float = 0.5
     state_check_seconds: float = 3600.0
 
     @property
-    def election_seconds(self) -> float:
+    def election_timeout_seconds(self) -> float:
         """The minimum election timeout, in seconds."""
         return self.tick_seconds * self.election_ticks

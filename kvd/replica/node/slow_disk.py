@@ -57,7 +57,7 @@ class SlowDiskDetector:
     ) -> None:
         self._raft = context.raft
         self._clock = context.clock
-        self._election_seconds = context.settings.election_seconds
+        self._election_seconds = context.settings.election_timeout_seconds
         self._driver = driver
         self._traffic = traffic
         self._transfer = transfer
@@ -71,11 +71,11 @@ class SlowDiskDetector:
 
         A slow write lasts several ticks, so checking once per tick misses none.
         """
-        saves = self._driver.saves - self._saves
+        saves = self._driver.wal_write_count - self._saves
         if not saves:
             return
         self._saves += saves
-        seconds = self._driver.last_save_seconds
+        seconds = self._driver.last_wal_write_seconds
         is_slow = saves == 1 and seconds >= SLOW_ELECTIONS * self._election_seconds
         target = self._faster_follower(seconds) if is_slow else NOBODY
         if target == NOBODY:

@@ -112,7 +112,7 @@ class Snapshotter:
         self.save_seconds = Histogram(SAVE_SECONDS)
 
     @property
-    def catchup_bytes(self) -> int:
+    def catchup_log_bytes_max(self) -> int:
         """
         The most bytes of entries kept in memory after a snapshot, for slow followers.
         """
@@ -168,16 +168,16 @@ class Snapshotter:
         Start writing a snapshot; ``chunks`` lazily encodes the state at ``meta.index``.
         """
         self._aborted = False
-        self._running = Deferred.fromCoroutine(self._write(meta, chunks))
+        self._running = Deferred.fromCoroutine(self._write_snapshot(meta, chunks))
         self._running.addErrback(self._failed)
 
-    def installed(self, meta: SnapshotMeta) -> None:
+    def on_leader_snapshot_installed(self, meta: SnapshotMeta) -> None:
         """Record that a leader's snapshot was installed; abort any local snapshot."""
         self._aborted = True
         self.newest = meta
         self.newest_since = self._clock.seconds()
 
-    def is_stale(self) -> bool:
+    def is_aborted(self) -> bool:
         """Return whether the snapshot in progress has been aborted."""
         return self._aborted
 
@@ -238,7 +238,9 @@ class Snapshotter:
                 break
         return b"".join(batch)
 
-    async def _write(self, meta: SnapshotMeta, chunks: Iterator[bytes]) -> None:
+    async def _write_snapshot(
+        self, meta: SnapshotMeta, chunks: Iterator[bytes]
+    ) -> None:
         _log.info("saving a snapshot at index {index}", index=meta.index)
         started_at = self._clock.seconds()
         writer: SnapshotWriter = self._persistence.create_snapshot(meta)
@@ -252,12 +254,12 @@ class Snapshotter:
             while batch := self._encode_next_batch(
                 chunks, applied_bytes(meta.index) - size
             ):
-                if self.is_stale():
+                if self.is_aborted():
                     await writer.abort()
                     return
                 size += len(batch)
                 await writer.write(batch)
-            if self.is_stale():
+            if self.is_aborted():
                 await writer.abort()
                 return
             await writer.commit()
@@ -270,7 +272,7 @@ class Snapshotter:
             self._running = None
             if self._deadline is not None and self._deadline.active():
                 self._deadline.cancel()
-        if self.is_stale():
+        if self.is_aborted():
             return
         self.is_out_of_space = False
         before, self.newest = self.newest, meta

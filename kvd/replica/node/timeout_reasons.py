@@ -19,7 +19,7 @@ class TimeoutReasons:
 
     def __init__(self, context: NodeContext) -> None:
         self._raft = context.raft
-        self._election_seconds = context.settings.election_seconds
+        self._election_seconds = context.settings.election_timeout_seconds
         self._request_seconds = context.settings.request_timeout_seconds
         self._observed_at = inf
         self._stale_until = -inf
@@ -27,21 +27,21 @@ class TimeoutReasons:
         self.leader_since = 0.0
         self.leaders_seen = 0
 
-    def leader_seen(self, *, now: float) -> None:
+    def record_leader_change(self, *, now: float) -> None:
         """Record the time of a leader change."""
         self.leader_since = now
         self.leaders_seen += 1
 
-    def observe(self, connected: Collection[int], *, now: float) -> None:
+    def record_connected_peers(self, connected: Collection[int], *, now: float) -> None:
         """Record which peers are connected. Called on every tick."""
-        self.is_stale(now=now)
+        self.was_process_just_paused(now=now)
         self._observed_at = now
         before = self._connected_since
         self._connected_since = {
             member: before.get(member, now) for member in connected
         }
 
-    def is_stale(self, *, now: float) -> bool:
+    def was_process_just_paused(self, *, now: float) -> bool:
         """
         Return whether requests are stale, because this process just had a long pause.
 
@@ -66,14 +66,14 @@ class TimeoutReasons:
             reachable = sum(
                 1
                 for voter in voters
-                if voter == me or self._was_connected_at(voter, started_at)
+                if voter == me or self._was_peer_connected_at(voter, started_at)
             )
             if reachable <= len(voters) // 2:
                 return UnavailableReason.CONNECTION_LOST
-        elif leader and not self._was_connected_at(leader, started_at):
+        elif leader and not self._was_peer_connected_at(leader, started_at):
             return UnavailableReason.CONNECTION_LOST
         return UnavailableReason.TIMED_OUT
 
-    def _was_connected_at(self, member_id: int, started_at: float) -> bool:
+    def _was_peer_connected_at(self, member_id: int, started_at: float) -> bool:
         since = self._connected_since.get(member_id)
         return since is not None and since <= started_at

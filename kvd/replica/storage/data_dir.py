@@ -58,8 +58,8 @@ class StorageSettings:
         kept if they are large.
     :ivar wals_keep: the number of WAL segments above which unneeded ones are deleted,
         or 0 to keep all.
-    :ivar floor_bytes: the free space below which only needed files are kept. A snapshot
-        leaves a quarter of it free for the WAL.
+    :ivar reserve_bytes: the free space below which only needed files are kept. A
+        snapshot leaves a quarter of it free for the WAL.
     """
 
     data_dir: str
@@ -68,7 +68,7 @@ class StorageSettings:
     ahead_bytes: int = 0
     snapshots_keep: int = 5
     wals_keep: int = 5
-    floor_bytes: int = 0
+    reserve_bytes: int = 0
 
 
 def storage_error_from(error: OSError, path: str = "") -> StorageError:

@@ -102,13 +102,13 @@ class Storage:
         job = partial(self._run_guarded, self._save, what)
         self._worker.call_with_callback(saved, self._track_worker_load(job))
 
-    def seal_tail(self) -> Deferred[None]:
+    def write_sync_marker(self) -> Deferred[None]:
         wal = self._open_wal()
         # Skip recording the fsynced WAL position while the disk thread is busy, so that
         # WAL writes are not delayed. The caller retries soon.
         if wal.is_tail_sealed or self.load.jobs:
             return succeed(None)
-        return self.run(wal.seal_tail)
+        return self.run(wal.write_sync_marker)
 
     def create_snapshot(self, meta: SnapshotMeta) -> SnapshotFileWriter:
         return SnapshotFileWriter(self, meta, own=True)
@@ -232,7 +232,7 @@ class Storage:
         Runs on the disk thread.
         """
         free = self._disk.free_bytes(self._data.snap_dir)
-        needed = required_free_bytes(self._settings.floor_bytes, 4)
+        needed = required_free_bytes(self._settings.reserve_bytes, 4)
         if free - size < needed:
             raise InsufficientDiskSpace(
                 f"cannot write {size} bytes: only {free} bytes are free, and {needed} "
@@ -330,7 +330,7 @@ class Storage:
     def _free_bytes(self) -> int:
         """Return the free disk space. If it is low, first delete one unneeded file."""
         free = self._measure_free_space()
-        if free < self._settings.floor_bytes and (
+        if free < self._settings.reserve_bytes and (
             self._snapshots.purge(is_low=True)
             or (self._wal is not None and self._wal.purge(is_low=True))
         ):

@@ -127,7 +127,7 @@ def recover(
     # Append a WAL record even if it is empty. It proves to the next start that all
     # earlier records were intact and durable.
     wal.save(EMPTY_SAVE if mark is None else SaveRecord(None, (), mark))
-    wal.seal_tail()
+    wal.write_sync_marker()
     recovered = RecoveredState(
         identity,
         wal.state.hard_state,

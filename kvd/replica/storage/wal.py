@@ -89,8 +89,8 @@ class Wal:
         self._salt = 0
         self._chain = 0
         self._released_index = 0
-        # The WAL segment and offset at which the last non-empty record ends. seal_tail
-        # records on disk that the WAL is fsynced up to this position.
+        # The WAL segment and offset at which the last non-empty record ends.
+        # write_sync_marker records on disk that the WAL is fsynced up to this position.
         self._saved_sequence = 0
         self._saved_offset = 0
         self._tail_seal = START
@@ -145,7 +145,7 @@ class Wal:
         """
         return self._tail_seal == WalPosition(self._saved_sequence, self._saved_offset)
 
-    def seal_tail(self) -> None:
+    def write_sync_marker(self) -> None:
         """
         Record how far the WAL is fsynced, so that recovery never truncates it as torn.
 
@@ -216,7 +216,7 @@ class Wal:
         file = self._open_file()
         self._trim_preallocated_space(file)
         file.close()
-        self.seal_tail()
+        self.write_sync_marker()
         self._disk.sync_directory(self._directory)
 
     def _encode(self, type_: RecordType, body: bytes) -> tuple[bytes, int]:

@@ -221,7 +221,7 @@ class AmpTransport:
                 peer.start()
         self._listener.peers_changed()
 
-    def connected(self) -> frozenset[int]:
+    def connected_peers(self) -> frozenset[int]:
         """Return the IDs of the peers that currently have an outbound connection."""
         return frozenset(id_ for id_, peer in self._peers.items() if peer.connected)
 
@@ -263,7 +263,7 @@ class AmpTransport:
         unreachable, self._unreachable = self._unreachable, set()
         for member_id in sorted(unreachable):
             if self._running and self._events is not None:
-                self._events.unreachable(member_id)
+                self._events.peer_unreachable(member_id)
 
     def _report_unreachable(self, member_id: int) -> None:
         self._unreachable.add(member_id)
@@ -271,15 +271,15 @@ class AmpTransport:
 
     def _report_member_removed(self, member_id: int, reason: str) -> None:
         if self._running and self._events is not None:
-            self._events.removed(member_id, reason)
+            self._events.removal_reported(member_id, reason)
 
     def _report_already_bootstrapped(self, reason: str) -> None:
         if self._running and self._events is not None:
-            self._events.on_already_bootstrapped(reason)
+            self._events.data_loss_reported(reason)
 
     def _deliver_message(self, message: Message) -> None:
         if self._running and self._events is not None:
-            self._events.received(message)
+            self._events.message_received(message)
 
     def _handle_rpc(self, kind: bytes, body: bytes) -> Deferred[bytes]:
         if not self._running or self._events is None:

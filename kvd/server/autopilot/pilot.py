@@ -94,7 +94,7 @@ class Pilot:
             self._leaderless_since = None
         elif self._leaderless_since is None:
             self._leaderless_since = now
-        elif now - self._leaderless_since > parts.settings.election_seconds:
+        elif now - self._leaderless_since > parts.settings.election_timeout_seconds:
             await self._look_for_leader(now - self._leaderless_since)
 
     async def _look_for_leader(self, leaderless_seconds: float) -> None:
@@ -102,7 +102,7 @@ class Pilot:
         # After force-new-cluster, a leader may claim to have removed members that still
         # have a quorum among themselves. Give them time to elect their own leader
         # before believing that claim.
-        patience = ABSENT_ELECTIONS * parts.settings.election_seconds
+        patience = ABSENT_ELECTIONS * parts.settings.election_timeout_seconds
         for report in (await self._surveyor.survey_all()).reports:
             is_leaderless = leaderless_seconds > patience and not parts.node.leader_id
             if not report.is_leader:
@@ -143,7 +143,7 @@ class Pilot:
         return Policy(
             members=parts.cluster.members(),
             silent_seconds={id_: now - at for id_, at in self._silent_since.items()},
-            election_seconds=parts.settings.election_seconds,
+            election_seconds=parts.settings.election_timeout_seconds,
             dead_seconds=parts.config.dead_member_timeout / 1000,
         )
 
@@ -210,7 +210,9 @@ class Pilot:
         """
         parts = self._parts
         clock, settings = parts.environment.reactor, parts.settings
-        deadline = clock.seconds() + HANDOVER_ELECTIONS * settings.election_seconds
+        deadline = (
+            clock.seconds() + HANDOVER_ELECTIONS * settings.election_timeout_seconds
+        )
         # Even after its demotion, this member's vote may be needed until a majority has
         # stored the fact that the demotion is committed.
         while clock.seconds() < deadline and (

@@ -22,7 +22,7 @@ def storage_settings(config: Config) -> StorageSettings:
         ahead_bytes=config.segment_preallocate_bytes,
         snapshots_keep=config.max_snapshots,
         wals_keep=config.max_wals,
-        floor_bytes=config.disk_reserve_bytes,
+        reserve_bytes=config.disk_reserve_bytes,
     )
 
 

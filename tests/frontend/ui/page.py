@@ -31,7 +31,7 @@ def parse_events(body: bytes) -> list[tuple[str, object]]:
 def add_page(port: Port) -> ChangeHistory:
     """Attach a web UI to a port, without starting metric sampling."""
     member = port.member
-    member.driver = SimpleNamespace(is_restoring=False)
+    member.driver = SimpleNamespace(is_restoring_snapshot=False)
     member.disk_space = SimpleNamespace(free_bytes=1 << 30)
     member.call_peer = lambda *_: fail(PeerError("this is the only member"))
     page = WebUi(

@@ -148,7 +148,7 @@ def test_hanging_member_delays_the_cluster_page_by_two_seconds_at_most():
 
 
 def test_full_disk_appears_in_health_summary_and_events():
-    pages = UiCluster(1, disk_floor_bytes=64_000_000, disk_check_seconds=1)
+    pages = UiCluster(1, disk_reserve_bytes=64_000_000, disk_check_seconds=1)
     pages.world[1].disk.free = 61_000_000
     pages.world.run(5)
     result = pages.get_cluster_page(1)

@@ -261,7 +261,7 @@ def test_self_stats_report_the_leader_state(port, set_zone):
     port.clock.advance(72.28)
     traffic = port.traffic
     for _ in range(4):
-        traffic.sent_appends.add(now=port.clock.seconds(), size=100)
+        traffic.sent_appends.record_message(now=port.clock.seconds(), size=100)
     port.clock.advance(0.5)
     response = port.request("GET", "/v2/stats/self")
     assert response["Content-Type"] == "application/json"
@@ -277,7 +277,7 @@ def test_self_stats_report_the_leader_state(port, set_zone):
 
 def test_self_stats_report_a_follower_without_a_leader(port):
     port.member.leader, port.member.is_leader = 0, False
-    port.traffic.received_appends.add(now=0, size=0)
+    port.traffic.received_appends.record_message(now=0, size=0)
     port.clock.advance(0.5)
     shown = json.loads(port.request("GET", "/v2/stats/self").body)
     assert shown["state"] == "StateFollower"

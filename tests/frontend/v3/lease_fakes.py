@@ -138,7 +138,7 @@ class FakeMember:
             self.apply_all()
         return deferred
 
-    def submit_as_leader(self, machine, bodies):
+    def propose_if_leader(self, machine, bodies):
         if not self.is_leader:
             return False
         if self.quorum:

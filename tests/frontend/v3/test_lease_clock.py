@@ -127,11 +127,11 @@ def test_lost_revocation_is_retried_and_ttl_is_never_negative():
     member.grant(7, 2)
     member.run(1)
     # drops proposals
-    real, member.submit_as_leader = member.submit_as_leader, lambda *_: True
+    real, member.propose_if_leader = member.propose_if_leader, lambda *_: True
     member.run(2)
     assert remaining_ttl(member, 7) == 0
     assert renew(member, 7) == [RETRY_LATER]
-    member.submit_as_leader = real
+    member.propose_if_leader = real
     member.run(1)
     assert 7 in member.machine.leases
     member.run(3)

@@ -219,14 +219,14 @@ def test_keep_alive_response_header_has_the_revision_from_before_the_renewal(ser
 def test_expired_lease_reports_ttl_zero_only_after_revocation(service):
     service.grant(2, 7)
     service.grant(60, 8)
-    real, service.member.submit_as_leader = (
-        service.member.submit_as_leader,
+    real, service.member.propose_if_leader = (
+        service.member.propose_if_leader,
         lambda *_: False,
     )
     service.member.run(2.5)
     _, outlet = keep_alive(service, 7, 8)
     assert outlet.responses == []
-    service.member.submit_as_leader = real
+    service.member.propose_if_leader = real
     service.member.run(0.7)
     assert 7 not in service.machine.leases
     assert outlet.ttls == [(7, 0), (8, 60)]
@@ -234,7 +234,7 @@ def test_expired_lease_reports_ttl_zero_only_after_revocation(service):
 
 def test_keep_alive_times_out_if_expired_lease_is_never_revoked(service):
     service.grant(2, 7)
-    service.member.submit_as_leader = lambda *_: False
+    service.member.propose_if_leader = lambda *_: False
     service.member.run(2.5)
     _, outlet = keep_alive(service, 7)
     service.member.run(7.5)
@@ -244,14 +244,14 @@ def test_keep_alive_times_out_if_expired_lease_is_never_revoked(service):
 def test_delayed_keep_alive_response_subtracts_the_delay_from_the_reported_ttl(service):
     for lease_id, ttl in ((7, 2), (8, 60), (9, 3)):
         service.grant(ttl, lease_id)
-    real, service.member.submit_as_leader = (
-        service.member.submit_as_leader,
+    real, service.member.propose_if_leader = (
+        service.member.propose_if_leader,
         lambda *_: False,
     )
     service.member.run(2.5)
     _, outlet = keep_alive(service, 7, 8, 9)
     service.member.run(4)
-    service.member.submit_as_leader = real
+    service.member.propose_if_leader = real
     service.member.run(0.7)
     assert outlet.ttls == [(7, 0), (8, 56), (9, 0)]
     assert list(service.machine.leases) == [8]

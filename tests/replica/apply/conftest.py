@@ -54,7 +54,7 @@ class Machines:
         else:
             outcome = self.applier.apply(entry)
         self.log.append((entry, change))
-        self.applier.publish()
+        self.applier.deliver_watch_events()
         return outcome
 
     def set(self, path: str, value: str = "", **fields: object) -> ApplyResult:

@@ -79,8 +79,8 @@ def test_membership_state_machine_may_be_passed_to_the_applier_like_any_other():
 
 def test_due_expirations_are_returned_with_their_state_machine_name(machines):
     machines.set("/k", "1", expiration_ns=NOW)
-    assert machines.applier.due(NOW - 1) == []
-    ((name, body),) = machines.applier.due(NOW)
+    assert machines.applier.due_requests(NOW - 1) == []
+    ((name, body),) = machines.applier.due_requests(NOW)
     (event,) = machines.request(name, body).value
     assert event.action == "expire"
 

@@ -130,12 +130,12 @@ def test_state_machine_is_inactive_until_the_cluster_reaches_its_feature_level(
     assert new.everything() == old.everything()
     assert list(new.applier.snapshot()) == list(old.applier.snapshot())
     assert new.checksum() == old.checksum()
-    assert new.applier.due(NOW) == []
+    assert new.applier.due_requests(NOW) == []
 
 
 def test_proposal_is_rejected_until_the_cluster_reaches_its_required_feature_level(new):
     new.bootstrap(1)
-    takes = new.applier.is_supported
+    takes = new.applier.is_request_supported
     assert takes("v2", b"")
     assert takes("nobody knows it", b"")
     assert not takes("later", b"1")
@@ -152,7 +152,7 @@ def test_state_machine_is_active_once_the_cluster_reaches_its_feature_level(new)
     assert new.request("later", b"1").value == 1
     new.bootstrap(1)
     assert new.later.writes
-    assert new.applier.due(NOW) == [("later", b"d")]
+    assert new.applier.due_requests(NOW) == [("later", b"d")]
     assert new.restarted().everything() == new.everything()
     before = new.checksum()
     new.request("later", b"2")
@@ -210,7 +210,7 @@ def test_snapshot_of_a_lower_feature_level_is_readable_by_old_and_new_releases(
     new.request("later", b"1")
     run_to_completion(new.applier.prepare_restore(list(old.applier.snapshot())))()
     assert new.everything() == old.everything()
-    assert not new.applier.is_supported("later", b"1")
+    assert not new.applier.is_request_supported("later", b"1")
 
 
 def test_snapshot_of_a_higher_feature_level_requires_an_upgrade(old, new):

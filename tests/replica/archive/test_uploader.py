@@ -164,11 +164,11 @@ def test_large_uploads_are_split_into_parts_and_used_only_when_all_have_arrived(
 def test_base_snapshot_is_not_captured_while_an_entry_is_partly_applied(
     start, store, monkeypatch
 ):
-    monkeypatch.setattr(driver.Driver, "is_changing_state", True)
+    monkeypatch.setattr(driver.Driver, "is_apply_in_progress", True)
     live = start()
     live.advance(1)
     assert store.objects == {}
-    monkeypatch.setattr(driver.Driver, "is_changing_state", False)
+    monkeypatch.setattr(driver.Driver, "is_apply_in_progress", False)
     live.advance(1)
     assert checksum(store.recover()) == checksum(live.leader)
 

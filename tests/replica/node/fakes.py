@@ -118,7 +118,7 @@ class MemoryDisk:
     def _received(self, meta, content):
         self.received[meta.index] = (meta, content)
 
-    def seal_tail(self):
+    def write_sync_marker(self):
         self.sealed_saves = self.saves
         return succeed(None)
 
@@ -213,7 +213,7 @@ class Network:
             target.disk.received[meta.index] = (meta, content)
             message = message._replace(meta=meta)
             source.node.snapshot_sent(target.member_id, ok=True)
-        target.node.received(message)
+        target.node.message_received(message)
 
 
 class FakeTransport:
@@ -236,7 +236,7 @@ class FakeTransport:
     def set_peers(self, peer_urls):
         self.peers = peer_urls
 
-    def connected(self):
+    def connected_peers(self):
         return frozenset(
             other
             for other in self.peers

@@ -34,11 +34,11 @@ def flip_bit(one):
 
 
 def request_check(one):
-    one.node._submit(NAME, CHECK_REQUEST)
+    one.node._propose_without_waiting(NAME, CHECK_REQUEST)
 
 
 def differing(one):
-    return one.node.comparison.differing
+    return one.node.corruption_check.differing
 
 
 def errors(log_lines):
@@ -47,16 +47,16 @@ def errors(log_lines):
 
 def test_matching_checksums_log_no_errors(log_lines):
     world = cluster_with_keys(3)
-    assert all(one.node.comparison.index == 0 for one in world.all())
+    assert all(one.node.corruption_check.index == 0 for one in world.all())
     world.run(PERIOD + 1)
-    found = {one.node.comparison.index for one in world.all()}
+    found = {one.node.corruption_check.index for one in world.all()}
     assert len(found) == 1
     assert found != {0}
     for one in world.all():
         others = {1, 2, 3} - {one.member_id}
         assert differing(one) == dict.fromkeys(others, False)
     world.run(PERIOD + 1)
-    assert {one.node.comparison.index for one in world.all()} != found
+    assert {one.node.corruption_check.index for one in world.all()} != found
     assert errors(log_lines) == []
 
 
@@ -145,7 +145,7 @@ def test_member_cannot_report_checksums_for_other_members():
     liar = world.followers[1]
     for _ in range(3):
         request_check(leader)
-        world.run_until(lambda: victim.node.comparison._own_checksum)
+        world.run_until(lambda: victim.node.corruption_check._own_checksum)
         request_index = victim.applier.checksums.request_index
         body = encode_checksum_report(request_index, b"x" * 16)
         proposals = tuple(
@@ -156,7 +156,7 @@ def test_member_cannot_report_checksums_for_other_members():
             for id_ in (leader.member_id, liar.member_id)
         )
         message = Propose(leader.member_id, liar.member_id, 0, proposals)
-        leader.node.received(message)
+        leader.node.message_received(message)
         world.run(2.0)
         reported = victim.applier.checksums.by_member
         assert reported[leader.member_id] != b"x" * 16
@@ -186,7 +186,7 @@ def test_corruption_checks_from_before_a_restart_are_not_evaluated_again():
 def test_corruption_check_can_be_disabled():
     world = cluster_with_keys(3, state_check_seconds=0.0)
     world.run(2 * PERIOD)
-    assert world[1].node.comparison.index == 0
+    assert world[1].node.corruption_check.index == 0
 
 
 def test_single_member_cluster_runs_no_corruption_check():
@@ -206,7 +206,7 @@ def test_new_check_request_cancels_the_previous_checksum_computation():
     first = one.applier.checksums.request_index
     request_check(one)
     world.run(1.0)
-    assert one.node.comparison.index > first
+    assert one.node.corruption_check.index > first
     request_check(one)
     world.run(0.12)
     one.stop()

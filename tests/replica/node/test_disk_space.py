@@ -36,7 +36,7 @@ from kvd.store.v2.commands import Command, Op, Principal, encode_command
 from .fakes import FakeMember, World
 from .test_node import learner_9, put
 
-FLOOR = 64 << 20
+RESERVE = 64 << 20
 PUT = pb.RequestOp(request_put=pb.PutRequest(key=b"k"))
 MARKED = pb.LeaseCheckpoint(ID=7, remaining_TTL=5)
 
@@ -126,28 +126,28 @@ def test_proposal_is_accepted_only_if_the_disk_has_the_free_space_its_type_needs
     machine, kind, body
 ):
     least = REQUIRED_SPACE_BY_PROPOSAL[machine, kind]
-    guard = DiskSpaceGuard(FLOOR)
+    guard = DiskSpaceGuard(RESERVE)
     data = encode_request(Envelope(machine, RequestId(2, 7), 0, body))
     entry = EntryKind.CHANGE if machine == MEMBERSHIP else EntryKind.NORMAL
     for free, passing in (
-        (FLOOR, set(RequiredSpace)),
-        (FLOOR - 1, set(RequiredSpace) - {RequiredSpace.FLOOR}),
-        (FLOOR // 2 - 1, {RequiredSpace.QUARTER, RequiredSpace.NOTHING}),
-        (FLOOR // 4 - 1, {RequiredSpace.NOTHING}),
+        (RESERVE, set(RequiredSpace)),
+        (RESERVE - 1, set(RequiredSpace) - {RequiredSpace.FULL}),
+        (RESERVE // 2 - 1, {RequiredSpace.QUARTER, RequiredSpace.NOTHING}),
+        (RESERVE // 4 - 1, {RequiredSpace.NOTHING}),
     ):
         guard.record_free_space(free)
         passes = least in passing
         assert guard.try_reserve_entry(entry, data) is passes
         guard.record_free_space(free)
         if passes:
-            guard.reserve(machine, body)
+            guard.reserve_for_proposal(machine, body)
             continue
         with pytest.raises(Unavailable) as rejected:
-            guard.reserve(machine, body)
+            guard.reserve_for_proposal(machine, body)
         assert not rejected.value.may_take_effect
         assert rejected.value.reason is (
             UnavailableReason.NO_SPACE
-            if least is RequiredSpace.FLOOR
+            if least is RequiredSpace.FULL
             else UnavailableReason.DISK_FULL
         )
 
@@ -167,12 +167,12 @@ def test_proposal_is_accepted_only_if_the_disk_has_the_free_space_its_type_needs
 def test_proposal_of_unknown_type_needs_the_whole_reserved_disk_space_to_be_free(
     machine, body
 ):
-    assert required_space(machine, body) is RequiredSpace.FLOOR
+    assert required_space(machine, body) is RequiredSpace.FULL
 
 
 def test_undecodable_forwarded_request_is_rejected_when_disk_space_is_low():
-    guard = DiskSpaceGuard(FLOOR)
-    guard.record_free_space(FLOOR - 1)
+    guard = DiskSpaceGuard(RESERVE)
+    guard.record_free_space(RESERVE - 1)
     assert not guard.try_reserve_entry(EntryKind.NORMAL, b"")
 
 
@@ -183,43 +183,43 @@ def test_compare_and_swap_to_same_value_needs_no_more_disk_space_than_a_ttl_refr
         return encode_command(Command(Op.COMPARE_AND_SWAP, "/a", value, **fields))
 
     assert required_space("v2", swap("me", prev_value="me")) is RequiredSpace.HALF
-    assert required_space("v2", swap("me", prev_value="you")) is RequiredSpace.FLOOR
-    assert required_space("v2", swap("", prev_index=7)) is RequiredSpace.FLOOR
+    assert required_space("v2", swap("me", prev_value="you")) is RequiredSpace.FULL
+    assert required_space("v2", swap("", prev_index=7)) is RequiredSpace.FULL
 
 
 def test_put_in_a_nested_txn_needs_the_whole_reserved_disk_space_to_be_free():
     inner = pb.RequestOp(request_txn=pb.TxnRequest(failure=[PUT]))
-    assert required_space("v3", txn(inner)) is RequiredSpace.FLOOR
+    assert required_space("v3", txn(inner)) is RequiredSpace.FULL
 
 
 def test_proposals_between_disk_measurements_reduce_the_free_space_estimate():
     """Otherwise, a fast client could fill the disk before the next measurement."""
-    guard = DiskSpaceGuard(FLOOR)
-    guard.record_free_space(FLOOR + (1 << 20))
+    guard = DiskSpaceGuard(RESERVE)
+    guard.record_free_space(RESERVE + (1 << 20))
     put_ = pb.Request(put=pb.PutRequest(value=b"v" * 100_000)).SerializeToString()
     logins = 0
     with pytest.raises(Unavailable):
         for _ in range(20):
-            guard.reserve("v3", put_)
+            guard.reserve_for_proposal("v3", put_)
     assert not guard.is_low, "only the next check sets the flag"
     with pytest.raises(Unavailable):
         while True:
-            guard.reserve("v3", request_of("issue_token"))
+            guard.reserve_for_proposal("v3", request_of("issue_token"))
             logins += 1
-    assert 10_000 < logins < FLOOR // 2 // 100
-    guard.record_free_space(FLOOR)
-    guard.reserve("v3", put_)
+    assert 10_000 < logins < RESERVE // 2 // 100
+    guard.record_free_space(RESERVE)
+    guard.reserve_for_proposal("v3", put_)
 
 
 def test_snapshot_must_leave_the_disk_reserve_free_or_a_quarter_of_it_on_a_low_disk():
-    guard = DiskSpaceGuard(FLOOR)
-    guard.record_free_space(FLOOR + 10)
+    guard = DiskSpaceGuard(RESERVE)
+    guard.record_free_space(RESERVE + 10)
     assert (guard.has_space_for_snapshot(10), guard.has_space_for_snapshot(11)) == (
         True,
         False,
     )
-    guard.record_free_space(FLOOR - 1)
-    size = FLOOR * 3 // 4 - 1
+    guard.record_free_space(RESERVE - 1)
+    size = RESERVE * 3 // 4 - 1
     assert (
         guard.has_space_for_snapshot(size),
         guard.has_space_for_snapshot(size + 1),
@@ -230,16 +230,16 @@ def test_free_disk_space_required_for_essential_requests_is_capped():
     guard = DiskSpaceGuard(1 << 50)
     guard.record_free_space(1 << 30)
     assert guard.is_low
-    guard.reserve("v3", request_of("issue_token"))
-    guard.record_free_space(FLOOR // 2 - 1)
+    guard.reserve_for_proposal("v3", request_of("issue_token"))
+    guard.record_free_space(RESERVE // 2 - 1)
     with pytest.raises(Unavailable):
-        guard.reserve("v3", request_of("issue_token"))
+        guard.reserve_for_proposal("v3", request_of("issue_token"))
 
 
 # -- Whole clusters --------------------------------------------------------------------
 
 
-def set_free_space(world: World, free: int = FLOOR - 1) -> None:
+def set_free_space(world: World, free: int = RESERVE - 1) -> None:
     for one in world.all():
         one.disk.free = free
     world.run(1.5)
@@ -249,7 +249,7 @@ def delete(one: FakeMember):
     return one.node.propose("v2", encode_command(Command(Op.DELETE, "/a")))
 
 
-@pytest.mark.parametrize("free", [FLOOR - 1, 1000])
+@pytest.mark.parametrize("free", [RESERVE - 1, 1000])
 def test_restarted_members_serve_reads_although_all_disks_are_full(free):
     world = World(3).start()
     world.result(put(world.leader, "/a", "1"))
@@ -287,7 +287,7 @@ def test_deletes_succeed_on_every_member_when_disk_space_is_low():
 
 def test_only_membership_changes_succeed_below_half_the_reserved_disk_space():
     world = World(3).start()
-    set_free_space(world, FLOOR // 2 - 1)
+    set_free_space(world, RESERVE // 2 - 1)
     for one in world.all():
         assert world.result(delete(one)).reason is UnavailableReason.DISK_FULL
     change = ConfigChange(ChangeKind.REMOVE, world.followers[0].member_id)
@@ -308,5 +308,5 @@ def test_proposals_that_only_a_leader_may_make_also_require_free_disk_space():
     world = World(1).start()
     one = world[1]
     set_free_space(world)
-    assert not one.node.submit_as_leader("v3", [checkpoint(MARKED)])
-    assert one.node.submit_as_leader("v3", [request_of("lease_revoke")])
+    assert not one.node.propose_if_leader("v3", [checkpoint(MARKED)])
+    assert one.node.propose_if_leader("v3", [request_of("lease_revoke")])

@@ -80,7 +80,7 @@ def test_learner_below_the_cluster_feature_level_is_not_promoted():
         ),
         cluster=cluster,
         clock=Clock(),
-        settings=SimpleNamespace(election_seconds=1.0),
+        settings=SimpleNamespace(election_timeout_seconds=1.0),
     )
     promotion = LearnerPromoter(context, None)
     promotion.tick()

@@ -113,7 +113,7 @@ def test_peer_rpc_is_served_by_any_member():
 @pytest.fixture
 def requests():
     context = SimpleNamespace(
-        settings=SimpleNamespace(member_id=1, election_seconds=1.0),
+        settings=SimpleNamespace(member_id=1, election_timeout_seconds=1.0),
         raft=SimpleNamespace(leader=0),
         transport=None,
         clock=Clock(),
@@ -159,13 +159,13 @@ def test_proposals_that_only_a_leader_may_make_are_never_forwarded():
     world = World(3).start()
     leader, follower = world.leader, world.followers[0]
     commands = [encode_command(Command(Op.SET, f"/{n}", value="x")) for n in (1, 2)]
-    assert not follower.node.submit_as_leader("v2", commands)
+    assert not follower.node.propose_if_leader("v2", commands)
     world.run(1)
     assert value_or_none(leader, "/1") is None
-    assert leader.node.submit_as_leader("v2", commands)
+    assert leader.node.propose_if_leader("v2", commands)
     world.run(1)
     assert value_or_none(follower, "/1") == value_or_none(follower, "/2") == "x"
     leader.node.transfer_leadership(follower.member_id)
-    assert not leader.node.submit_as_leader("v2", commands)
+    assert not leader.node.propose_if_leader("v2", commands)
     leader.stop()
-    assert not leader.node.submit_as_leader("v2", commands)
+    assert not leader.node.propose_if_leader("v2", commands)

@@ -145,7 +145,7 @@ def test_full_disk_does_not_change_the_target_of_a_leadership_transfer_in_progre
     world.run_until(lambda: leader.node.status().out_of_space)
     # Start the transfer just before the leader checks its disk.
     leader.node.transfer_leadership(target.member_id)
-    leader.node._yield_leadership()
+    leader.node._transfer_leadership_to_writable_member()
     assert leader.node.status().raft.transferring_to == target.member_id
     assert roomy.node.status().raft.leader == leader.member_id
 

@@ -41,23 +41,26 @@ def result(deferred):
 
 
 def release(reads, applied_index):
-    reads.release(applied_index)
+    reads.serve_confirmed_reads(applied_index)
 
 
 def test_reads_in_one_reactor_iteration_share_a_read_index_request(core, reads):
-    first, second = reads.wait(now=0.0), reads.wait(now=0.0)
-    reads.start_round(now=0.0)
+    first, second = (
+        reads.wait_for_read_index(now=0.0),
+        reads.wait_for_read_index(now=0.0),
+    )
+    reads.start_read_index_round(now=0.0)
     assert core.asked == [1]
-    reads.confirm(1, 5)
+    reads.confirm_read_index(1, 5)
     release(reads, 5)
     assert (result(first), result(second)) == (5, 5)
 
 
 def test_linearizable_read_waits_until_its_read_index_is_applied(core, reads):
     """R24: a read is served only after its read index has been applied."""
-    read_result = reads.wait(now=0.0)
-    reads.start_round(now=0.0)
-    reads.confirm(1, 5)
+    read_result = reads.wait_for_read_index(now=0.0)
+    reads.start_read_index_round(now=0.0)
+    reads.confirm_read_index(1, 5)
     release(reads, 4)
     assert not read_result.called
     release(reads, 6)
@@ -68,16 +71,19 @@ def test_reads_that_exceed_the_time_budget_wait_for_the_next_reactor_iteration(c
     clock = Clock()
     scheduler = admission_control(clock).scheduler
     reads = LinearizableReads(core.start_round, scheduler, pending_max=3)
-    first, second = reads.wait(now=0.0), reads.wait(now=0.0)
+    first, second = (
+        reads.wait_for_read_index(now=0.0),
+        reads.wait_for_read_index(now=0.0),
+    )
 
     def use_up_the_quantum(index):
         clock.rightNow += QUANTUM_SECONDS
         return index
 
     first.addCallback(use_up_the_quantum)
-    reads.start_round(now=0.0)
-    reads.confirm(1, 5)
-    reads.release(5)
+    reads.start_read_index_round(now=0.0)
+    reads.confirm_read_index(1, 5)
+    reads.serve_confirmed_reads(5)
     assert (result(first), second.called) == (5, False)
     clock.advance(0)
     assert result(second) == 5
@@ -85,66 +91,66 @@ def test_reads_that_exceed_the_time_budget_wait_for_the_next_reactor_iteration(c
 
 def test_retried_read_gets_a_new_read_index(core, reads):
     """R22: a late confirmation of the first round must not release the retried read."""
-    read_result = reads.wait(now=0.0)
-    reads.start_round(now=0.0)
-    reads.retry(requested_before=0.5)
-    reads.start_round(now=0.5)
+    read_result = reads.wait_for_read_index(now=0.0)
+    reads.start_read_index_round(now=0.0)
+    reads.retry_unconfirmed_reads(requested_before=0.5)
+    reads.start_read_index_round(now=0.5)
     assert core.asked == [1, 2]
-    reads.confirm(1, 3)
+    reads.confirm_read_index(1, 3)
     release(reads, 100)
     assert not read_result.called
-    reads.confirm(2, 7)
+    reads.confirm_read_index(2, 7)
     release(reads, 100)
     assert result(read_result) == 100
 
 
 def test_recently_sent_read_index_request_is_not_retried(core, reads):
-    reads.wait(now=0.0)
-    reads.start_round(now=1.0)
-    reads.retry(requested_before=0.5)
+    reads.wait_for_read_index(now=0.0)
+    reads.start_read_index_round(now=1.0)
+    reads.retry_unconfirmed_reads(requested_before=0.5)
     assert not reads.has_queued_reads
 
 
 def test_pending_read_index_requests_are_dropped_on_leader_change(core, reads):
     """R23: the reads of a dropped round are retried in a new round."""
-    read_result = reads.wait(now=0.0)
-    reads.start_round(now=0.0)
-    reads.requeue_round(1)
-    reads.requeue_round(1)
+    read_result = reads.wait_for_read_index(now=0.0)
+    reads.start_read_index_round(now=0.0)
+    reads.requeue_unconfirmed_reads(1)
+    reads.requeue_unconfirmed_reads(1)
     assert reads.has_queued_reads
-    reads.start_round(now=0.0)
-    reads.confirm(2, 1)
+    reads.start_read_index_round(now=0.0)
+    reads.confirm_read_index(2, 1)
     release(reads, 1)
     assert result(read_result) == 1
 
 
 def test_reads_stay_queued_until_there_is_a_leader(core, reads):
     core.has_leader = False
-    reads.wait(now=0.0)
-    reads.start_round(now=0.0)
+    reads.wait_for_read_index(now=0.0)
+    reads.start_read_index_round(now=0.0)
     assert reads.has_queued_reads
     core.has_leader = True
-    reads.start_round(now=0.0)
+    reads.start_read_index_round(now=0.0)
     assert len(core.asked) == 1
-    reads.start_round(now=0.0)
+    reads.start_read_index_round(now=0.0)
     assert len(core.asked) == 1, "no round starts without queued reads"
 
 
 def test_read_is_rejected_when_too_many_reads_are_pending(reads):
     for _ in range(3):
-        reads.wait(now=0.0)
+        reads.wait_for_read_index(now=0.0)
     with pytest.raises(Unavailable) as caught:
-        reads.wait(now=0.0)
+        reads.wait_for_read_index(now=0.0)
     assert caught.value.reason is UnavailableReason.TOO_MANY_REQUESTS
 
 
 def test_linearizable_read_times_out_at_whichever_stage_it_is_waiting(core, reads):
-    confirmed = reads.wait(now=0.0)
-    reads.start_round(now=0.0)
-    reads.confirm(1, 9)
-    requested = reads.wait(now=0.0)
-    reads.start_round(now=0.0)
-    gathering = reads.wait(now=0.0)
+    confirmed = reads.wait_for_read_index(now=0.0)
+    reads.start_read_index_round(now=0.0)
+    reads.confirm_read_index(1, 9)
+    requested = reads.wait_for_read_index(now=0.0)
+    reads.start_read_index_round(now=0.0)
+    gathering = reads.wait_for_read_index(now=0.0)
     reads.expire(before=1.0, reason=lambda _: UnavailableReason.TIMED_OUT)
     for read_result in (confirmed, requested, gathering):
         assert result(read_result).value.reason is UnavailableReason.TIMED_OUT
@@ -152,26 +158,26 @@ def test_linearizable_read_times_out_at_whichever_stage_it_is_waiting(core, read
 
 
 def test_expiring_timed_out_reads_leaves_the_other_reads_pending(core, reads):
-    old = reads.wait(now=0.0)
-    young = reads.wait(now=5.0)
-    reads.start_round(now=5.0)
+    old = reads.wait_for_read_index(now=0.0)
+    young = reads.wait_for_read_index(now=5.0)
+    reads.start_read_index_round(now=5.0)
     reads.expire(before=1.0, reason=lambda _: UnavailableReason.TIMED_OUT)
     assert result(old) is not None
-    reads.confirm(1, 2)
+    reads.confirm_read_index(1, 2)
     release(reads, 2)
     assert result(young) == 2
 
 
 def test_canceled_reads_no_longer_count_as_pending(core, reads):
-    responses = [reads.wait(now=0.0) for _ in range(3)]
+    responses = [reads.wait_for_read_index(now=0.0) for _ in range(3)]
     for read_result in responses:
         read_result.addErrback(lambda _: None)
     responses[0].cancel()
-    reads.start_round(now=0.0)
+    reads.start_read_index_round(now=0.0)
     responses[1].cancel()
     reads.expire(before=-1.0, reason=lambda _: UnavailableReason.TIMED_OUT)
     assert len(reads) == 1
-    reads.confirm(1, 1)
+    reads.confirm_read_index(1, 1)
     responses[2].cancel()
     release(reads, 1)
     assert len(reads) == 0
@@ -179,24 +185,24 @@ def test_canceled_reads_no_longer_count_as_pending(core, reads):
 
 def test_read_does_not_proceed_before_its_read_index_is_applied(core, reads):
     release(reads, 1)
-    read_result = reads.wait(now=0.0)
-    reads.start_round(now=0.0)
-    reads.confirm(1, 10)
+    read_result = reads.wait_for_read_index(now=0.0)
+    reads.start_read_index_round(now=0.0)
+    reads.confirm_read_index(1, 10)
     release(reads, 2)
     assert not read_result.called
 
 
 def test_stopping_the_node_fails_every_pending_read(core, reads):
-    read_result = reads.wait(now=0.0)
+    read_result = reads.wait_for_read_index(now=0.0)
     reads.stop()
     assert result(read_result).value.reason is UnavailableReason.STOPPED
 
 
 def test_leadership_check_does_not_queue_behind_reads_that_wait_for_apply(core, reads):
-    read = reads.wait(now=0)
-    confirmation = reads.wait(now=0, needs_apply=False)
-    reads.start_round(now=0)
-    reads.confirm(core.asked[0], 9)
+    read = reads.wait_for_read_index(now=0)
+    confirmation = reads.wait_for_read_index(now=0, needs_apply=False)
+    reads.start_read_index_round(now=0)
+    reads.confirm_read_index(core.asked[0], 9)
     release(reads, 3)
     assert result(confirmation) == 9
     assert not read.called

@@ -29,7 +29,7 @@ def report_removal(one: FakeMember, *others: FakeMember, times: int = 1) -> list
     with capturedLogs() as events:
         for _ in range(times):
             for other in others:
-                one.node.removed(other.member_id, "it is gone")
+                one.node.removal_reported(other.member_id, "it is gone")
     return [formatEvent(event) for event in events]
 
 
@@ -189,7 +189,7 @@ def test_a_member_that_joined_again_with_an_empty_disk_stops():
     # It joined through peers that did not know its old directory ID. The others reject
     # it.
     newcomer = FakeMember(World(1).start(), 2).start()
-    newcomer.node.on_already_bootstrapped(LOST)
+    newcomer.node.data_loss_reported(LOST)
     (error,) = newcomer.fatal
     assert str(error).startswith(
         f"{LOST}, but this member has no data. Check that data-dir"
@@ -204,18 +204,18 @@ def test_member_with_a_replaced_disk_stops_when_peers_keep_saying_it_lost_its_da
     one.settings = {"directory_id": 8}
     isolate(world, one)
     one.start()
-    one.node.on_already_bootstrapped(LOST)
+    one.node.data_loss_reported(LOST)
     world.run(1.0)
-    one.node.on_already_bootstrapped(LOST)
+    one.node.data_loss_reported(LOST)
     assert one.fatal == []  # The ID that it published may be about to be applied.
     world.run(1.0)
-    one.node.on_already_bootstrapped(LOST)
+    one.node.data_loss_reported(LOST)
     assert [str(error).partition(",")[0] for error in one.fatal] == [LOST]
 
 
 def test_member_with_its_original_data_dir_ignores_already_bootstrapped_errors():
     world = World(3, directory_id=7).start()
-    world[2].node.on_already_bootstrapped(LOST)
+    world[2].node.data_loss_reported(LOST)
     assert world[2].fatal == []
     assert isinstance(world.result(put(world[2], "/a", "1")), AppliedResult)
 
@@ -275,7 +275,7 @@ def test_removed_leader_steps_down_only_once_its_removal_is_durable_on_a_quorum(
         follower.disk.sync_seconds = 0.1
     result = remove(world, leader)
     world.run(0.001)
-    handed = leader.node.transfer_leadership(leader.node.successor())
+    handed = leader.node.transfer_leadership(leader.node.best_leadership_successor())
     world.run(0.1)
     assert not handed.called
     assert world.result(handed) is True

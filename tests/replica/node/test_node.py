@@ -361,7 +361,7 @@ def test_forwarded_write_is_never_proposed_twice():
             "v2", encode_command(Command(Op.CREATE_IN_ORDER, "/queue", "job"))
         )
     )
-    leader.node.received(kept[0])
+    leader.node.message_received(kept[0])
     world.run(1.0)
     queue = leader.v2.get("/queue", recursive=False, sorted=True).node.nodes
     assert len(list(queue)) == 1
@@ -377,8 +377,8 @@ def test_forwarded_membership_change_is_deduplicated():
         leader.member_id, 2, 0, ((EntryKind.CHANGE, encode_change(change)),)
     )
     before = leader.node.status().raft.last_index
-    leader.node.received(message)
-    leader.node.received(message)
+    leader.node.message_received(message)
+    leader.node.message_received(message)
     world.run(1.0)
     assert leader.node.status().raft.last_index == before + 1
 
@@ -456,7 +456,7 @@ def test_stop_waits_for_the_wal_write_in_flight():
     one = world[1]
     waiting = put(one, "/a", "1")
     world.run(SYNC_SECONDS / 2)
-    assert one.node.driver.saving_seconds
+    assert one.node.driver.wal_write_seconds
     saves = one.disk.saves
     stopped = [one.node.stop(), one.node.stop()]
     assert isinstance(world.result(waiting), Unavailable)
@@ -544,7 +544,7 @@ def test_leader_with_a_full_disk_steps_down_and_drops_forwarded_writes():
     before = leader.node.status().raft.last_index
     request = Request("v2", RequestId(2, 77), 0, b"")
     proposal = ((EntryKind.NORMAL, encode_request(request)),)
-    leader.node.received(Propose(leader.member_id, 2, 0, proposal))
+    leader.node.message_received(Propose(leader.member_id, 2, 0, proposal))
     world.run(1.0)
     assert leader.node.status().raft.last_index == before
 
@@ -582,7 +582,7 @@ def test_single_member_stays_leader_with_a_stuck_disk():
 
 
 def test_snapshot_is_postponed_until_there_is_disk_space():
-    world = World(1, snapshot_count=50, disk_floor_bytes=1000).start()
+    world = World(1, snapshot_count=50, disk_reserve_bytes=1000).start()
     one = world[1]
     for n in range(100):
         world.result(put(one, f"/k{n}", str(n)))
@@ -603,7 +603,7 @@ def test_snapshot_is_postponed_until_there_is_disk_space():
 
 def test_snapshots_are_still_taken_when_free_disk_space_is_below_the_reserve():
     """Otherwise, the WAL of the requests that are still allowed would fill the disk."""
-    world = World(1, snapshot_count=20, disk_floor_bytes=100_000).start()
+    world = World(1, snapshot_count=20, disk_reserve_bytes=100_000).start()
     one = world[1]
     one.disk.free = 99_999
     world.run(1.5)
@@ -682,7 +682,7 @@ def test_forwarded_request_without_an_id_is_a_peer_error():
         (EntryKind.CHANGE, change),
     ):
         with pytest.raises(PeerError):
-            leader.node.received(Propose(leader.member_id, 2, 0, (proposal,)))
+            leader.node.message_received(Propose(leader.member_id, 2, 0, (proposal,)))
     assert leader.fatal == []
 
 
@@ -691,7 +691,7 @@ def test_received_snapshot_of_an_earlier_term_is_deleted():
     one, leader = world.followers[0], world.leader.member_id
     meta = SnapshotMeta(999, 1, one.node.driver.raft.configuration)
     one.disk.received[meta.index] = (meta, b"")
-    one.node.received(InstallSnapshot(one.member_id, leader, 0, meta))
+    one.node.message_received(InstallSnapshot(one.member_id, leader, 0, meta))
     assert one.disk.received == {}
 
 
@@ -893,13 +893,13 @@ def test_node_exposes_proposal_read_and_snapshot_metrics():
     waiting = put(leader, "/k", "v")
     leader.node.read_index()
     assert len(node.proposals) == 1
-    assert node.proposals.outbox[0] == 1
-    assert node.proposals.outbox[1] > len("/kv")
+    assert node.proposals.queue_size[0] == 1
+    assert node.proposals.queue_size[1] > len("/kv")
     assert len(node.reads) == 1
-    assert node.driver.saving_seconds == 0
+    assert node.driver.wal_write_seconds == 0
     world.run(SYNC_SECONDS / 2)
-    assert node.proposals.outbox == (0, 0)
-    assert 0 < node.driver.saving_seconds < SYNC_SECONDS
+    assert node.proposals.queue_size == (0, 0)
+    assert 0 < node.driver.wal_write_seconds < SYNC_SECONDS
     world.result(waiting)
     assert len(node.reads) == len(node.proposals) == 0
     follower.stop()
@@ -915,9 +915,9 @@ def test_node_exposes_proposal_read_and_snapshot_metrics():
     taken = follower.node
     open_snapshot, slow = follower.disk.open_snapshot, Deferred()
     follower.disk.open_snapshot = lambda: slow
-    world.run_until(lambda: taken.driver.is_restoring)
+    world.run_until(lambda: taken.driver.is_restoring_snapshot)
     open_snapshot().chainDeferred(slow)
-    world.run_until(lambda: not taken.driver.is_restoring)
+    world.run_until(lambda: not taken.driver.is_restoring_snapshot)
     assert taken.snapshots.newest.index == made.newest.index
     assert taken.snapshots.newest_since is not None
     assert sum(taken.snapshots.save_seconds.counts) == 0
@@ -937,7 +937,7 @@ def follower_restoring_snapshot() -> tuple[World, FakeMember]:
     world.result(put(leader, "/last", "v"))
     world.run(1.0)
     follower.start()
-    while not follower.node.driver.is_restoring:
+    while not follower.node.driver.is_restoring_snapshot:
         world.step()
     return world, follower
 
@@ -945,7 +945,7 @@ def follower_restoring_snapshot() -> tuple[World, FakeMember]:
 def test_snapshot_restore_yields_to_the_reactor():
     world, follower = follower_restoring_snapshot()
     iterations = 0
-    while follower.node.driver.is_restoring:
+    while follower.node.driver.is_restoring_snapshot:
         assert value_or_none(follower, "/last") is None
         iterations += 1
         world.step()
@@ -960,7 +960,7 @@ def test_stopping_a_member_aborts_its_snapshot_restore():
     restored = follower.node.driver
     for _ in range(3):
         world.step()
-    assert restored.is_restoring
+    assert restored.is_restoring_snapshot
     world.result(follower.node.stop())
     assert value_or_none(follower, "/last") is None
 
@@ -998,7 +998,7 @@ def test_leader_expires_keys_on_all_members_through_the_log():
 def test_leadership_transfer_elects_the_target():
     world = World(3).start()
     leader = world.leader
-    target = leader.node.successor()
+    target = leader.node.best_leadership_successor()
     assert target not in (0, leader.member_id)
     assert world.result(leader.node.transfer_leadership(target)) is True
     assert world.leader.member_id == target
@@ -1019,9 +1019,11 @@ def test_write_forwarded_during_a_leadership_transfer_is_applied_once():
     result = follower.node.propose("v2", encode_command(command))
     world.run(0.05)
     assert not handover.called
-    assert leader.node.proposals.has_outgoing
+    assert leader.node.proposals.has_queued_proposals
     change = encode_change(tag_change(ConfigChange(ChangeKind.REMOVE, 9), NO_REQUEST))
-    leader.node.received(Propose(leader.member_id, 2, 0, ((EntryKind.CHANGE, change),)))
+    leader.node.message_received(
+        Propose(leader.member_id, 2, 0, ((EntryKind.CHANGE, change),))
+    )
     assert world.result(handover) is True
     leader.stop()
     assert isinstance(world.result(result, seconds=3.0), AppliedResult)
@@ -1144,7 +1146,7 @@ def test_rejected_learner_promotion_is_retried():
         ),
         cluster=SimpleNamespace(members=lambda: [learner], can_vote=lambda _: True),
         clock=world.clock,
-        settings=SimpleNamespace(election_seconds=1.0),
+        settings=SimpleNamespace(election_timeout_seconds=1.0),
     )
     promotion = LearnerPromoter(
         context,
@@ -1213,9 +1215,9 @@ def test_duplicate_of_a_rejected_membership_change_is_never_applied():
     message = Propose(
         leader.member_id, 2, 0, ((EntryKind.CHANGE, encode_change(tagged)),)
     )
-    leader.node.received(message)
+    leader.node.message_received(message)
     leader.node.disk_space.record_free_space(1 << 40)
-    leader.node.received(message)
+    leader.node.message_received(message)
     world.run(1.0)
     assert leader.cluster.member(9) is None
 
@@ -1225,11 +1227,11 @@ def test_undecodable_change_rejection_is_a_peer_error():
     change = encode_change(ConfigChange(ChangeKind.REMOVE, 9, b"short"))
     rejected = ChangeRejected(1, 2, 0, ChangeRejection.PENDING, change)
     with pytest.raises(PeerError):
-        world[1].node.received(rejected)
+        world[1].node.message_received(rejected)
     # A rejection for another member or for a completed request is ignored.
     for request_id in (RequestId(2, 1), RequestId(1, 1)):
         tagged = tag_change(ConfigChange(ChangeKind.REMOVE, 9), request_id)
-        world[1].node.received(rejected._replace(change=encode_change(tagged)))
+        world[1].node.message_received(rejected._replace(change=encode_change(tagged)))
 
 
 def test_only_one_membership_change_can_be_in_flight():
@@ -1286,7 +1288,7 @@ def test_removal_callback_is_called_once():
         world.leader.node.reconfigure(ConfigChange(ChangeKind.REMOVE, victim.member_id))
     )
     world.run(2.0)
-    victim.node.removed(world.leader.member_id, "again")
+    victim.node.removal_reported(world.leader.member_id, "again")
     assert len(victim.removed) == 1
     assert victim.member_id not in world.leader.link.peers
 
@@ -1384,7 +1386,7 @@ def test_raft_traffic_statistics_are_recorded():
     assert set(traffic.followers) == {o.member_id for o in world.followers}
     follower = world.followers[0]
     assert follower.node.traffic.received_appends.count > 10
-    world.leader.node.unreachable(follower.member_id)
+    world.leader.node.peer_unreachable(follower.member_id)
     assert traffic.followers[follower.member_id].fail == 1
 
 
@@ -1448,10 +1450,10 @@ class RecordingListener:
     def __init__(self):
         self.notified = []
 
-    def applied(self, applied):
+    def proposal_applied(self, applied):
         self.notified.append(applied.value.node.value)
 
-    def failed(self, error):
+    def proposal_failed(self, error):
         self.notified.append(error.reason)
 
 

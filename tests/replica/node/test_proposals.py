@@ -32,26 +32,26 @@ def failure_of(deferred: Deferred) -> Exception:
 
 def test_request_ids_have_the_member_id_and_an_increasing_sequence():
     proposals = make_tracker()
-    assert proposals.next_id() == RequestId(7, 101)
-    assert proposals.next_id() == RequestId(7, 102)
+    assert proposals.next_request_id() == RequestId(7, 101)
+    assert proposals.next_request_id() == RequestId(7, 102)
 
 
 def test_proposal_is_removed_from_the_send_queue_once_it_is_sent():
     proposals = make_tracker()
     for data in (b"a", b"b", b"c"):
-        proposals.put(proposals.next_id(), data, now=0.0)
+        proposals.enqueue(proposals.next_request_id(), data, now=0.0)
     assert proposals.peek_batch() == [b"a", b"b", b"c"]
-    proposals.drop_batch(2)
+    proposals.dequeue_batch(2)
     assert proposals.peek_batch() == [b"c"]
-    proposals.drop_batch(1)
-    assert not proposals.has_outgoing
+    proposals.dequeue_batch(1)
+    assert not proposals.has_queued_proposals
 
 
 def test_proposal_batch_is_bounded_but_never_empty():
     proposals = make_tracker()
     big = bytes(BATCH_BYTES_MAX + 1)
-    proposals.put(proposals.next_id(), big, now=0.0)
-    proposals.put(proposals.next_id(), b"x", now=0.0)
+    proposals.enqueue(proposals.next_request_id(), big, now=0.0)
+    proposals.enqueue(proposals.next_request_id(), b"x", now=0.0)
     assert proposals.peek_batch() == [big]
 
 
@@ -59,19 +59,19 @@ def test_batch_of_small_requests_stays_within_the_message_entry_limit():
     """Canceled requests stay in the outbox, so it can exceed the limit on waiters."""
     proposals = make_tracker()
     for _ in range(ENTRIES_MAX + 1):
-        proposals.put(proposals.next_id(), b"x", now=0.0)
+        proposals.enqueue(proposals.next_request_id(), b"x", now=0.0)
     batch = tuple((EntryKind.NORMAL, data) for data in proposals.peek_batch())
     message = Propose(1, 2, 0, batch)
     assert decode_message(encode_message(message)) == message
-    proposals.drop_batch(len(batch))
+    proposals.dequeue_batch(len(batch))
     assert proposals.peek_batch() == [b"x"]
 
 
 def test_caller_receives_the_result_of_its_proposal_once_it_is_applied():
     proposals = make_tracker()
-    request_id = proposals.next_id()
-    result = proposals.wait(request_id, now=0.0)
-    proposals.resolve(request_id, AppliedResult(5, 2, "value"))
+    request_id = proposals.next_request_id()
+    result = proposals.wait_for_result(request_id, now=0.0)
+    proposals.deliver_result(request_id, AppliedResult(5, 2, "value"))
     got = []
     result.addCallback(got.append)
     assert got == [AppliedResult(5, 2, "value")]
@@ -80,30 +80,32 @@ def test_caller_receives_the_result_of_its_proposal_once_it_is_applied():
 
 def test_result_of_another_members_request_completes_no_local_proposal():
     proposals = make_tracker()
-    request_id = proposals.next_id()
-    result = proposals.wait(request_id, now=0.0)
-    proposals.resolve(RequestId(8, request_id.sequence), AppliedResult(5, 2, None))
+    request_id = proposals.next_request_id()
+    result = proposals.wait_for_result(request_id, now=0.0)
+    proposals.deliver_result(
+        RequestId(8, request_id.sequence), AppliedResult(5, 2, None)
+    )
     assert not result.called
     assert len(proposals) == 1
 
 
 def test_canceling_a_proposal_stops_the_wait_but_does_not_withdraw_the_proposal():
     proposals = make_tracker(pending_max=1)
-    request_id = proposals.next_id()
-    result = proposals.wait(request_id, now=0.0)
-    proposals.put(request_id, b"data", now=0.0)
+    request_id = proposals.next_request_id()
+    result = proposals.wait_for_result(request_id, now=0.0)
+    proposals.enqueue(request_id, b"data", now=0.0)
     result.addErrback(lambda _: None)
     result.cancel()
     assert len(proposals) == 0
     assert proposals.peek_batch() == [b"data"]
-    proposals.resolve(request_id, AppliedResult(1, 1, None))
+    proposals.deliver_result(request_id, AppliedResult(1, 1, None))
 
 
 def test_proposal_is_rejected_when_too_many_are_pending():
     proposals = make_tracker(pending_max=1)
-    proposals.wait(proposals.next_id(), now=0.0)
+    proposals.wait_for_result(proposals.next_request_id(), now=0.0)
     with pytest.raises(Unavailable) as caught:
-        proposals.wait(proposals.next_id(), now=0.0)
+        proposals.wait_for_result(proposals.next_request_id(), now=0.0)
     assert caught.value.reason is UnavailableReason.TOO_MANY_REQUESTS
     assert not caught.value.may_take_effect
 
@@ -111,40 +113,42 @@ def test_proposal_is_rejected_when_too_many_are_pending():
 def test_timed_out_proposal_may_take_effect_only_if_it_was_handed_to_raft():
     """R27: a request that the Raft core has accepted may still be committed."""
     proposals = make_tracker()
-    taken, kept = proposals.next_id(), proposals.next_id()
-    first = proposals.wait(taken, now=0.0)
-    second = proposals.wait(kept, now=1.0)
-    third = proposals.wait(proposals.next_id(), now=9.0)
-    proposals.put(taken, b"taken", now=0.0)
-    proposals.put(kept, b"kept", now=0.0)
-    proposals.drop_batch(1)
+    taken, kept = proposals.next_request_id(), proposals.next_request_id()
+    first = proposals.wait_for_result(taken, now=0.0)
+    second = proposals.wait_for_result(kept, now=1.0)
+    third = proposals.wait_for_result(proposals.next_request_id(), now=9.0)
+    proposals.enqueue(taken, b"taken", now=0.0)
+    proposals.enqueue(kept, b"kept", now=0.0)
+    proposals.dequeue_batch(1)
     proposals.expire(before=1.0, reason=lambda _: UnavailableReason.TIMED_OUT)
     assert failure_of(first).may_take_effect
     assert not failure_of(second).may_take_effect
     assert not third.called
-    assert not proposals.has_outgoing, "an expired request is never proposed"
+    assert not proposals.has_queued_proposals, "an expired request is never proposed"
 
 
 def test_requests_that_nobody_waits_for_expire_from_the_proposal_send_queue():
     # One request is forwarded and one is canceled. A leader could appear hours later.
     proposals = make_tracker()
-    proposals.hold(Propose(7, 1, 0, ((EntryKind.NORMAL, b"held"),)), now=1.0)
-    left = proposals.next_id()
-    proposals.wait(left, now=2.0).addErrback(lambda _: None).cancel()
-    proposals.put(left, b"left", now=2.0)
-    proposals.put(proposals.next_id(), b"young", now=9.0)
+    proposals.enqueue_forwarded(
+        Propose(7, 1, 0, ((EntryKind.NORMAL, b"held"),)), now=1.0
+    )
+    left = proposals.next_request_id()
+    proposals.wait_for_result(left, now=2.0).addErrback(lambda _: None).cancel()
+    proposals.enqueue(left, b"left", now=2.0)
+    proposals.enqueue(proposals.next_request_id(), b"young", now=9.0)
     proposals.expire(before=1.5, reason=lambda _: UnavailableReason.TIMED_OUT)
     assert proposals.peek_batch() == [b"left", b"young"]
     proposals.expire(before=2.0, reason=lambda _: UnavailableReason.TIMED_OUT)
     assert proposals.peek_batch() == [b"young"]
-    assert proposals.outbox == (1, len(b"young"))
+    assert proposals.queue_size == (1, len(b"young"))
 
 
 def test_errback_of_a_timed_out_proposal_may_cancel_another_proposal():
     proposals = make_tracker()
-    first_id = proposals.next_id()
-    first = proposals.wait(first_id, now=0.0)
-    second = proposals.wait(proposals.next_id(), now=0.0)
+    first_id = proposals.next_request_id()
+    first = proposals.wait_for_result(first_id, now=0.0)
+    second = proposals.wait_for_result(proposals.next_request_id(), now=0.0)
     second.addErrback(lambda _: None)
     first.addErrback(lambda _: second.cancel())
     proposals.expire(before=1.0, reason=lambda _: UnavailableReason.TIMED_OUT)
@@ -154,34 +158,34 @@ def test_errback_of_a_timed_out_proposal_may_cancel_another_proposal():
 def test_send_queue_stays_within_its_byte_limit_no_matter_how_requests_leave_it():
     proposals = make_tracker(bytes_max=10)
     assert proposals.has_capacity(1000), "an empty outbox accepts any size"
-    ids = [proposals.next_id() for _ in range(4)]
+    ids = [proposals.next_request_id() for _ in range(4)]
     for request_id in ids:
-        proposals.put(request_id, b"12", now=0.0)
+        proposals.enqueue(request_id, b"12", now=0.0)
     assert proposals.has_capacity(2)
     assert not proposals.has_capacity(3)
-    proposals.drop_batch(1)
+    proposals.dequeue_batch(1)
     assert proposals.has_capacity(4)
-    late = proposals.wait(ids[2], now=0.0)
+    late = proposals.wait_for_result(ids[2], now=0.0)
     proposals.expire(before=1.0, reason=lambda _: UnavailableReason.TIMED_OUT)
     assert not failure_of(late).may_take_effect
     assert proposals.has_capacity(6)
-    proposals.drop_batch(2)
-    proposals.put(proposals.next_id(), b"1234567890", now=0.0)
+    proposals.dequeue_batch(2)
+    proposals.enqueue(proposals.next_request_id(), b"1234567890", now=0.0)
     assert not proposals.has_capacity(1)
     forwarded = Propose(7, 8, 0, ((EntryKind.NORMAL, b"1"),))
-    proposals.hold(forwarded, now=0.0)
+    proposals.enqueue_forwarded(forwarded, now=0.0)
     assert proposals.peek_batch() == [b"1234567890"]
     proposals.stop()
-    proposals.hold(forwarded, now=0.0)
+    proposals.enqueue_forwarded(forwarded, now=0.0)
     assert proposals.peek_batch() == [b"1"]
 
 
 def test_stopping_fails_every_pending_proposal():
     proposals = make_tracker()
-    sent, unsent = proposals.next_id(), proposals.next_id()
-    first = proposals.wait(sent, now=0.0)
-    second = proposals.wait(unsent, now=0.0)
-    proposals.put(unsent, b"x", now=0.0)
+    sent, unsent = proposals.next_request_id(), proposals.next_request_id()
+    first = proposals.wait_for_result(sent, now=0.0)
+    second = proposals.wait_for_result(unsent, now=0.0)
+    proposals.enqueue(unsent, b"x", now=0.0)
     proposals.stop()
     error = failure_of(first)
     assert error.reason is UnavailableReason.STOPPED
@@ -191,7 +195,9 @@ def test_stopping_fails_every_pending_proposal():
 
 def test_errback_may_cancel_other_proposals_while_the_node_is_stopping():
     proposals = make_tracker()
-    first, second, third = (proposals.wait(proposals.next_id(), now=0) for _ in "123")
+    first, second, third = (
+        proposals.wait_for_result(proposals.next_request_id(), now=0) for _ in "123"
+    )
     first.addErrback(lambda _: second.cancel())
     proposals.stop()
     assert isinstance(failure_of(second), CancelledError)
@@ -200,8 +206,8 @@ def test_errback_may_cancel_other_proposals_while_the_node_is_stopping():
 
 def test_rejected_proposal_fails_the_callers_deferred():
     proposals = make_tracker()
-    request_id = proposals.next_id()
-    result = proposals.wait(request_id, now=0.0)
+    request_id = proposals.next_request_id()
+    result = proposals.wait_for_result(request_id, now=0.0)
     proposals.reject(
         request_id, Unavailable(UnavailableReason.NO_SPACE, may_take_effect=False)
     )
@@ -213,10 +219,10 @@ def test_rejected_proposal_fails_the_callers_deferred():
 
 def propose_with_observer(proposals, results):
     """Propose a request whose observer appends to a list; returns its ID and waiter."""
-    request_id = proposals.next_id()
-    waiter = proposals.wait(request_id, now=0.0).addErrback(lambda _: None)
-    proposals.observe(request_id, results.append)
-    proposals.put(request_id, b"a", now=0.0)
+    request_id = proposals.next_request_id()
+    waiter = proposals.wait_for_result(request_id, now=0.0).addErrback(lambda _: None)
+    proposals.add_apply_observer(request_id, results.append)
+    proposals.enqueue(request_id, b"a", now=0.0)
     return request_id, waiter
 
 
@@ -231,15 +237,17 @@ def test_result_callback_runs_once_even_after_its_proposal_is_canceled_or_times_
     proposals, results = make_tracker(), []
     request_id, waiter = propose_with_observer(proposals, results)
     propose_with_observer(proposals, results)
-    proposals.drop_batch(2)
+    proposals.dequeue_batch(2)
     waiter.addCallback(lambda applied: applied and results.append("waiter"))
     if interruption == "cancel":
         waiter.cancel()
     elif interruption == "timeout":
         time_out(proposals)
-    proposals.resolve(RequestId(8, request_id.sequence), AppliedResult(1, 1, "foreign"))
+    proposals.deliver_result(
+        RequestId(8, request_id.sequence), AppliedResult(1, 1, "foreign")
+    )
     for _ in range(2):
-        proposals.resolve(request_id, AppliedResult(2, 1, "result"))
+        proposals.deliver_result(request_id, AppliedResult(2, 1, "result"))
     assert results == (["result", "waiter"] if interruption == "none" else ["result"])
 
 
@@ -255,9 +263,9 @@ def test_result_callback_of_a_proposal_that_was_never_sent_is_dropped(is_cancell
 
 def test_result_callbacks_of_lost_proposals_do_not_accumulate():
     proposals, results = make_tracker(), []
-    request_ids = [proposals.next_id() for _ in range(OBSERVERS_MAX + 1)]
+    request_ids = [proposals.next_request_id() for _ in range(OBSERVERS_MAX + 1)]
     for request_id in request_ids:
-        proposals.observe(request_id, results.append)
+        proposals.add_apply_observer(request_id, results.append)
     for value, request_id in enumerate(request_ids[:2]):
-        proposals.resolve(request_id, AppliedResult(1, 1, value))
+        proposals.deliver_result(request_id, AppliedResult(1, 1, value))
     assert results == [1]

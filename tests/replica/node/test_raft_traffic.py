@@ -19,7 +19,7 @@ def test_append_rates_cover_a_sliding_window_and_go_stale_after_a_second():
     rate = AppendRate()
     assert rate.rates(now=0.0) == (0.0, 0.0)
     for n in range(300):
-        rate.add(now=n / 100, size=10)
+        rate.record_message(now=n / 100, size=10)
     assert rate.count == 300
     messages, size = rate.rates(now=3.0)
     assert 99 < messages < 101
@@ -29,7 +29,7 @@ def test_append_rates_cover_a_sliding_window_and_go_stale_after_a_second():
 
 def test_append_rate_is_zero_when_no_time_has_passed():
     rate = AppendRate()
-    rate.add(now=1.0, size=10)
+    rate.record_message(now=1.0, size=10)
     assert rate.rates(now=1.0) == (0.0, 0.0)
 
 
@@ -46,30 +46,30 @@ def test_latency_statistics_track_mean_standard_deviation_minimum_and_maximum():
 
 def test_latency_is_measured_from_an_append_to_its_acknowledgment():
     traffic = RaftTraffic()
-    traffic.sent([append(2, 5, 6)], now=1.0)
-    traffic.sent([append(2, 7)], now=1.1)
-    traffic.received(append_response(2, 5), now=1.2)
+    traffic.record_sent([append(2, 5, 6)], now=1.0)
+    traffic.record_sent([append(2, 7)], now=1.1)
+    traffic.record_received(append_response(2, 5), now=1.2)
     assert traffic.followers == {}
-    traffic.received(append_response(2, 6), now=1.5)
+    traffic.record_received(append_response(2, 6), now=1.5)
     assert traffic.followers[2].current == 500.0
     assert traffic.sent_appends.count == 2
 
 
 def test_rejected_and_lost_appends_record_no_latency():
     traffic = RaftTraffic()
-    traffic.sent([append(2, 5)], now=1.0)
-    traffic.received(append_response(2, 5, rejected=True), now=2.0)
-    traffic.sent([append(2, 5)], now=3.0)
-    traffic.failed(2)
-    traffic.received(append_response(2, 5), now=4.0)
+    traffic.record_sent([append(2, 5)], now=1.0)
+    traffic.record_received(append_response(2, 5, rejected=True), now=2.0)
+    traffic.record_sent([append(2, 5)], now=3.0)
+    traffic.record_unreachable(2)
+    traffic.record_received(append_response(2, 5), now=4.0)
     assert traffic.followers[2].success == 0
     assert traffic.followers[2].fail == 1
 
 
 def test_traffic_stats_count_received_appends_and_forget_removed_members():
     traffic = RaftTraffic()
-    traffic.received(append(1, 1, 2), now=0.0)
+    traffic.record_received(append(1, 1, 2), now=0.0)
     assert traffic.received_appends.count == 1
-    traffic.failed(2)
-    traffic.retain_members(frozenset({3}))
+    traffic.record_unreachable(2)
+    traffic.discard_former_members(frozenset({3}))
     assert traffic.followers == {}

@@ -33,7 +33,7 @@ LAST_SAVES = {
 
 
 def seal(machine):
-    machine.do(machine.persistence.seal_tail())
+    machine.do(machine.persistence.write_sync_marker())
 
 
 def crash(machine):
@@ -349,7 +349,7 @@ def test_marking_the_wal_tail_durable_takes_one_rename_and_happens_only_after_wr
 def test_marking_the_wal_tail_durable_does_not_wait_behind_a_wal_write():
     machine = member(LAST_SAVES["entry"])
     machine.persistence.save(state(3), (), None)
-    assert machine.persistence.seal_tail().called
+    assert machine.persistence.write_sync_marker().called
     assert len(machine.worker.jobs) == 1
 
 

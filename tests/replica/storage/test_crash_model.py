@@ -73,7 +73,7 @@ class RandomWorkload:
         if choice < 6:
             self.save()
             if choice < 2:
-                self.machine.do(self.machine.persistence.seal_tail())
+                self.machine.do(self.machine.persistence.write_sync_marker())
         elif choice == 6 and model.hard_state.commit > model.base:
             self.own_snapshot()
         elif choice == 7:
@@ -287,7 +287,7 @@ def run_with_disk_faults(seed, steps):
         ahead_bytes=random.choice([0, 100, 1000]),
         snapshots_keep=random.choice([0, 1, 2]),
         wals_keep=random.choice([0, 1, 2]),
-        floor_bytes=random.choice([0, 200]),
+        reserve_bytes=random.choice([0, 200]),
     ).open()
     workload = RandomWorkload(random, machine)
     injector = FaultInjector(machine.disk, random)

@@ -295,7 +295,7 @@ def test_snapshot_that_runs_out_of_disk_space_is_deleted_and_the_wal_keeps_worki
 
 
 def test_received_snapshot_must_leave_a_quarter_of_the_reserved_disk_space_free():
-    machine = started(floor_bytes=4000)
+    machine = started(reserve_bytes=4000)
     machine.disk.capacity = machine.disk.used + 1000 + 99
     machine.disk.calls.clear()
     with pytest.raises(
@@ -306,7 +306,7 @@ def test_received_snapshot_must_leave_a_quarter_of_the_reserved_disk_space_free(
 
 
 def test_received_snapshot_is_discarded_when_free_space_shrinks():
-    machine = started(floor_bytes=4000)
+    machine = started(reserve_bytes=4000)
     machine.disk.capacity = machine.disk.used + 10_000
     writer = machine.persistence.receive_snapshot(meta_at(9), 300)
     machine.do(writer.write(b"z" * 100))
@@ -323,7 +323,7 @@ def test_received_snapshot_is_discarded_when_free_space_shrinks():
 @pytest.mark.parametrize("keep", [0, 4])
 def test_low_disk_space_triggers_deletion_of_unneeded_snapshots_and_wal_segments(keep):
     machine = started(
-        floor_bytes=1000, segment_bytes=1, snapshots_keep=keep, wals_keep=keep
+        reserve_bytes=1000, segment_bytes=1, snapshots_keep=keep, wals_keep=keep
     )
     for index in range(4, 10):
         machine.save(None, entries(index, index))

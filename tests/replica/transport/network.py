@@ -189,19 +189,19 @@ class Events:
         self.removals = []
         self.bootstrapped_reports = []
 
-    def received(self, message):
+    def message_received(self, message):
         self.messages.append(message)
 
-    def unreachable(self, member_id):
+    def peer_unreachable(self, member_id):
         self.unreachable_ids.append(member_id)
 
     def snapshot_sent(self, member_id, *, ok):
         self.snapshots.append((member_id, ok))
 
-    def removed(self, member_id, reason):
+    def removal_reported(self, member_id, reason):
         self.removals.append((member_id, reason))
 
-    def on_already_bootstrapped(self, reason):
+    def data_loss_reported(self, reason):
         self.bootstrapped_reports.append(reason)
 
 

@@ -243,4 +243,4 @@ def test_bootstrap_connection_carries_no_raft_messages():
     assert requested.hello_response()["refusal"] == b""
     assert requested.write(box).closed
     assert one.messages == []
-    assert two.transport.connected() == {1}
+    assert two.transport.connected_peers() == {1}

@@ -22,8 +22,8 @@ def published_cluster():
 def test_members_with_known_data_directory_ids_can_connect():
     world = published_cluster()
     one, two = world.members
-    assert one.transport.connected() == {2}
-    assert two.transport.connected() == {1}
+    assert one.transport.connected_peers() == {2}
+    assert two.transport.connected_peers() == {1}
 
 
 def test_handshake_with_a_wrong_data_directory_id_is_rejected():
@@ -68,7 +68,7 @@ def test_member_that_could_not_verify_a_dialing_peer_dials_it_back_immediately()
     world.network.listening[two.url] = factory
     two.set_known_peers(one).transport.start()
     world.run(0.01)
-    assert one.transport.connected() == {2}
+    assert one.transport.connected_peers() == {2}
     # Both members use the one connection that could be established.
     two.transport.send([Heartbeat(1, 2, 5, 0, 1)])
     world.run(0.01)
@@ -79,12 +79,12 @@ def test_peer_is_disconnected_when_its_data_directory_id_turns_out_wrong():
     # It rejoined with an empty disk, through a member that was lagging.
     world = World().start()
     one, two = world.members
-    assert one.transport.connected() == {2}
+    assert one.transport.connected_peers() == {2}
     one.apply_publish(2, directory_id_of(9))
     one.set_known_peers(two)
     world.run(3)
-    assert one.transport.connected() == frozenset()
-    assert two.transport.connected() == frozenset()
+    assert one.transport.connected_peers() == frozenset()
+    assert two.transport.connected_peers() == frozenset()
     assert one.transport._listener.inbound_send_queue(2) is None
     assert (
         "member 2 has already been bootstrapped" in two.events.bootstrapped_reports[0]

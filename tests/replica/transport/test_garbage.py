@@ -110,7 +110,7 @@ def test_malformed_amp_input_closes_the_connection_without_an_error_log(
     assert logged_failures == []
     assert not [line for line in log_lines if line.startswith(("error", "critical"))]
     world.run(5)
-    assert one.transport.connected() == {2}
+    assert one.transport.connected_peers() == {2}
     two.transport.send([Heartbeat(1, 2, 1, 0, 3)])
     world.run(1)
     assert one.messages == [Heartbeat(1, 2, 1, 0, 3)]
@@ -174,7 +174,7 @@ def test_connecting_member_survives_a_malformed_handshake_response(logged_failur
         world.network.listening[two.url] = Babbler(item)
         one.set_known_peers(two).transport.start()
         world.run(4)
-        assert one.transport.connected() == frozenset()
+        assert one.transport.connected_peers() == frozenset()
         one.transport.stop()
         world.run(4)
         assert world.clock.getDelayedCalls() == []
@@ -234,7 +234,7 @@ def test_exception_in_the_node_is_not_swallowed_as_a_protocol_error():
     def received(message):
         raise ZeroDivisionError
 
-    one.events.received = received
+    one.events.message_received = received
     raw = RawPeerClient(world, one).hello()
     server = raw.stream.other
     with pytest.raises(ZeroDivisionError):

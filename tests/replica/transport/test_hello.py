@@ -129,7 +129,11 @@ def test_cluster_id_mismatch_is_rejected_and_logged_once(log_lines):
     world.members = [ours, theirs]
     world.start()
     world.run(30)
-    assert ours.transport.connected() == theirs.transport.connected() == frozenset()
+    assert (
+        ours.transport.connected_peers()
+        == theirs.transport.connected_peers()
+        == frozenset()
+    )
     ours.transport.send([Heartbeat(2, 1, 9, 0, 0)])
     world.run(1)
     assert ours.messages == theirs.messages == []
@@ -151,11 +155,11 @@ def test_swapped_peer_urls_within_a_cluster_are_rejected(log_lines):
     for item in world.members:
         item.transport.start()
     world.run(1)
-    assert one.transport.connected() == frozenset()
+    assert one.transport.connected_peers() == frozenset()
     assert any("expected member 2 but reached 3" in line for line in log_lines)
     one.transport.set_peers({2: (two.url,), 3: (three.url,)})
     world.run(5)
-    assert one.transport.connected() == {2, 3}
+    assert one.transport.connected_peers() == {2, 3}
 
 
 def test_member_that_dials_itself_is_rejected():
@@ -164,7 +168,7 @@ def test_member_that_dials_itself_is_rejected():
     one.transport.set_peers({2: (one.url,)})
     one.transport.start()
     world.run(1)
-    assert one.transport.connected() == frozenset()
+    assert one.transport.connected_peers() == frozenset()
 
 
 def test_joining_member_is_rejected_until_it_is_in_the_member_list(log_lines):
@@ -173,14 +177,14 @@ def test_joining_member_is_rejected_until_it_is_in_the_member_list(log_lines):
     one.set_known_peers().transport.start()
     joining.set_known_peers(one).transport.start()
     world.run(3)
-    assert joining.transport.connected() == frozenset()
+    assert joining.transport.connected_peers() == frozenset()
     rejections = [line for line in log_lines if "is not yet known to member 1" in line]
     assert len(rejections) == 2  # one on each side
     assert joining.events.removals == []
     one.set_known_peers(joining)
     world.run(3)
-    assert joining.transport.connected() == {1}
-    assert one.transport.connected() == {2}
+    assert joining.transport.connected_peers() == {1}
+    assert one.transport.connected_peers() == {2}
 
 
 def test_removed_member_learns_of_its_removal_from_the_rejected_handshake(log_lines):
@@ -189,7 +193,7 @@ def test_removed_member_learns_of_its_removal_from_the_rejected_handshake(log_li
     one.removed_ids.add(2)
     one.transport.set_peers({})
     world.run(1)
-    assert two.transport.connected() == frozenset()
+    assert two.transport.connected_peers() == frozenset()
     who, why = two.events.removals[0]
     assert (who, why) == (1, "member 2 was removed from the cluster")
     assert any("rejected a peer connection" in line for line in log_lines)
@@ -231,7 +235,7 @@ def test_removal_notice_from_the_wrong_cluster_or_member_is_ignored():
         world.network.listening[two.url] = Liar
         one.set_known_peers(two).transport.start()
         world.run(1)
-        assert one.transport.connected() == frozenset()
+        assert one.transport.connected_peers() == frozenset()
         assert one.events.removals == []
 
 
@@ -257,7 +261,7 @@ def test_connecting_member_checks_the_identity_of_the_accepting_member(log_lines
         two.transport._listener.factory._accept = accept
         one.set_known_peers(two).transport.start()
         world.run(1)
-        assert one.transport.connected() == frozenset()
+        assert one.transport.connected_peers() == frozenset()
         one.transport.send([Heartbeat(2, 1, 9, 0, 0)])
         world.run(1)
         assert two.messages == []
@@ -324,13 +328,13 @@ def test_no_peer_connection_is_accepted_before_start_or_after_stop():
     one, two = world.members
     two.set_known_peers(one).transport.start()
     world.run(1)
-    assert two.transport.connected() == frozenset()
+    assert two.transport.connected_peers() == frozenset()
     one.set_known_peers(two).transport.start()
     world.run(3)
-    assert two.transport.connected() == {1}
+    assert two.transport.connected_peers() == {1}
     one.transport.stop()
     world.run(3)
-    assert two.transport.connected() == frozenset()
+    assert two.transport.connected_peers() == frozenset()
 
 
 def test_member_that_is_unknown_only_briefly_causes_no_warning(log_lines):
@@ -341,7 +345,7 @@ def test_member_that_is_unknown_only_briefly_causes_no_warning(log_lines):
     world.run(0.3)
     one.transport.set_peers({2: (two.url,)})
     world.run(3)
-    assert one.transport.connected() == {2}
+    assert one.transport.connected_peers() == {2}
     assert not any("warn rejected" in line or "cannot" in line for line in log_lines)
     one.transport.set_peers({})
     world.run(2 * REJECTION_LOG_SECONDS)

@@ -187,7 +187,7 @@ def test_number_of_member_list_query_connections_is_limited():
     for _ in range(PeerSettings().pending_handshakes_max):
         RawPeerClient(world, one).write(members_request())
     assert first.closed
-    assert one.transport.connected() == {2}
+    assert one.transport.connected_peers() == {2}
 
 
 def test_malformed_member_query_closes_the_connection():

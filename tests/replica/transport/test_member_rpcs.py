@@ -38,7 +38,7 @@ def test_rpc_bodies_are_allowed_up_to_the_size_limit():
     two.events.rpc_received = lambda _, body: succeed(body + b"!")
     error = outcome(world, one.transport.call_member(2, b"echo", longest))
     assert "too large" in str(error)
-    assert one.transport.connected() == {2}
+    assert one.transport.connected_peers() == {2}
 
 
 def test_declined_rpc_keeps_the_connection_open():
@@ -47,7 +47,7 @@ def test_declined_rpc_keeps_the_connection_open():
     error = outcome(world, one.transport.call_member(2, b"lease", b""))
     assert isinstance(error, PeerError)
     assert "does not lead" in str(error)
-    assert one.transport.connected() == {2}
+    assert one.transport.connected_peers() == {2}
 
 
 def test_rpc_uses_the_inbound_connection_if_there_is_no_outbound_connection():
@@ -56,7 +56,7 @@ def test_rpc_uses_the_inbound_connection_if_there_is_no_outbound_connection():
     world.network.unreachable.add(two.url)
     world.start()
     two.events.rpc_received = lambda _, body: succeed(body)
-    assert one.transport.connected() == frozenset()
+    assert one.transport.connected_peers() == frozenset()
     assert outcome(world, one.transport.call_member(2, b"echo", b"back")) == b"back"
 
 
@@ -91,7 +91,7 @@ def test_rpc_error_of_any_length_and_text_is_delivered(reason):
     two.events.rpc_received = lambda *_: fail(PeerError(reason))
     error = outcome(world, one.transport.call_member(2, b"echo", b""))
     assert str(error)[0] == reason[0].replace("\udcff", "?")
-    assert one.transport.connected() == {2}
+    assert one.transport.connected_peers() == {2}
 
 
 def test_number_of_rpcs_in_flight_is_limited_by_both_sender_and_receiver():
@@ -142,10 +142,10 @@ def test_peer_that_reads_no_rpc_responses_is_disconnected():
 def test_rpc_is_not_sent_to_a_peer_of_an_older_release(monkeypatch):
     monkeypatch.setattr("kvd.replica.transport.inbound_connection.PROTOCOL_VERSION", 2)
     world, one, _ = connected()
-    assert one.transport.connected() == {2}
+    assert one.transport.connected_peers() == {2}
     error = outcome(world, one.transport.call_member(2, b"echo", b""))
     assert "release" in str(error)
-    assert one.transport.connected() == {2}
+    assert one.transport.connected_peers() == {2}
 
 
 @pytest.mark.parametrize("purpose", ["snapshot", "founding"])

@@ -141,9 +141,9 @@ def test_peer_is_told_of_its_removal_only_once_the_removal_is_durable_on_a_quoru
     one.transport.set_peers({2: (two.url,)})
     world.run(3)
     assert two.events.removals == three.events.removals == []
-    assert one.transport.connected() == {2}
-    assert 1 in two.transport.connected()
-    assert 1 not in three.transport.connected()
+    assert one.transport.connected_peers() == {2}
+    assert 1 in two.transport.connected_peers()
+    assert 1 not in three.transport.connected_peers()
     founding = RawPeerClient(world, one).hello(
         member=2, expected=1, purpose=b"founding"
     )
@@ -290,7 +290,7 @@ def test_wrong_url_of_a_new_member_does_not_disturb_other_peers(log_lines):
         one.transport.send([HEARTBEAT._replace(to=item) for item in (2, 3, 4)])
         world.run(1)
         assert len(two.messages) == len(three.messages) == round_ + 1
-    assert one.transport.connected() == {2, 3}
+    assert one.transport.connected_peers() == {2, 3}
     assert set(one.events.unreachable_ids) == {4}
     assert len(world.network.attempts) - attempts < 3 * 20 * len(wrong)
     output = [line for line in log_lines if "cannot connect to member 4" in line]

@@ -149,7 +149,7 @@ def test_lost_connection_aborts_the_snapshot_on_both_sides(log_lines):
     assert two.messages == []
     assert two.disk.writers[0].state == "aborted"
     assert one.disk.readers[0].closed
-    assert one.transport.connected() == {2}
+    assert one.transport.connected_peers() == {2}
     assert any("failed" in line for line in log_lines)
 
 
@@ -215,7 +215,7 @@ def test_snapshot_that_does_not_fit_on_the_disk_is_declined_and_can_be_retried(
         "failed: the receiver does not have enough disk space: 7 bytes are free"
         in "".join(log_lines)
     )
-    assert two.transport.connected() == {1}
+    assert two.transport.connected_peers() == {1}
     two.disk.full = False
     one.transport.send([INSTALL_SNAPSHOT])
     world.run(30)

@@ -27,8 +27,8 @@ def append(data, index=1, to=2, sender=1, term=1):
 def test_members_connect_and_exchange_messages_both_ways():
     world = World(3).start()
     one, two, three = world.members
-    assert one.transport.connected() == {2, 3}
-    assert two.transport.connected() == {1, 3}
+    assert one.transport.connected_peers() == {2, 3}
+    assert two.transport.connected_peers() == {1, 3}
     vote = RequestVote(2, 1, 5, 10, 4, True, False)
     one.transport.send([vote, heartbeat(1, to=3)])
     two.transport.send([heartbeat(2, to=1, sender=2)])
@@ -192,7 +192,7 @@ def test_queued_messages_are_not_resent_after_a_reconnect():
     world.run(0.01)
     server.abortConnection()
     world.run(1)
-    assert one.transport.connected() == {2}
+    assert one.transport.connected_peers() == {2}
     one.transport.send([heartbeat(9)])
     world.run(0.01)
     assert two.messages == [heartbeat(9)]
@@ -205,16 +205,16 @@ def test_half_open_peer_connection_is_detected():
     world = World(settings=settings).start()
     one, two = world.members
     world.run(5)
-    assert one.transport.connected() == {2}
+    assert one.transport.connected_peers() == {2}
     assert len(world.network.connections) == 2
     for _, client, server in world.network.connections:
         client.cut = server.cut = True
     del world.network.listening[one.url], world.network.listening[two.url]
     world.run(0.25)
-    assert one.transport.connected() == {2}
+    assert one.transport.connected_peers() == {2}
     world.run(0.25)
-    assert one.transport.connected() == frozenset()
-    assert two.transport.connected() == frozenset()
+    assert one.transport.connected_peers() == frozenset()
+    assert two.transport.connected_peers() == frozenset()
     assert one.events.unreachable_ids == [2]
     world.run(0.2)  # The acceptors allow one more ping interval.
     assert not one.transport._listener._connections
@@ -226,7 +226,7 @@ def test_local_process_pause_does_not_trigger_the_idle_timeout():
     one, _two = world.members
     world.clock.advance(60)  # One clock jump makes every timer late, with no data read.
     world.run(3)
-    assert one.transport.connected() == {2}
+    assert one.transport.connected_peers() == {2}
     assert len(world.network.connections) == 2
 
 
@@ -400,7 +400,7 @@ def test_several_urls_are_tried_in_turn_without_waiting_between_them():
     one.transport.set_peers({2: ("http://gone:1", "nonsense", two.url)})
     one.transport.start()
     world.run(0.01)
-    assert one.transport.connected() == {2}
+    assert one.transport.connected_peers() == {2}
     assert [url for _, url in world.network.attempts if "gone" in url]
 
 
@@ -416,7 +416,7 @@ def test_unresponsive_connection_attempt_times_out():
     world.network.unreachable.clear()
     two.set_known_peers(one).transport.start()
     world.run(5)
-    assert one.transport.connected() == {2}
+    assert one.transport.connected_peers() == {2}
 
 
 def test_inbound_connection_cancels_the_reconnect_backoff():
@@ -425,11 +425,11 @@ def test_inbound_connection_cancels_the_reconnect_backoff():
     one, two = world.members
     one.set_known_peers(two).transport.start()
     world.run(1)
-    assert one.transport.connected() == frozenset()
+    assert one.transport.connected_peers() == frozenset()
     two.set_known_peers(one).transport.start()
     world.run(0.1)
-    assert two.transport.connected() == {1}
-    assert one.transport.connected() == {2}
+    assert two.transport.connected_peers() == {1}
+    assert one.transport.connected_peers() == {2}
 
 
 def test_short_lived_connections_do_not_cause_a_reconnect_storm():
@@ -456,10 +456,10 @@ def test_peer_url_update_reconnects():
     assert len(world.streams(one, two)) == 1  # The current URL is still listed.
     one.transport.set_peers({2: (elsewhere,)})
     world.run(1)
-    assert one.transport.connected() == frozenset()
+    assert one.transport.connected_peers() == frozenset()
     world.network.listening[elsewhere] = two.transport.factory
     world.run(3)
-    assert one.transport.connected() == {2}
+    assert one.transport.connected_peers() == {2}
     assert world.network.connections[-1][0] == elsewhere
     one.transport.send([heartbeat(1)])
     world.run(0.1)
@@ -477,7 +477,7 @@ def test_new_peer_urls_interrupt_a_connection_attempt():
     world.run(1)
     one.transport.set_peers({2: (two.url,)})
     world.run(0.01)
-    assert one.transport.connected() == {2}
+    assert one.transport.connected_peers() == {2}
 
 
 def test_peer_without_urls_is_dialed_once_it_has_one():
@@ -490,7 +490,7 @@ def test_peer_without_urls_is_dialed_once_it_has_one():
     assert world.network.attempts[0][1] == one.url  # Only member 2 has dialed.
     one.transport.set_peers({2: (two.url,)})
     world.run(0.01)
-    assert one.transport.connected() == {2}
+    assert one.transport.connected_peers() == {2}
 
 
 def test_stop_flushes_queued_messages_and_reports_no_more_events():
@@ -538,7 +538,7 @@ def test_removed_peer_receives_no_new_messages():
     one.transport.send([heartbeat(2)])
     world.run(0.1)
     assert heartbeat(2) not in two.messages
-    assert one.transport.connected() == frozenset()
+    assert one.transport.connected_peers() == frozenset()
 
 
 def test_closing_a_connection_mid_batch_stops_message_delivery():
@@ -550,7 +550,7 @@ def test_closing_a_connection_mid_batch_stops_message_delivery():
         two.events.messages.append(message)
         two.transport.set_peers({})
 
-    two.events.received = received
+    two.events.message_received = received
     one.transport.send([heartbeat(1), heartbeat(2), heartbeat(3)])
     world.run(0.01)
     assert two.messages == [heartbeat(1)]
@@ -568,7 +568,7 @@ def test_unexpected_endpoint_error_counts_as_a_failed_attempt(log_lines):
     one.set_known_peers(two).transport.start()
     world.run(1)
     assert any("OSError: no route" in line for line in log_lines)
-    assert one.transport.connected() == frozenset()
+    assert one.transport.connected_peers() == frozenset()
 
 
 def test_stopped_peer_link_drops_messages_and_can_be_closed_twice():
