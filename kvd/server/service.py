@@ -386,10 +386,10 @@ class KvdService(PortService):
 
     def _on_fatal_error(self, error: BaseException) -> None:
         self._log.critical(
-            "{kind}: {error}; stopping this member{way_out}",
+            "{kind}: {error}; stopping this member{advice}",
             kind=type(error).__name__,
             error=error,
-            way_out=_recovery_advice(error, has_autopilot=self.config.autopilot),
+            advice=_recovery_advice(error, has_autopilot=self.config.autopilot),
         )
         self._end()
 

@@ -210,9 +210,9 @@ class PortTls:
                 [f"{option}: {settings.auto_tls_dir}: {reason}"]
             ) from error
         self._log.info(
-            "generated a self-signed certificate in {folder}; it encrypts traffic but "
-            "does not prove this member's identity",
-            folder=settings.auto_tls_dir,
+            "generated a self-signed certificate in {directory}; it encrypts traffic "
+            "but does not prove this member's identity",
+            directory=settings.auto_tls_dir,
         )
 
     def _configured_hosts(self) -> set[str]:

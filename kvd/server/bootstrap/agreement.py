@@ -185,9 +185,9 @@ class BootstrapAgreement:
             " and ".join(self._others[peer_id] for peer_id in sorted(unreachable))
         )
         log(
-            "waiting for initial members: {silent}; {begins}",
-            begins=explanation,
-            silent=", ".join(
+            "waiting for initial members: {members}; {explanation}",
+            explanation=explanation,
+            members=", ".join(
                 f"{self._others[member_id]} ({why})"
                 for member_id, why in sorted(unreachable.items())
             ),

@@ -200,9 +200,9 @@ class Bootstrap:
                 "force-new-cluster is ignored because it was already applied at the "
                 "last start, and repeating it would remove the members added since. "
                 "Remove it from the environment or the configuration file. To force a "
-                "new cluster again, delete {folder}/member/discovery and restart this "
-                "member",
-                folder=storage_settings(self._config).data_dir,
+                "new cluster again, delete {data_dir}/member/discovery and restart "
+                "this member",
+                data_dir=storage_settings(self._config).data_dir,
             )
         elif was_forced:
             await opened.persistence.register("")

@@ -170,7 +170,7 @@ class SrvDiscovery:
             for target in targets:
                 specs.append(await self._member_spec(target, scheme, own, numbers))
                 self._log.info(
-                    "found member {piece} in the DNS SRV records", piece=specs[-1]
+                    "found member {member} in the DNS SRV records", member=specs[-1]
                 )
         if not specs:
             raise DiscoveryFailed("; ".join(problems))

@@ -226,10 +226,10 @@ class TokenDiscovery:
     def _log_progress(self, snapshot: RegistrySnapshot, size: int) -> None:
         registered = len(snapshot.entries)
         self._log.info(
-            "discovery service {url}: {there} of {size} members have registered; "
-            "waiting for {missing} more",
+            "discovery service {url}: {registered} of {size} members have "
+            "registered; waiting for {missing} more",
             url=self._url,
-            there=registered,
+            registered=registered,
             size=size,
             missing=size - registered,
         )

@@ -213,5 +213,5 @@ class EndpointRefresh:
     def _log_problem(self, words: str) -> None:
         """Log a refresh error, unless it repeats the previous one."""
         if words and words != self._problem:
-            self._log.warn("{words}", words=words)
+            self._log.warn("{problem}", problem=words)
         self._problem = words
