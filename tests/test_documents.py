@@ -186,7 +186,7 @@ def example() -> str:
     """Return an example configuration with every option's description and default."""
     blocks = [EXAMPLE_HEAD]
     for option in OPTIONS:
-        text = option.kind.show(getattr(Config(), option.field))
+        text = option.kind.format(getattr(Config(), option.config_field))
         value = text if PLAIN.fullmatch(text) else f'"{text}"'
         comment = textwrap.fill(
             option.meaning,
@@ -323,7 +323,7 @@ def test_example_config_lists_every_option():
 
 
 def test_options_are_declared_in_the_same_order_as_the_config_class_fields():
-    assert [option.field for option in OPTIONS] == [
+    assert [option.config_field for option in OPTIONS] == [
         field.name for field in attrs.fields(Config)
     ]
     assert not {option.name for option in OPTIONS} & set(UNSUPPORTED_BY_NAME)

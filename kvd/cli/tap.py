@@ -200,7 +200,7 @@ def makeService(options: Options) -> IService:
 
     from kvd.base.process.host import Standalone  # noqa: PLC0415 -- after the reactor
     from kvd.net.listeners.tls import handshakes_max  # noqa: PLC0415 -- after the reactor
-    from kvd.server.role import Daemon  # noqa: PLC0415 -- after the reactor
+    from kvd.server.role import MemberOrProxyService  # noqa: PLC0415 -- after the reactor
 
     if options.loaded is None:
         raise usage.UsageError(
@@ -209,7 +209,7 @@ def makeService(options: Options) -> IService:
     loaded = options.loaded
     config = loaded.config
     supervisor = os.environ.get("NOTIFY_SOCKET")
-    return Daemon(
+    return MemberOrProxyService(
         reactor=reactor,
         config=config,
         process=Standalone(

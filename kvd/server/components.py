@@ -217,8 +217,8 @@ class Components:
     @cached_property
     def v3(self) -> V3:
         """The state machine for the keys, leases and users of the v3 API."""
-        untaken_max = watcher_history_bytes_max(self.config.quota_backend_bytes)
-        return V3(undelivered_bytes_max=untaken_max)
+        undelivered_max = watcher_history_bytes_max(self.config.quota_backend_bytes)
+        return V3(undelivered_bytes_max=undelivered_max)
 
     @cached_property
     def cluster(self) -> ClusterMachine:
@@ -226,14 +226,14 @@ class Components:
         return ClusterMachine()
 
     @property
-    def machines(self) -> list[StateMachine]:
+    def data_state_machines(self) -> list[StateMachine]:
         """The state machines for stored data: v2 keys, v2 users and the v3 store."""
         return [self.auth, self.v2, self.v3]
 
     @cached_property
     def applier(self) -> Applier:
         """The applier, which passes committed entries to the state machines."""
-        return Applier(self.machines, self.cluster)
+        return Applier(self.data_state_machines, self.cluster)
 
     # -- consensus ------------------------------------------------------------------
 
@@ -428,7 +428,7 @@ class Components:
             auth=self.auth,
             cluster=self.cluster,
             diagnostics=ProcessDiagnostics(
-                metrics=lambda: self.exposition.page(),  # noqa: PLW0108 -- defer creation
+                metrics=lambda: self.metrics_page.page(),  # noqa: PLW0108 -- defer creation
                 set_log_level=self.process.set_log_level,
                 load=self.storage.load,
                 stuck_seconds=self.settings.request_timeout_seconds,
@@ -477,7 +477,7 @@ class Components:
             port=lambda: self.site,
             lease_seconds=self.v3_api.leases.seconds_left,
             client_of=self.audit_log.client_of if self.audit_log else lambda _: "",
-            metrics=lambda: self.exposition.values(METRICS),
+            metrics=lambda: self.metrics_page.values(METRICS),
             sync=lambda: self.storage.log.slowest_sync if self.storage.log else None,
             loop_lag=self.watchdog.longest_lag,
             latencies=lambda: self.site.request_latencies(),  # noqa: PLW0108 -- lazy
@@ -496,7 +496,7 @@ class Components:
         )
 
     @cached_property
-    def exposition(self) -> MetricsPage:
+    def metrics_page(self) -> MetricsPage:
         """The Prometheus metrics exporter, imported lazily to keep startup fast."""
         from kvd.frontend.metrics.collector import MemberCollector, RuntimeMetricSources  # noqa: PLC0415
         from kvd.frontend.metrics.exposition import MetricsPage, ProcessMetricsCollector  # noqa: PLC0415

@@ -100,7 +100,7 @@ class HttpApi:
     @endpoint
     def machines(self, request: Request) -> Response:
         """List the client URLs of all members, for old etcd clients."""
-        return _reject_writes(request) or self._members.machines()
+        return _require_get_or_head(request) or self._members.machines()
 
     @app.route("/v2/auth/", branch=True)
     def auth(self, request: Request) -> IResource:
@@ -161,7 +161,7 @@ class HttpApi:
     @endpoint
     def livez(self, request: Request, check: str = "") -> RouteResult:
         """Run all liveness checks, or a single one."""
-        return _reject_writes(request) or handle_livez(
+        return _require_get_or_head(request) or handle_livez(
             self._member, parsed(request), check
         )
 
@@ -170,7 +170,7 @@ class HttpApi:
     @endpoint
     def readyz(self, request: Request, check: str = "") -> RouteResult:
         """Run all readiness checks, or a single one."""
-        return _reject_writes(request) or handle_readyz(
+        return _require_get_or_head(request) or handle_readyz(
             self._member, parsed(request), check
         )
 
@@ -252,7 +252,7 @@ class HttpApi:
     app.handle_errors(default_errors)
 
 
-def _reject_writes(request: Request) -> Response | None:
+def _require_get_or_head(request: Request) -> Response | None:
     """Return a 405 response unless the method is GET or HEAD."""
     is_read = parsed(request).method in _READ_METHODS
     return None if is_read else method_not_allowed(_READ_METHODS)

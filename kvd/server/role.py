@@ -70,7 +70,7 @@ def determine_role(disk: Disk, config: Config) -> tuple[ProcessRole, str]:
 
 
 @attrs.define(kw_only=True, slots=False, eq=False, repr=False)
-class Daemon(MultiService):
+class MemberOrProxyService(MultiService):
     """
     Runs a :class:`KvdService` or a :class:`ProxyService`, chosen at startup.
 

@@ -222,7 +222,7 @@ class KvdService(PortService):
         else:
             self._opened = opened = await self._open_storage()
         seconds = self.reactor.seconds() - started
-        if autopilot is not None and autopilot.is_new(opened):
+        if autopilot is not None and autopilot.needs_bootstrap_or_join(opened):
             identity, log = await autopilot.bootstrap_or_join(opened)
         else:
             identity, log = await self._bootstrap.run(opened, read_seconds=seconds)
@@ -249,7 +249,7 @@ class KvdService(PortService):
             worker=self._create_worker(),
             settings=storage_settings(self.config),
             random_bytes=secrets.token_bytes,
-            progress=self._log_progress,
+            progress=self._log_recovery_progress,
         )
 
     def _open_audit_log(self) -> Sequence[str]:
@@ -307,7 +307,7 @@ class KvdService(PortService):
             secret=secrets.token_bytes(32),
         )
 
-    def _log_progress(self, line: str) -> None:
+    def _log_recovery_progress(self, line: str) -> None:
         """
         Log the progress of WAL recovery.
 

@@ -89,7 +89,7 @@ class V3Api:
     def _garbage_collector(self) -> GarbageCollector:
         return GarbageCollector(self.context)
 
-    def key_rpcs(self) -> Rpcs:
+    def kv_and_watch_rpcs(self) -> Rpcs:
         """
         Return the RPCs of the KV and Watch services, without the authorization wrapper.
         """
@@ -142,7 +142,7 @@ class V3Api:
     def rpcs(self) -> Rpcs:
         """All RPCs, wrapped in the availability, authorization and audit layers."""
         leases = coroutine_rpcs("etcdserverpb.Lease", self.leases)
-        stored = {**self.key_rpcs(), **leases}
+        stored = {**self.kv_and_watch_rpcs(), **leases}
         # The Lock and Election services access keys with their caller's permissions.
         internal_rpcs = self._with_audit(self.authorization.protect(stored))
         client = ServiceClient(internal_rpcs, self.context.clock)

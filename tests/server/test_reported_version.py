@@ -44,4 +44,4 @@ def test_reported_version_option_changes_the_version_in_every_api():
 )
 def test_a_version_that_clients_could_not_parse_is_rejected(text):
     with pytest.raises(ValueError, match=r"MAJOR\.MINOR\.PATCH"):
-        Version().read(text)
+        Version().parse(text)

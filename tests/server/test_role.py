@@ -12,7 +12,7 @@ from twisted.internet.defer import Deferred
 
 from kvd.config import Config
 from kvd.errors import ConfigError
-from kvd.server.role import Daemon, ProcessRole, determine_role
+from kvd.server.role import MemberOrProxyService, ProcessRole, determine_role
 from kvd.testing.disk import SimulatedDisk
 from tests.server.test_service import Process, Reactor
 
@@ -110,7 +110,7 @@ class FakeProxyService(FakeService): ...
 
 def daemon(config, disk, *, member=FakeMemberService, proxy=FakeProxyService):
     process = QuietProcess()
-    instance = Daemon(
+    instance = MemberOrProxyService(
         reactor=Reactor(),
         config=config,
         process=process,

@@ -46,7 +46,10 @@ from kvd.replica.storage.directory_identity import (
 )
 from kvd.replica.transport.settings import PeerSettings
 from kvd.server.bootstrap.directories import describe_storage_error
-from kvd.server.bootstrap.identity import identity_of, initial_member_records
+from kvd.server.bootstrap.identity import (
+    initial_member_identity,
+    initial_member_records,
+)
 from kvd.server.components import node_settings
 from kvd.server.options.table import BY_NAME
 from kvd.server.service import KvdService
@@ -1448,6 +1451,6 @@ def test_member_and_cluster_ids_match_etcd():
     service = MemberHarness().start()
     assert service is not None
     members = initial_member_records(Config())
-    assert identity_of(Config(), members) == Identity(
+    assert initial_member_identity(Config(), members) == Identity(
         0x8E9E05C52164694D, 0xCDF818194E3A8C32
     )

@@ -28,7 +28,7 @@ from kvd.replica.storage.open import OpenedStorage, open_storage
 from kvd.server.bootstrap.identity import (
     InitialLog,
     bootstrap_log,
-    identity_of,
+    initial_member_identity,
     initial_member_records,
 )
 from kvd.server.components import pending_removals
@@ -251,7 +251,7 @@ class Run:
                 entries=found.entries,
             )
         members = initial_member_records(self.config, member_id_at)
-        identity = identity_of(self.config, members)
+        identity = initial_member_identity(self.config, members)
         if found.identity is None:
             await persistence.initialize(identity)
         hard_state, entries = bootstrap_log(

@@ -21,9 +21,15 @@ from kvd.replica.storage.open import OpenedStorage
 from kvd.replica.storage.set_aside import set_aside, set_aside_copies, stored_cluster_id
 from kvd.replica.storage.worker import Worker
 from kvd.replica.transport.survey import SurveyPort
-from kvd.server.autopilot.newcomer import Newcomer, describe_missing_leader
-from kvd.server.autopilot.pilot import Pilot
-from kvd.server.autopilot.survey import Report, Survey, Surveyor, find_peers, read_key
+from kvd.server.autopilot.newcomer import NewMemberStartup, describe_missing_leader
+from kvd.server.autopilot.pilot import MembershipManager
+from kvd.server.autopilot.survey import (
+    PeerSurveyor,
+    StatusReport,
+    SurveyResult,
+    derive_shared_key,
+    find_peer_urls,
+)
 from kvd.server.bootstrap.directories import storage_settings
 from kvd.server.bootstrap.identity import InitialLog
 from kvd.server.components import Components, Environment
@@ -79,16 +85,16 @@ class Autopilot:
             feature_level=NEWEST,
             cluster_size=config.intended_voters,
         )
-        self._surveyor = Surveyor(
+        self._surveyor = PeerSurveyor(
             clock=environment.reactor,
             connect=environment.connect,
-            key=read_key(config, disk),
+            key=derive_shared_key(config, disk),
             requires_tls=not config.autopilot_secret_file,
-            find_peers=partial(find_peers, config, environment.reactor),
-            report=lambda _: Report(record=self._record, has_data=True),
+            find_peers=partial(find_peer_urls, config, environment.reactor),
+            report=lambda _: StatusReport(record=self._record, has_data=True),
         )
         self._port = SurveyPort(environment.reactor, self._surveyor.handle_request)
-        self._pilot: Pilot | None = None
+        self._manager: MembershipManager | None = None
         # Typed as Any, because these tasks are only canceled and their results are not
         # read.
         self._tasks: list[Deferred[Any]] = []
@@ -107,7 +113,7 @@ class Autopilot:
         quorum without this member (safety rule 6).
         """
         try:
-            return await _with_directory_id(await open_storage())
+            return await _check_directory_id(await open_storage())
         except (CorruptionError, Quarantined) as error:
             if self._config.force_new_cluster:
                 raise
@@ -138,7 +144,7 @@ class Autopilot:
         leaderless_at = checked_at = self._clock.seconds()
         cluster_id = stored_cluster_id(self._disk, self._settings)
 
-        async def check(survey: Survey) -> Survey | str:
+        async def check_for_leader(survey: SurveyResult) -> SurveyResult | str:
             nonlocal leaderless_at, checked_at
             # Querying the peers can take seconds, so conservatively date their
             # responses to the previous check.
@@ -157,9 +163,9 @@ class Autopilot:
                 return f"the data is unusable ({why}); checking for a quorum without it"
             return survey
 
-        await self._survey_until(check)
+        await self._poll_peers_until(check_for_leader)
 
-    def is_new(self, opened: OpenedStorage) -> bool:
+    def needs_bootstrap_or_join(self, opened: OpenedStorage) -> bool:
         """Return whether the process must bootstrap or join, rather than recover."""
         has_log = opened.recovered.snapshot or opened.recovered.entries
         return not has_log and not self._config.force_new_cluster
@@ -177,10 +183,10 @@ class Autopilot:
         copies = await storage.run(
             set_aside_copies, self._disk, self._settings.data_dir
         )
-        newcomer = Newcomer(
+        newcomer = NewMemberStartup(
             config=self._config,
             storage=storage,
-            report=Report(
+            report=StatusReport(
                 record=attrs.evolve(self._record, directory_id=directory.directory_id),
                 cluster_id=0 if identity is None else identity.cluster_id,
                 has_data=identity is not None or bool(copies),
@@ -190,9 +196,11 @@ class Autopilot:
             hard_state=opened.recovered.hard_state,
         )
         self._surveyor.report = lambda _: newcomer.report
-        return await self._survey_until(newcomer.step)
+        return await self._poll_peers_until(newcomer.step)
 
-    async def _survey_until(self, step: Callable[[Survey], Awaitable[_T | str]]) -> _T:
+    async def _poll_peers_until(
+        self, step: Callable[[SurveyResult], Awaitable[_T | str]]
+    ) -> _T:
         """
         Query the peers' status repeatedly, and pass each round's responses to ``step``.
 
@@ -200,9 +208,9 @@ class Autopilot:
         that this method returns.
         """
 
-        async def repeat() -> _T:
+        async def poll() -> _T:
             while isinstance(
-                result := await step(await self._surveyor.survey_all()), str
+                result := await step(await self._surveyor.query_all_peers()), str
             ):
                 self._on_waiting(f"autopilot: {result}")
                 self._log_waiting(result)
@@ -212,7 +220,7 @@ class Autopilot:
         if self._is_stopped:
             raise CancelledError
         self._peer_ports.accept(self._port)
-        return await self._start_task(repeat())
+        return await self._start_task(poll())
 
     def _start_task(self, work: Coroutine[Any, Any, _T]) -> Deferred[_T]:
         task = Deferred.fromCoroutine(work)
@@ -235,43 +243,45 @@ class Autopilot:
 
     # -- Running -----------------------------------------------------------------------
 
-    def start(self, parts: Components) -> None:
+    def start(self, components: Components) -> None:
         """Start autopilot's periodic tasks. Call this before accepting peers."""
-        self._pilot = pilot = Pilot(
-            parts=parts,
+        self._manager = manager = MembershipManager(
+            components=components,
             record=attrs.evolve(
                 self._record,
-                member_id=parts.identity.member_id,
-                directory_id=parts.directory.directory_id,
+                member_id=components.identity.member_id,
+                directory_id=components.directory.directory_id,
             ),
             surveyor=self._surveyor,
-            wait=self._log_waiting,
+            log_waiting=self._log_waiting,
         )
-        self._surveyor.report = pilot.report
-        parts.transport.serve_surveys(self._surveyor.handle_request)
-        parts.node.promotion.is_wanted = pilot.wants_voter
+        self._surveyor.report = manager.status_report
+        components.transport.serve_surveys(self._surveyor.handle_request)
+        components.node.promotion.is_wanted = manager.should_promote
 
-        async def repeat(work: Callable[[], Awaitable[None]], seconds: float) -> None:
+        async def run_periodically(
+            work: Callable[[], Awaitable[None]], seconds: float
+        ) -> None:
             while True:
                 await deferLater(self._clock, seconds)
                 await work()
 
         def on_failure(failure: Failure) -> None:
             if not self._is_stopped:
-                parts.fatal(failure.value or RuntimeError())
+                components.fatal(failure.value or RuntimeError())
 
         for work, seconds in (
-            (pilot.survey, SURVEY_SECONDS),
-            (pilot.manage_membership, parts.settings.tick_seconds),
+            (manager.poll_peers, SURVEY_SECONDS),
+            (manager.manage_membership, components.settings.tick_seconds),
         ):
-            self._start_task(repeat(work, seconds)).addErrback(on_failure)
+            self._start_task(run_periodically(work, seconds)).addErrback(on_failure)
 
     def on_removed(self) -> None:
         """
         Record that the Raft node believes this member was removed from the cluster.
         """
-        if self._pilot is not None:
-            self._pilot.is_removed = True
+        if self._manager is not None:
+            self._manager.is_removed = True
             self._log_waiting("a leader must confirm that this member was removed")
 
     async def stop(self, *, is_graceful: bool) -> None:
@@ -281,15 +291,15 @@ class Autopilot:
         In a graceful stop, first give the leader time to demote this member to a
         learner.
         """
-        if is_graceful and self._pilot is not None and not self._pilot.is_removed:
-            await self._pilot.wait_for_demotion()
+        if is_graceful and self._manager is not None and not self._manager.is_removed:
+            await self._manager.wait_for_demotion()
         self._is_stopped = True
         self._port.close()
         for task in self._tasks:
             task.cancel()
 
 
-async def _with_directory_id(opened: OpenedStorage) -> OpenedStorage:
+async def _check_directory_id(opened: OpenedStorage) -> OpenedStorage:
     """
     Check that the data directory's random ID is readable, or else close the storage.
     """

@@ -11,13 +11,13 @@ from kvd.config import Config
 from kvd.raft.messages import HardState
 from kvd.replica.storage.data_dir import Identity
 from kvd.replica.storage.persistence import Storage
-from kvd.server.autopilot.survey import Report, Survey
+from kvd.server.autopilot.survey import StatusReport, SurveyResult
 from kvd.server.bootstrap.identity import InitialLog, bootstrap_log
 from kvd.store.membership.directory_ids import InitialMembers
 from kvd.store.membership.members import MemberRecord, cluster_id_of, member_id_of
 
 
-def describe_missing_leader(survey: Survey) -> str:
+def describe_missing_leader(survey: SurveyResult) -> str:
     """Explain that a process cannot join for lack of a leader, and suggest a fix."""
     return (
         f"no leader has responded ({'; '.join(survey.problems) or 'all peers have'}). "
@@ -26,14 +26,14 @@ def describe_missing_leader(survey: Survey) -> str:
     )
 
 
-def _cluster_id(initial_members: InitialMembers) -> int:
+def _derive_cluster_id(initial_members: InitialMembers) -> int:
     """Derive a cluster ID that differs each time that a cluster is bootstrapped."""
     ids = initial_members.directory_ids
     return cluster_id_of([*ids, *ids.values()])
 
 
 @attrs.define(kw_only=True, eq=False)
-class Newcomer:
+class NewMemberStartup:
     """
     A process without a Raft log, which takes one step after each survey.
 
@@ -56,11 +56,11 @@ class Newcomer:
 
     _config: Config
     _storage: Storage
-    report: Report
+    report: StatusReport
     _identity: Identity | None
     _hard_state: HardState
 
-    async def step(self, survey: Survey) -> tuple[Identity, InitialLog] | str:
+    async def step(self, survey: SurveyResult) -> tuple[Identity, InitialLog] | str:
         """
         Advance toward bootstrapping or joining, based on the peers' status reports.
 
@@ -71,7 +71,7 @@ class Newcomer:
         if self._identity is None and (agreed := self._agreed_bootstrap_list(survey)):
             await self._store_bootstrap_list(agreed)
             await self._store_identity(
-                Identity(self._own_initial_id, _cluster_id(agreed))
+                Identity(self._own_initial_member_id, _derive_cluster_id(agreed))
             )
         if self._identity is not None:
             return await self._start_initial_member(self._identity, survey)
@@ -94,7 +94,7 @@ class Newcomer:
     # -- Joining -----------------------------------------------------------------------
 
     async def _request_to_join(
-        self, survey: Survey
+        self, survey: SurveyResult
     ) -> tuple[Identity, InitialLog] | str:
         own = self.report.record
         clusters = {report.cluster_id for report in survey.reports} - {0}
@@ -127,10 +127,10 @@ class Newcomer:
         return member_id_of(record.peer_urls, self._config.initial_cluster_token)
 
     @property
-    def _own_initial_id(self) -> int:
+    def _own_initial_member_id(self) -> int:
         return self._initial_member_id_of(self.report.record)
 
-    async def _propose_bootstrap_list(self, survey: Survey) -> str:
+    async def _propose_bootstrap_list(self, survey: SurveyResult) -> str:
         """Store the list of initial members, if all have responded and have no data."""
         config = self._config
         # Every configured peer must respond before a bootstrap (safety rule 1).
@@ -161,9 +161,12 @@ class Newcomer:
                 f"a new cluster needs exactly {expected} members with distinct names "
                 f"and peer URLs, but found {', '.join(sorted(r.name for r in records))}"
             )
-        if directory_ids.get(self._own_initial_id) != self.report.record.directory_id:
+        if (
+            directory_ids.get(self._own_initial_member_id)
+            != self.report.record.directory_id
+        ):
             return "the initial members, which exclude this one, have not bootstrapped"
-        if not self._may_store_members(directory_ids):
+        if not self._matches_stored_members(directory_ids):
             return (
                 "this member has agreed to bootstrap a cluster with other members. "
                 "Start them, or delete the data directory if that cluster has never run"
@@ -182,7 +185,7 @@ class Newcomer:
             for name, urls in listed
         )
 
-    def _may_store_members(self, member_ids: Iterable[int]) -> bool:
+    def _matches_stored_members(self, member_ids: Iterable[int]) -> bool:
         """
         Return whether this set of initial members agrees with any set already on disk.
 
@@ -191,14 +194,14 @@ class Newcomer:
         stored = self.report.initial_members.directory_ids
         return not stored or stored.keys() == set(member_ids)
 
-    def _agreed_bootstrap_list(self, survey: Survey) -> InitialMembers | None:
+    def _agreed_bootstrap_list(self, survey: SurveyResult) -> InitialMembers | None:
         """
         Return the agreed list of initial members, or None if there is none yet.
 
         A list is agreed once all of its members report it, or once a member that has
         bootstrapped lists this data directory's ID (safety rule 2).
         """
-        own_id, stored = self._own_initial_id, self.report.initial_members
+        own_id, stored = self._own_initial_member_id, self.report.initial_members
         if own_id not in stored.directory_ids or self._has_run_before(survey.reports):
             return None
         for report in survey.reports:
@@ -212,7 +215,7 @@ class Newcomer:
         }
         return stored if agreeing == stored.directory_ids.keys() else None
 
-    def _has_run_before(self, reports: Sequence[Report]) -> bool:
+    def _has_run_before(self, reports: Sequence[StatusReport]) -> bool:
         """
         Return whether peers say that this initial member ran before or was removed.
         """
@@ -220,14 +223,14 @@ class Newcomer:
             own = [
                 item
                 for item in report.members
-                if item.member_id == self._own_initial_id
+                if item.member_id == self._own_initial_member_id
             ]
             if own[0].client_urls if own else report.is_leader:
                 return True
         return False
 
     async def _start_initial_member(
-        self, identity: Identity, survey: Survey
+        self, identity: Identity, survey: SurveyResult
     ) -> tuple[Identity, InitialLog] | str:
         """Write the first log entries of an initial member, or wait for a leader."""
         self.report = attrs.evolve(

@@ -37,18 +37,18 @@ class Decision:
     change: ConfigChange | None = None
 
 
-def describe(record: MemberRecord) -> str:
+def describe_member(record: MemberRecord) -> str:
     """Format a member's name and ID for the server log."""
     return f"{record.name or record.peer_urls[0]} ({record.member_id:x})"
 
 
-def voters_min(cluster_size: int) -> int:
+def minimum_voters(cluster_size: int) -> int:
     """Return how many voters must remain when unreachable voters are demoted."""
     return min(cluster_size, VOTERS_MIN)
 
 
 @attrs.frozen(kw_only=True)
-class Policy:
+class MembershipPolicy:
     """
     Decides on membership changes, given the leader's view of the cluster.
 
@@ -77,9 +77,13 @@ class Policy:
             and not self._is_unresponsive(record, ABSENT_ELECTIONS)
         )
 
-    def wants_voter(self, learner: MemberRecord) -> bool:
+    def should_promote(self, learner: MemberRecord) -> bool:
         """Return whether a learner should be promoted once it has caught up."""
-        present = [voter for voter in self._voters if not self._is_absent(voter)]
+        present = [
+            voter
+            for voter in self._voters
+            if not self._is_stopping_or_unreachable(voter)
+        ]
         return len(present) < self.cluster_size and not learner.is_stopping
 
     def decisions(self, applicants: Sequence[MemberRecord]) -> Iterator[Decision]:
@@ -98,8 +102,8 @@ class Policy:
             key=lambda voter: (len(voter.name), voter.name),
             reverse=True,
         )
-        for voter in filter(self._is_absent, managed):
-            if len(voters) > voters_min(size):
+        for voter in filter(self._is_stopping_or_unreachable, managed):
+            if len(voters) > minimum_voters(size):
                 why = "it is stopping" if voter.is_stopping else "it is unreachable"
                 yield self._remove_or_demote(ChangeKind.ADD_LEARNER, voter, why)
         for applicant in applicants:
@@ -130,13 +134,14 @@ class Policy:
             }:
                 if not self._may_replace(record):
                     return Decision(
-                        f"{describe(applicant)} cannot join until {describe(record)}, "
-                        "which has the same name or peer URL, stops responding"
+                        f"{describe_member(applicant)} cannot join until "
+                        f"{describe_member(record)}, which has the same name or peer "
+                        "URL, stops responding"
                     )
-                why = f"{describe(applicant)} replaces it"
+                why = f"{describe_member(applicant)} replaces it"
                 return self._remove_or_demote(ChangeKind.REMOVE, record, why)
         return Decision(
-            f"adding {describe(applicant)} as a learner",
+            f"adding {describe_member(applicant)} as a learner",
             ConfigChange(
                 ChangeKind.ADD_LEARNER, applicant.member_id, encode_record(applicant)
             ),
@@ -159,7 +164,7 @@ class Policy:
         This is safety rule 5.
         """
         action = "removing" if kind is ChangeKind.REMOVE else "demoting"
-        reason = f"{action} {describe(record)} because {why}"
+        reason = f"{action} {describe_member(record)} because {why}"
         rest = [voter for voter in self._voters if voter is not record]
         if sum(not self._is_unresponsive(voter) for voter in rest) < majority(
             len(rest)
@@ -175,5 +180,5 @@ class Policy:
         seconds = self.silent_seconds.get(record.member_id)
         return seconds is not None and seconds >= elections * self.election_seconds
 
-    def _is_absent(self, record: MemberRecord) -> bool:
+    def _is_stopping_or_unreachable(self, record: MemberRecord) -> bool:
         return record.is_stopping or self._is_unresponsive(record, ABSENT_ELECTIONS)

@@ -49,7 +49,7 @@ _MALFORMED: Final = (RequestError, LookupError, TypeError, ValueError)
 
 
 @attrs.frozen(kw_only=True)
-class Report:
+class StatusReport:
     """
     The status report in which a process describes itself and its cluster to peers.
 
@@ -76,7 +76,7 @@ class Report:
 
 
 @attrs.frozen
-class Survey:
+class SurveyResult:
     """
     The result of asking the other processes once for their status reports.
 
@@ -85,12 +85,12 @@ class Survey:
     :ivar problems: why configured peers could not be found or did not respond.
     """
 
-    reports: Sequence[Report]
-    configured: Sequence[Report] = ()
+    reports: Sequence[StatusReport]
+    configured: Sequence[StatusReport] = ()
     problems: Sequence[str] = ()
 
 
-def _encode_report(report: Report) -> bytes:
+def _encode_report(report: StatusReport) -> bytes:
     initial = report.initial_members
     return codec.dump_json(
         attrs.asdict(report, recurse=False)
@@ -105,7 +105,7 @@ def _encode_report(report: Report) -> bytes:
     )
 
 
-def _decode_report(data: bytes) -> Report:
+def _decode_report(data: bytes) -> StatusReport:
     # The JSON is typed as Any and not validated, because only a process with the shared
     # key can have produced it.
     document: dict[str, Any] = codec.load_json(data)
@@ -115,10 +115,12 @@ def _decode_report(data: bytes) -> Report:
         "members": tuple(map(codec.record_from_json, document["members"])),
         "initial_members": InitialMembers(dict(directory_ids), feature_level),
     }
-    return Report(**{name: document[name] for name in attrs.fields_dict(Report)})
+    return StatusReport(
+        **{name: document[name] for name in attrs.fields_dict(StatusReport)}
+    )
 
 
-def read_key(config: Config, disk: Disk) -> bytes:
+def derive_shared_key(config: Config, disk: Disk) -> bytes:
     """
     Derive the 32-byte key that encrypts and authenticates status requests.
 
@@ -153,16 +155,16 @@ def read_key(config: Config, disk: Disk) -> bytes:
     return hmac.digest(secret, context, hashlib.sha256)
 
 
-async def find_peers(config: Config, reactor: Reactor) -> list[str]:
+async def find_peer_urls(config: Config, reactor: Reactor) -> list[str]:
     """
     Return the URLs of the configured peers, looking them up in DNS if necessary.
 
     :raises PeerError: a DNS lookup failed.
     """
     if config.discovery_srv:
-        from kvd.server.discovery.dns_client import DnsRecords  # noqa: PLC0415 -- slow
+        from kvd.server.discovery.dns_client import DnsClient  # noqa: PLC0415 -- slow
 
-        records = DnsRecords(reactor, config.name_servers)
+        records = DnsClient(reactor, config.name_servers)
         domain, suffix = config.discovery_srv, config.discovery_srv_name
         try:
             return await peer_urls_in_dns(records, domain, suffix)
@@ -186,7 +188,7 @@ async def find_peers(config: Config, reactor: Reactor) -> list[str]:
 
 
 @attrs.define(kw_only=True, eq=False)
-class Surveyor:
+class PeerSurveyor:
     """
     Requests the status reports of other processes, and serves this process's report.
 
@@ -196,7 +198,7 @@ class Surveyor:
 
     :param key: encrypts and authenticates requests and responses.
     :param requires_tls: True if the key is not secret, so only TLS authenticates peers.
-    :param find_peers: returns the configured peers' URLs, or raises ``PeerError``.
+    :param find_peer_urls: returns the configured peers' URLs, or raises ``PeerError``.
     :ivar report: returns this process's report, given the member ID of the caller.
     """
 
@@ -205,7 +207,7 @@ class Surveyor:
     _key: bytes = attrs.field(repr=False)
     _requires_tls: bool
     _find_peers: Callable[[], Awaitable[Sequence[str]]]
-    report: Callable[[int], Report]
+    report: Callable[[int], StatusReport]
     # Maps the URL of each peer that recently queried this process to the time at which
     # that peer is forgotten.
     _callers: dict[str, float] = attrs.field(factory=dict, init=False)
@@ -231,13 +233,13 @@ class Surveyor:
             self._callers[url] = self._clock.seconds() + CALLER_SECONDS
         return self._encrypt(_encode_report(report), request[:_NONCE_BYTES])
 
-    async def survey_callers(self) -> Survey:
+    async def query_recent_callers(self) -> SurveyResult:
         """Request the status of the processes that have recently requested ours."""
-        return Survey(
-            _deduplicate_reports((await self._query_all(self._caller_urls())).values())
+        return SurveyResult(
+            _deduplicate_reports((await self._query_urls(self._caller_urls())).values())
         )
 
-    async def survey_all(self) -> Survey:
+    async def query_all_peers(self) -> SurveyResult:
         """Request the status of the configured peers and all other known processes."""
         urls: Sequence[str] = ()
         problems = []
@@ -245,7 +247,7 @@ class Surveyor:
             urls = await self._find_peers()
         except PeerError as error:
             problems.append(str(error))
-        results = await self._query_all(
+        results = await self._query_urls(
             [*urls, *self._caller_urls(), *self._voter_urls]
         )
         reports = _deduplicate_reports(results.values())
@@ -258,7 +260,7 @@ class Surveyor:
         problems += [
             f"{url}: {results[url]}" for url in urls if isinstance(results[url], str)
         ]
-        return Survey(
+        return SurveyResult(
             reports, _deduplicate_reports(results[url] for url in urls), problems
         )
 
@@ -267,12 +269,15 @@ class Surveyor:
         self._callers = {url: end for url, end in self._callers.items() if end > now}
         return list(self._callers)
 
-    async def _query_all(self, urls: Iterable[str]) -> Mapping[str, Report | str]:
+    async def _query_urls(
+        self, urls: Iterable[str]
+    ) -> Mapping[str, StatusReport | str]:
         """
         Query URLs in parallel, and map each to its status report or an error text.
         """
         queries = {
-            url: Deferred.fromCoroutine(self._query(url)) for url in dict.fromkeys(urls)
+            url: Deferred.fromCoroutine(self._query_url(url))
+            for url in dict.fromkeys(urls)
         }
         try:
             results = await gatherResults(queries.values(), consumeErrors=True)
@@ -280,7 +285,7 @@ class Surveyor:
             first.subFailure.raiseException()
         return dict(zip(queries, results, strict=True))
 
-    async def _query(self, url: str) -> Report | str:
+    async def _query_url(self, url: str) -> StatusReport | str:
         if self._requires_tls and not url.startswith("https:"):
             return "an http URL requires autopilot-secret-file"
         own = self.report(0).record
@@ -304,7 +309,7 @@ class Surveyor:
         return AESGCM(self._key).decrypt(nonce, ciphertext, context)
 
 
-def _deduplicate_reports(results: Iterable[Report | str]) -> list[Report]:
+def _deduplicate_reports(results: Iterable[StatusReport | str]) -> list[StatusReport]:
     """Return one status report per process, even if it responded at several URLs."""
-    reports = (result for result in results if isinstance(result, Report))
+    reports = (result for result in results if isinstance(result, StatusReport))
     return list({report.record.member_id: report for report in reports}.values())

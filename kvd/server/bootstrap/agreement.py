@@ -103,18 +103,18 @@ class BootstrapAgreement:
                 for state in states.values()
             ):
                 return self._bootstrap_list
-            merged = self._merge_lists(states)
+            merged = self._merge_directory_ids(states)
             if merged is not None and merged != self._bootstrap_list:
                 await self._persist(merged)
                 self._bootstrap_list = merged
                 pause = INITIAL_BACKOFF_SECONDS
                 continue
             if unreachable:
-                self._log_missing(unreachable)
+                self._log_unreachable_members(unreachable)
             pause = RETRY_SECONDS if unreachable else min(2 * pause, RETRY_SECONDS)
             await deferLater(self._clock, pause)
 
-    def _merge_lists(
+    def _merge_directory_ids(
         self, states: Mapping[int, BootstrapState]
     ) -> InitialMembers | None:
         """
@@ -170,7 +170,7 @@ class BootstrapAgreement:
                 query.cancel()
         return states
 
-    def _log_missing(self, unreachable: Mapping[int, str]) -> None:
+    def _log_unreachable_members(self, unreachable: Mapping[int, str]) -> None:
         """Log the unreachable initial members, at first and then periodically."""
         now = self._clock.seconds()
         if self._logged_at is not None and now - self._logged_at < LOG_INTERVAL_SECONDS:

@@ -20,7 +20,7 @@ from kvd.server.discovery.failures import (
     DuplicateName,
     InitialMembers,
 )
-from kvd.server.discovery.registry import Fetch, Registry
+from kvd.server.discovery.registry import RegistryV2, RequestSender
 from kvd.server.discovery.srv import DnsLookup, SrvDiscovery
 from kvd.server.discovery.token import MemberRegistry, TokenDiscovery
 from kvd.server.options.values import Members
@@ -40,7 +40,7 @@ class InitialMemberDiscovery:
 
     _config: Config
     _reactor: Reactor
-    _fetch: Fetch | None = None
+    _fetch: RequestSender | None = None
     _records: DnsLookup | None = None
 
     async def find(self, *, registrations: Storage, is_retry: bool) -> Config:
@@ -106,8 +106,8 @@ class InitialMemberDiscovery:
             clock=self._reactor,
             url=config.discovery_service,
             member_id=self._member_id(),
-            value=Members().show(((config.name, tuple(sorted(urls))),)),
-            parse_members=Members().read,
+            value=Members().format(((config.name, tuple(sorted(urls))),)),
+            parse_members=Members().parse,
             may_be_registered=is_retry,
             before_register=before,
         )
@@ -120,12 +120,12 @@ class InitialMemberDiscovery:
         config, proxy = self._config, self._config.discovery_proxy
         if config.discovery_endpoints:
             agent = registry_v3.make_agent(self._reactor, config)
-            http = fetch.HttpFetch(agent=agent, clock=self._reactor)
+            http = fetch.DiscoveryHttpClient(agent=agent, clock=self._reactor)
             return registry_v3.RegistryV3(config, http, self._reactor)
-        return Registry(
+        return RegistryV2(
             url=config.discovery,
             fetch=self._fetch
-            or fetch.HttpFetch(
+            or fetch.DiscoveryHttpClient(
                 agent=fetch.make_agent(self._reactor, proxy),
                 clock=self._reactor,
                 is_proxied=bool(proxy),
@@ -133,7 +133,7 @@ class InitialMemberDiscovery:
         )
 
     def _make_srv_discovery(self) -> SrvDiscovery:
-        from kvd.server.discovery.dns_client import DnsRecords  # noqa: PLC0415
+        from kvd.server.discovery.dns_client import DnsClient  # noqa: PLC0415
 
         config = self._config
         self._log.info(
@@ -141,13 +141,13 @@ class InitialMemberDiscovery:
             domain=config.discovery_srv,
         )
         return SrvDiscovery(
-            records=self._records or DnsRecords(self._reactor, config.name_servers),
+            records=self._records or DnsClient(self._reactor, config.name_servers),
             clock=self._reactor,
             domain=config.discovery_srv,
             suffix=config.discovery_srv_name,
             name=config.name,
             advertised=config.initial_advertise_peer_urls,
-            parse_members=Members().read,
+            parse_members=Members().parse,
         )
 
 

@@ -16,10 +16,10 @@ from kvd.replica.storage.data_dir import Identity
 from kvd.replica.storage.open import OpenedStorage
 from kvd.server.bootstrap.directories import storage_settings
 from kvd.server.bootstrap.forced_log import (
-    build_forced_append,
-    forced_changes,
+    build_committed_entries,
+    changes_to_single_member,
     replay_membership,
-    restore_cluster,
+    restore_membership,
     revision_bump_requests,
 )
 from kvd.server.bootstrap.identity import InitialLog
@@ -102,7 +102,7 @@ async def force_new_cluster(
     # Initial members that never started have not published a name.
     names = {record.member_id: record.name for record in cluster.members()}
     names[identity.member_id] = config.name
-    changes = forced_changes(cluster, own)
+    changes = changes_to_single_member(cluster, own)
     requests = _revision_bump_requests(cluster, config.bump_revision, time_ns)
     hard_state, entries = recovered.hard_state, recovered.entries
     snapshot_index = recovered.snapshot.index if recovered.snapshot is not None else 0
@@ -110,7 +110,7 @@ async def force_new_cluster(
     # The Raft log may already contain the removal of the other members, uncommitted
     # because it needed their votes.
     if changes or requests or hard_state.commit < last_index:
-        hard_state, added = build_forced_append(
+        hard_state, added = build_committed_entries(
             changes,
             requests,
             last_index=last_index,
@@ -124,7 +124,7 @@ async def force_new_cluster(
     await opened.persistence.reset_directory_identity()
     await opened.persistence.register(FORCED_MARKER)
     _log_revision_bump(bool(requests))
-    _log_result(recovered.backup_of, changes, names, cluster)
+    _log_new_membership(recovered.backup_of, changes, names, cluster)
     return InitialLog(
         hard_state=hard_state, snapshot=recovered.snapshot, entries=entries
     )
@@ -187,7 +187,7 @@ async def _restore_membership(opened: OpenedStorage, cluster: ClusterMachine) ->
     reader = await opened.persistence.open_snapshot()
     content = b""
     try:
-        while not restore_cluster(cluster, content):
+        while not restore_membership(cluster, content):
             chunk = await reader.read(_READ_BYTES)
             if not chunk:
                 raise StorageError("the snapshot contains no cluster membership")
@@ -196,7 +196,7 @@ async def _restore_membership(opened: OpenedStorage, cluster: ClusterMachine) ->
         reader.close()
 
 
-def _log_result(
+def _log_new_membership(
     backup_of: Identity | None,
     changes: tuple[ConfigChange, ...],
     names: dict[int, str],

@@ -24,7 +24,7 @@ from kvd.replica.apply.request import (
     untag_change,
 )
 from kvd.replica.apply.sections import SectionReader
-from kvd.server.bootstrap.identity import committed_changes
+from kvd.server.bootstrap.identity import membership_change_entries
 from kvd.store.membership.codec import (
     encode_feature_level,
     encode_publish_request,
@@ -36,7 +36,7 @@ from kvd.store.membership.members import MemberRecord
 from kvd.store.state_machine import run_to_completion
 
 
-def restore_cluster(cluster: ClusterMachine, content: bytes) -> bool:
+def restore_membership(cluster: ClusterMachine, content: bytes) -> bool:
     """
     Restore the cluster membership from a prefix of a snapshot's content.
 
@@ -74,7 +74,7 @@ def replay_membership(cluster: ClusterMachine, entries: Iterable[Entry]) -> None
                 cluster.apply(index=index, time_ns=request.time_ns, body=request.body)
 
 
-def forced_changes(
+def changes_to_single_member(
     cluster: ClusterMachine, own: MemberRecord
 ) -> tuple[ConfigChange, ...]:
     """
@@ -89,7 +89,7 @@ def forced_changes(
     invariant(own_id not in cluster.removed, "a removed member cannot be added again")
     changes: list[ConfigChange] = []
 
-    def change(kind: ChangeKind, record: MemberRecord) -> None:
+    def apply_change(kind: ChangeKind, record: MemberRecord) -> None:
         config_change = ConfigChange(kind, record.member_id, encode_record(record))
         outcome = cluster.change(config_change)
         invariant(
@@ -101,20 +101,22 @@ def forced_changes(
     known = cluster.member(own_id)
     last = _voter_to_remove_last(cluster, own)
     if known is not None and known.learner:
-        change(ChangeKind.ADD_VOTER, known)
+        apply_change(ChangeKind.ADD_VOTER, known)
     for record in cluster.members():
         if record.member_id not in {own_id, last.member_id if last else own_id}:
-            change(ChangeKind.REMOVE, record)
+            apply_change(ChangeKind.REMOVE, record)
     if last is not None:
         if not set(last.peer_urls).isdisjoint(own.peer_urls):
             # Peer URLs must be unique at all times, so first move the other member to a
             # placeholder URL.
             placeholder_url = f"http://{last.member_id:x}.invalid:2380"
-            change(ChangeKind.UPDATE, attrs.evolve(last, peer_urls=(placeholder_url,)))
-        change(ChangeKind.ADD_VOTER, own)
-        change(ChangeKind.REMOVE, last)
+            apply_change(
+                ChangeKind.UPDATE, attrs.evolve(last, peer_urls=(placeholder_url,))
+            )
+        apply_change(ChangeKind.ADD_VOTER, own)
+        apply_change(ChangeKind.REMOVE, last)
     elif known is None:
-        change(ChangeKind.ADD_VOTER, own)
+        apply_change(ChangeKind.ADD_VOTER, own)
     return tuple(changes)
 
 
@@ -162,7 +164,7 @@ def revision_bump_requests(
     return [*requests, Request(revision_bump.NAME, NO_REQUEST, time_ns, body)]
 
 
-def build_forced_append(
+def build_committed_entries(
     changes: Sequence[ConfigChange],
     requests: Sequence[Request] = (),
     *,
@@ -177,7 +179,7 @@ def build_forced_append(
     :param term: the latest term known to this member. The entries use the next term, in
         which no other member has entries unless the old cluster keeps running.
     """
-    entries = committed_changes(changes, term=term + 1, after_index=last_index)
+    entries = membership_change_entries(changes, term=term + 1, after_index=last_index)
     entries += tuple(
         Entry(index, term + 1, EntryKind.NORMAL, encode_request(request))
         for index, request in enumerate(requests, last_index + len(entries) + 1)

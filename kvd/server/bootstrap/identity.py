@@ -63,7 +63,9 @@ def cluster_token(config: Config) -> str:
     return config.discovery or config.discovery_token or config.initial_cluster_token
 
 
-def identity_of(config: Config, members: Sequence[MemberRecord]) -> Identity:
+def initial_member_identity(
+    config: Config, members: Sequence[MemberRecord]
+) -> Identity:
     """
     Return the member ID and cluster ID of this initial member.
 
@@ -87,11 +89,11 @@ def bootstrap_log(
         ConfigChange(ChangeKind.ADD_VOTER, record.member_id, encode_record(record))
         for record in sorted(members, key=lambda record: record.member_id)
     ]
-    entries = committed_changes(changes, term=1)
+    entries = membership_change_entries(changes, term=1)
     return HardState(term=1, commit=len(entries)), entries
 
 
-def committed_changes(
+def membership_change_entries(
     changes: Sequence[ConfigChange], *, term: int, after_index: int = 0
 ) -> tuple[Entry, ...]:
     """Encode membership changes as log entries that belong to no client request."""

@@ -86,11 +86,11 @@ class JoinRequest:
         lists = [item for item in responses if isinstance(item, ClusterInfo)]
         unreachable = [str(item) for item in responses if isinstance(item, PeerError)]
         rejections: list[str] = []
-        newest_index = max((facts.index for facts in lists), default=0)
-        for facts in lists:
-            if facts.index == newest_index:
+        newest_index = max((info.index for info in lists), default=0)
+        for info in lists:
+            if info.index == newest_index:
                 try:
-                    return await self._find_own_member(facts)
+                    return await self._find_own_member(info)
                 except ConfigError as rejection:
                     rejections += rejection.problems
         if rejections:
@@ -124,74 +124,74 @@ class JoinRequest:
             "URLs of running members"
         )
 
-    async def _find_own_member(self, facts: ClusterInfo) -> JoinResult:
+    async def _find_own_member(self, info: ClusterInfo) -> JoinResult:
         """
         Find this member in one peer's member list.
 
         :raises ConfigError: this member is not listed, or the cluster is incompatible.
         """
-        theirs, ours = version_number(facts.version), version_number(CLUSTER_VERSION)
+        theirs, ours = version_number(info.version), version_number(CLUSTER_VERSION)
         if theirs is not None and ours is not None and theirs[:2] > ours[:2]:
             raise ConfigError(
                 "initial-cluster: incompatible with current running cluster: the "
-                f"cluster has version {facts.version}, but this member has "
+                f"cluster has version {info.version}, but this member has "
                 f"{CLUSTER_VERSION}; install a newer kvd"
             )
-        if facts.feature_level > self._feature_level_max:
+        if info.feature_level > self._feature_level_max:
             too_old = UpgradeRequired(
-                needed=facts.feature_level, known=self._feature_level_max
+                needed=info.feature_level, known=self._feature_level_max
             )
             raise ConfigError([f"initial-cluster: {too_old}"])
         if self._stored_identity is not None:
-            return self._resume_join(self._stored_identity, facts)
-        own = await self._match_members(facts)
+            return self._resume_join(self._stored_identity, info)
+        own = await self._match_initial_cluster(info)
         if own.client_urls:
             raise ConfigError(
                 f"data-dir: member {own.member_id:x} has already been "
                 f"bootstrapped{MISSING_DATA_ADVICE}"
             )
-        return JoinResult(Identity(own.member_id, facts.cluster_id), facts.members)
+        return JoinResult(Identity(own.member_id, info.cluster_id), info.members)
 
-    def _resume_join(self, stored: Identity, facts: ClusterInfo) -> JoinResult:
+    def _resume_join(self, stored: Identity, info: ClusterInfo) -> JoinResult:
         """
         Resume an interrupted join, using the fetched member list only to find peers.
 
         The list may predate this member's first start, so the leader decides whether
         this member still belongs to the cluster.
         """
-        if facts.cluster_id != stored.cluster_id:
+        if info.cluster_id != stored.cluster_id:
             raise ConfigError(
                 f"data-dir: the data belongs to member {stored.member_id:x} of cluster "
                 f"{stored.cluster_id:x}, but initial-cluster points to cluster "
-                f"{facts.cluster_id:x}; correct initial-cluster, or move the data "
+                f"{info.cluster_id:x}; correct initial-cluster, or move the data "
                 "directory aside and start this member with an empty one"
             )
-        return JoinResult(stored, facts.members)
+        return JoinResult(stored, info.members)
 
-    async def _match_members(self, facts: ClusterInfo) -> MemberRecord:
+    async def _match_initial_cluster(self, info: ClusterInfo) -> MemberRecord:
         """
         Match the cluster's members one-to-one with ``initial-cluster``.
 
         Return the record of this member.
         """
         wanted = dict(self._config.initial_cluster)
-        if len(facts.members) != len(wanted):
+        if len(info.members) != len(wanted):
             raise self._validation_error(
-                facts,
+                info,
                 "member count is unequal",
                 f"initial-cluster lists {len(wanted)}, but the cluster has "
-                f"{len(facts.members)}; "
-                f"{_member_count_advice(facts, wanted, self._config.name)}",
+                f"{len(info.members)}; "
+                f"{_member_count_advice(info, wanted, self._config.name)}",
             )
         found: dict[str, MemberRecord] = {}
-        for record in facts.members:
+        for record in info.members:
             for name, urls in wanted.items():
                 if name not in found and await self._urls_match(record.peer_urls, urls):
                     found[name] = record
                     break
             else:
                 raise self._validation_error(
-                    facts,
+                    info,
                     "PeerURLs: no match found for existing member "
                     f"({record.member_id:x}, [{' '.join(record.peer_urls)}])",
                     "list all of that member's peer URLs exactly as the cluster has "
@@ -225,19 +225,19 @@ class JoinRequest:
         return self._resolved_urls[url]
 
     def _validation_error(
-        self, facts: ClusterInfo, problem: str, advice: str
+        self, info: ClusterInfo, problem: str, advice: str
     ) -> ConfigError:
         known = ",".join(
             f"{record.name or f'{record.member_id:x}'}={url}"
-            for record in facts.members
+            for record in info.members
             for url in record.peer_urls
         )
-        line = f"error validating peerURLs of cluster {facts.cluster_id:x} ({known})"
+        line = f"error validating peerURLs of cluster {info.cluster_id:x} ({known})"
         return ConfigError([f"initial-cluster: {line}: {problem}; {advice}"])
 
 
 def _member_count_advice(
-    facts: ClusterInfo, wanted: Mapping[str, Sequence[str]], own_name: str
+    info: ClusterInfo, wanted: Mapping[str, Sequence[str]], own_name: str
 ) -> str:
     """
     Suggest a fix when ``initial-cluster`` lists the wrong number of members.
@@ -249,12 +249,12 @@ def _member_count_advice(
         named = set(map(parse_address, urls))
         same = [
             record
-            for record in facts.members
+            for record in info.members
             if named.intersection(map(parse_address, record.peer_urls))
         ]
         if len(same) > 1:
             return f'{len(same)} members are named "{name}"; give each a unique name'
-    known = {parse_address(url) for item in facts.members for url in item.peer_urls}
+    known = {parse_address(url) for item in info.members for url in item.peer_urls}
     unknown = [
         name
         for name, urls in wanted.items()

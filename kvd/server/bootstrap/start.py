@@ -39,7 +39,7 @@ from kvd.server.bootstrap.force import (
 from kvd.server.bootstrap.identity import (
     InitialLog,
     bootstrap_log,
-    identity_of,
+    initial_member_identity,
     initial_member_records,
 )
 from kvd.server.bootstrap.join import JoinRequest
@@ -281,7 +281,7 @@ class Bootstrap:
         )
         await self._run_cancellable(own.check())
         members = initial_member_records(self._config, self._member_id_of)
-        identity = identity_of(self._config, members)
+        identity = initial_member_identity(self._config, members)
         existing = opened.recovered.identity
         if existing is not None and existing != identity:
             raise ConfigError(
@@ -357,7 +357,7 @@ class Bootstrap:
         )
         advertised_id = directory.directory_id if is_known else UNKNOWN
         own_list = InitialMembers({own: advertised_id}, self._feature_level_max)
-        port = self._bootstrap_transport = BootstrapTransport(
+        transport = self._bootstrap_transport = BootstrapTransport(
             connect=self._connect,
             clock=self._reactor,
             identity=PeerIdentity(own, identity.cluster_id, advertised_id),
@@ -365,12 +365,12 @@ class Bootstrap:
             initial_members=own_list,
             persistence=persistence,
         )
-        port.start()
-        self._peer_ports.accept(port.factory)
+        transport.start()
+        self._peer_ports.accept(transport.factory)
 
-        async def persist(bootstrap_list: InitialMembers) -> None:
+        async def save_and_announce(bootstrap_list: InitialMembers) -> None:
             await persistence.save_initial_members(bootstrap_list)
-            port.announce_initial_members(bootstrap_list)
+            transport.announce_initial_members(bootstrap_list)
 
         agreement = BootstrapAgreement(
             bootstrap_list=own_list,
@@ -382,8 +382,8 @@ class Bootstrap:
                 )
                 if record.member_id != own
             },
-            query=port.query_state,
-            persist=persist,
+            query=transport.query_state,
+            persist=save_and_announce,
             on_waiting=self._on_waiting,
             clock=self._reactor,
         )

@@ -33,7 +33,7 @@ _HOSTS: Final = b"/etc/hosts"
 _FAMILIES: Final = {dns.A: socket.AF_INET, dns.AAAA: socket.AF_INET6}
 
 Payload = Any  # twisted.names does not type its record payloads
-Answers = tuple[list[dns.RRHeader], list[dns.RRHeader], list[dns.RRHeader]]
+DnsSections = tuple[list[dns.RRHeader], list[dns.RRHeader], list[dns.RRHeader]]
 
 
 class OneShotResolver(Resolver):
@@ -48,7 +48,7 @@ class OneShotResolver(Resolver):
 
 
 @attrs.frozen(eq=False)
-class DnsRecords:
+class DnsClient:
     """
     Implements :class:`kvd.server.discovery.srv.DnsLookup` with ``twisted.names``.
 
@@ -72,7 +72,7 @@ class DnsRecords:
         return Deferred.fromCoroutine(self._resolve_host(host))
 
     async def _look_up_targets(self, name: str) -> Sequence[SrvTarget]:
-        answers = await _look_up(name, self._make_resolver().lookupService(name))
+        answers = await _await_records(name, self._make_resolver().lookupService(name))
         payloads: list[Payload] = [
             record.payload for record in answers if record.type == dns.SRV
         ]
@@ -108,7 +108,7 @@ async def _look_up_addresses(resolver: ResolverBase, host: str) -> frozenset[str
     )
     for lookup in (resolver.lookupAddress, resolver.lookupIPV6Address):
         try:
-            found += await _look_up(host, lookup(host))
+            found += await _await_records(host, lookup(host))
         except Unreachable as error:
             problem = error
         except LookupFailed as error:
@@ -127,7 +127,9 @@ async def _look_up_addresses(resolver: ResolverBase, host: str) -> frozenset[str
     return addresses
 
 
-async def _look_up(name: str, lookup: Deferred[Answers]) -> list[dns.RRHeader]:
+async def _await_records(
+    name: str, lookup: Deferred[DnsSections]
+) -> list[dns.RRHeader]:
     try:
         answers, _, _ = await lookup
     except DNSNameError:

@@ -35,7 +35,7 @@ from kvd.net.http_client import (
 )
 from kvd.net.tls.port import HandshakeError
 from kvd.server.discovery.failures import DiscoveryFailed, TimedOut, Unreachable
-from kvd.server.discovery.registry import FetchResponse
+from kvd.server.discovery.registry import DiscoveryResponse
 
 BYTES_MAX: Final = 1 << 20
 """Maximum size of a response body: about ten times the size for 100 members."""
@@ -79,7 +79,7 @@ class _SystemTrustPolicy(BrowserLikePolicyForHTTPS):
 
 
 @attrs.frozen(kw_only=True)
-class HttpFetch:
+class DiscoveryHttpClient:
     """
     Implements :class:`Fetch` with a Twisted agent.
 
@@ -102,7 +102,7 @@ class HttpFetch:
         seconds: float,
         json: str = "",
         token: str = "",
-    ) -> Deferred[FetchResponse]:
+    ) -> Deferred[DiscoveryResponse]:
         """
         Send a request to the discovery service, as specified by :class:`Fetch`.
 
@@ -133,7 +133,7 @@ class HttpFetch:
 
     async def _request(
         self, method: str, url: str, headers: Headers, text: str, *, redirects: bool
-    ) -> FetchResponse:
+    ) -> DiscoveryResponse:
         for _ in range(REDIRECTS_MAX + 1):
             pending = self.agent.request(
                 method.encode("ascii"),
@@ -145,7 +145,7 @@ class HttpFetch:
             collected = collect_body(response, bytes_max=BYTES_MAX)
             body = await cancellable(collected, _classify_failure)
             if not redirects or response.code not in _REDIRECT_CODES:
-                return FetchResponse(response.code, _etcd_index(response), body)
+                return DiscoveryResponse(response.code, _etcd_index(response), body)
             url = urljoin(url, _header(response, b"location"))
             scheme, moved = urlsplit(url).scheme, f"discovery: redirected to {url}"
             if scheme not in {"http", "https"}:

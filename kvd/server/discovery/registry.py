@@ -64,7 +64,7 @@ class RegistrySnapshot:
 
 
 @attrs.frozen
-class FetchResponse:
+class DiscoveryResponse:
     """
     An HTTP response from the discovery service.
 
@@ -76,12 +76,12 @@ class FetchResponse:
     body: bytes
 
 
-class Fetch(Protocol):
+class RequestSender(Protocol):
     """Sends an HTTP request to the discovery service."""
 
     def __call__(
         self, method: str, url: str, *, form: str = "", seconds: float
-    ) -> Deferred[FetchResponse]:
+    ) -> Deferred[DiscoveryResponse]:
         """
         Send a request, and return the response regardless of its status.
 
@@ -93,7 +93,7 @@ class Fetch(Protocol):
         """
 
 
-class Registry:
+class RegistryV2:
     """
     Reads and writes the keys under one discovery token.
 
@@ -104,20 +104,20 @@ class Registry:
     :param url: the discovery URL. Its path is the v2 directory that holds the keys.
     """
 
-    def __init__(self, *, url: str, fetch: Fetch) -> None:
+    def __init__(self, *, url: str, fetch: RequestSender) -> None:
         parts = urlsplit(url)
         path = "/".join(filter(None, parts.path.split("/")))
         self._token_url = f"{parts.scheme}://{parts.netloc}/{quote(path, safe='/%')}"
         self._fetch = fetch
 
-    async def size(self) -> int:
+    async def cluster_size(self) -> int:
         """Return the number of initial members that the token expects."""
         response = await self._request("GET", "/_config/size")
         if response.status != 200:
             raise _error_from_response(response, "discovery: size key not found")
         return parse_size(_string_field(_response_node(response), "value"))
 
-    async def entries(self) -> RegistrySnapshot:
+    async def read_registrations(self) -> RegistrySnapshot:
         """Return all registrations under the token."""
         response = await self._request("GET", "")
         if response.status != 200:
@@ -154,7 +154,7 @@ class Registry:
             raise _error_from_response(response, "discovery: token not found")
         return _int_field(_response_node(response), "createdIndex")
 
-    async def wait(self, since: int) -> None:
+    async def wait_for_change(self, since: int) -> None:
         """
         Wait for a change under the token at or after the etcd index ``since``.
 
@@ -166,7 +166,7 @@ class Registry:
 
     async def _request(
         self, method: str, path: str, form: str = "", seconds: float = REQUEST_SECONDS
-    ) -> FetchResponse:
+    ) -> DiscoveryResponse:
         response = await self._fetch(
             method, f"{self._token_url}{path}", form=form, seconds=seconds
         )
@@ -189,14 +189,16 @@ def parse_size(text: str) -> int:
     return size
 
 
-def check_available(response: FetchResponse) -> None:
+def check_available(response: DiscoveryResponse) -> None:
     """Raise ``Unreachable`` if the service's response reports a temporary failure."""
     if response.status >= 500:
         words = _sanitize_for_log(_error_text(response))
         raise Unreachable(f"the server returned HTTP status {response.status}: {words}")
 
 
-def _error_from_response(response: FetchResponse, not_found: str) -> DiscoveryFailed:
+def _error_from_response(
+    response: DiscoveryResponse, not_found: str
+) -> DiscoveryFailed:
     """Return the error to raise for an unexpected response."""
     if _error_code(response) == ErrorCode.KEY_NOT_FOUND:
         return DiscoveryFailed(not_found)
@@ -205,7 +207,7 @@ def _error_from_response(response: FetchResponse, not_found: str) -> DiscoveryFa
     return bad_endpoint_error(response)
 
 
-def bad_endpoint_error(response: FetchResponse) -> DiscoveryFailed:
+def bad_endpoint_error(response: DiscoveryResponse) -> DiscoveryFailed:
     """Return the error for a response that is not from a discovery service."""
     return DiscoveryFailed(
         f"discovery: bad discovery endpoint: HTTP status {response.status}, "
@@ -213,7 +215,7 @@ def bad_endpoint_error(response: FetchResponse) -> DiscoveryFailed:
     )
 
 
-def _parse_json(response: FetchResponse) -> dict[str, object]:
+def _parse_json(response: DiscoveryResponse) -> dict[str, object]:
     try:
         document = json.loads(response.body)
     except (ValueError, RecursionError):
@@ -221,7 +223,7 @@ def _parse_json(response: FetchResponse) -> dict[str, object]:
     return document if isinstance(document, dict) else {}
 
 
-def _response_node(response: FetchResponse) -> dict[str, object]:
+def _response_node(response: DiscoveryResponse) -> dict[str, object]:
     node = _parse_json(response).get("node")
     if not isinstance(node, dict):
         raise bad_endpoint_error(response)
@@ -238,11 +240,11 @@ def _int_field(node: dict[str, object], name: str) -> int:
     return value if isinstance(value, int) else 0
 
 
-def _error_code(response: FetchResponse) -> int:
+def _error_code(response: DiscoveryResponse) -> int:
     return _int_field(_parse_json(response), "errorCode")
 
 
-def _error_text(response: FetchResponse) -> str:
+def _error_text(response: DiscoveryResponse) -> str:
     """
     Format an error response as etcd's clients do, or return the start of its body.
     """

@@ -37,7 +37,7 @@ from kvd.server.discovery.failures import (
     DiscoveryFailed,
     Unreachable,
 )
-from kvd.server.discovery.fetch import HttpFetch
+from kvd.server.discovery.fetch import DiscoveryHttpClient
 from kvd.server.discovery.registry import (
     REQUEST_SECONDS,
     WATCH_SECONDS,
@@ -57,11 +57,13 @@ class RegistryV3:
     """
     Reads and writes the keys under ``discovery-token``.
 
-    The methods are those of :class:`~kvd.server.discovery.registry.Registry`, with
+    The methods are those of :class:`~kvd.server.discovery.registry.RegistryV2`, with
     revisions as indexes. After a temporary failure, the next endpoint is used.
     """
 
-    def __init__(self, config: Config, fetch: HttpFetch, clock: IReactorTime) -> None:
+    def __init__(
+        self, config: Config, fetch: DiscoveryHttpClient, clock: IReactorTime
+    ) -> None:
         has_tls = (
             config.discovery_cert
             or config.discovery_cacert
@@ -82,14 +84,14 @@ class RegistryV3:
         self._fetch: Final = fetch
         self._clock: Final = clock
 
-    async def size(self) -> int:
+    async def cluster_size(self) -> int:
         key = self._prefix + b"/_config/size"
         found = await self._call("kv/range", pb.RangeRequest(key=key), pb.RangeResponse)
         if not found.kvs:
             raise DiscoveryFailed(f"discovery: size key not found: {key.decode()}")
         return parse_size(found.kvs[0].value.decode(errors="replace"))
 
-    async def entries(self) -> RegistrySnapshot:
+    async def read_registrations(self) -> RegistrySnapshot:
         first = self._prefix + b"/members/"
         request = pb.RangeRequest(key=first, range_end=self._prefix + b"/members0")
         found = await self._call("kv/range", request, pb.RangeResponse)
@@ -116,9 +118,9 @@ class RegistryV3:
             raise AlreadyRegistered
         return int(result.header.revision)
 
-    async def wait(self, since: int) -> None:
+    async def wait_for_change(self, since: int) -> None:
         for _ in range(round(WATCH_SECONDS / POLL_SECONDS)):
-            entries = (await self.entries()).entries
+            entries = (await self.read_registrations()).entries
             if entries and entries[-1].created_index >= since:
                 return
             await deferLater(self._clock, POLL_SECONDS)
@@ -184,13 +186,15 @@ def make_agent(reactor: Reactor, config: Config) -> IAgent:
     )
     tls.load()
     pool = connection_pool(reactor, persistent=False)
-    agent: IAgent = Agent.usingEndpointFactory(reactor, _Endpoints(reactor, tls), pool)
+    agent: IAgent = Agent.usingEndpointFactory(
+        reactor, _EndpointFactory(reactor, tls), pool
+    )
     return agent
 
 
 @implementer(IAgentEndpointFactory)
 @attrs.frozen
-class _Endpoints:
+class _EndpointFactory:
     _reactor: Reactor
     _tls: TlsPort
 

@@ -168,7 +168,9 @@ class SrvDiscovery:
                     f"most {TARGETS_MAX} are allowed"
                 )
             for target in targets:
-                specs.append(await self._member_spec(target, scheme, own, numbers))
+                specs.append(
+                    await self._initial_cluster_entry(target, scheme, own, numbers)
+                )
                 self._log.info(
                     "found member {member} in the DNS SRV records", member=specs[-1]
                 )
@@ -181,7 +183,7 @@ class SrvDiscovery:
                 f"invalid member list in the SRV records of {self._domain}: {error}"
             ) from None
 
-    async def _member_spec(
+    async def _initial_cluster_entry(
         self,
         target: SrvTarget,
         scheme: str,
@@ -197,7 +199,7 @@ class SrvDiscovery:
         """
         url = target.url(scheme)
         try:
-            addresses = await self._addresses(target.host)
+            addresses = await self._resolve_host(target.host)
         except LookupFailed as error:
             self._log.warn(
                 "cannot resolve SRV target {host}: {error}",
@@ -223,7 +225,7 @@ class SrvDiscovery:
         for url in self._advertised:
             parts = urlsplit(url)
             try:
-                addresses = await self._addresses(parts.hostname or "")
+                addresses = await self._resolve_host(parts.hostname or "")
             except LookupFailed as error:
                 raise DiscoveryFailed(
                     f"initial-advertise-peer-urls: {url}: cannot resolve "
@@ -232,7 +234,7 @@ class SrvDiscovery:
             own |= {(address, parts.port or 0): url for address in addresses}
         return own
 
-    async def _addresses(self, host: str) -> frozenset[str]:
+    async def _resolve_host(self, host: str) -> frozenset[str]:
         address = normalize_ip(host)
         if address:
             return frozenset({address})

@@ -32,16 +32,16 @@ class MemberRegistry(Protocol):
     """
     The interface to a discovery token's registrations, in the v2 or the v3 API.
 
-    ``Registry`` documents the methods.
+    ``RegistryV2`` documents the methods.
     """
 
-    async def size(self) -> int: ...
+    async def cluster_size(self) -> int: ...
 
-    async def entries(self) -> RegistrySnapshot: ...
+    async def read_registrations(self) -> RegistrySnapshot: ...
 
     async def register(self, member_id: str, value: str) -> int: ...
 
-    async def wait(self, since: int) -> None: ...
+    async def wait_for_change(self, since: int) -> None: ...
 
 
 @attrs.define(kw_only=True, eq=False)
@@ -112,18 +112,18 @@ class TokenDiscovery:
         )
 
     async def _wait_for_members(self) -> InitialMembers:
-        size = await self._registry.size()
-        snapshot = await self._registry.entries()
+        size = await self._registry.cluster_size()
+        snapshot = await self._registry.read_registrations()
         while len(snapshot.entries) < size:
             snapshot = await self._wait_for_change(snapshot, size)
         return self._parse_distinct_members(snapshot.entries[:size])
 
     async def _join(self) -> InitialMembers:
-        size = await self._registry.size()
-        snapshot = await self._registry.entries()
+        size = await self._registry.cluster_size()
+        snapshot = await self._registry.read_registrations()
         if not self._registered:
             await self._register(snapshot, size)
-            snapshot = await self._registry.entries()
+            snapshot = await self._registry.read_registrations()
         while True:
             members = self._members_if_complete(snapshot, size)
             if members is not None:
@@ -137,12 +137,14 @@ class TokenDiscovery:
         self._log_progress(snapshot, size)
         # Wait at least for the index of our own registration, because a lagging member
         # of the discovery service may not have it yet.
-        await self._registry.wait(max(snapshot.index + 1, self._created_index))
-        now = await self._registry.entries()
+        await self._registry.wait_for_change(
+            max(snapshot.index + 1, self._created_index)
+        )
+        now = await self._registry.read_registrations()
         if now != snapshot:
             return now
         await deferLater(self._clock, REREAD_DELAY_SECONDS)
-        return await self._registry.entries()
+        return await self._registry.read_registrations()
 
     async def _register(self, snapshot: RegistrySnapshot, size: int) -> None:
         own = self._own_registration(snapshot)
@@ -178,17 +180,21 @@ class TokenDiscovery:
         if own in first and len(first) == size:
             return self._parse_distinct_members(first)
         if len(first) == size and (
-            own is not None or self._includes_own_write(snapshot)
+            own is not None or self._was_read_after_registering(snapshot)
         ):
             raise self._cluster_full_error(snapshot, size)
-        if own is None and self._created_index and self._includes_own_write(snapshot):
+        if (
+            own is None
+            and self._created_index
+            and self._was_read_after_registering(snapshot)
+        ):
             raise DiscoveryFailed(
                 f"discovery: this member's entry ({self._member_id}) was removed from "
                 "the discovery service"
             )
         return None
 
-    def _includes_own_write(self, snapshot: RegistrySnapshot) -> bool:
+    def _was_read_after_registering(self, snapshot: RegistrySnapshot) -> bool:
         """
         Return True if a list of registrations is recent enough to include our own.
 

@@ -14,7 +14,7 @@ _ALL_INTERFACES: Final = "0.0.0.0"  # noqa: S104 -- only compared, never bound
 _DEFAULTS: Final = Config()
 
 
-def with_reachable_urls(
+def replace_localhost_defaults(
     config: Config, given: Container[str], default_host: Callable[[], str]
 ) -> tuple[Config, list[str]]:
     """

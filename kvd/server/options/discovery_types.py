@@ -33,7 +33,7 @@ class DiscoveryUrl(ValueType):
 
     metavar = "URL"
 
-    def read(self, text: str) -> str:
+    def parse(self, text: str) -> str:
         if text:
             _check_url(text, "http://host/v2/keys/_etcd/registry/TOKEN")
             parts = urlsplit(text)
@@ -55,7 +55,7 @@ class ProxyUrl(ValueType):
 
     metavar = "URL"
 
-    def read(self, text: str) -> str:
+    def parse(self, text: str) -> str:
         if not text:
             return text
         url = text if text.startswith(("http://", "https://")) else f"http://{text}"
@@ -77,7 +77,7 @@ class Domain(ValueType):
 
     metavar = "DOMAIN"
 
-    def read(self, text: str) -> str:
+    def parse(self, text: str) -> str:
         if text and not (_DOMAIN.fullmatch(text) and len(text) <= _DOMAIN_MAX):
             raise ValueError("expected a DNS domain, such as example.com")
         return text.removesuffix(".")
@@ -88,7 +88,7 @@ class SrvSuffix(ValueType):
 
     metavar = "NAME"
 
-    def read(self, text: str) -> str:
+    def parse(self, text: str) -> str:
         if text and not _SUFFIX.fullmatch(text):
             raise ValueError("expected at most 42 letters, digits and hyphens")
         return text
@@ -99,7 +99,7 @@ class NameServers(ValueType):
 
     metavar = "ADDRESSES"
 
-    def read(self, text: str) -> tuple[tuple[str, int], ...]:
+    def parse(self, text: str) -> tuple[tuple[str, int], ...]:
         items = split_list(text)
         if len(items) > _SERVERS_MAX:
             raise ValueError(f"expected at most {_SERVERS_MAX} name servers")
@@ -149,8 +149,8 @@ def _check_url(url: str, expected: str) -> None:
 class DiscoveryEndpoints(StringList):
     """Parses client URLs. As in etcdctl, the scheme is optional."""
 
-    def read(self, text: str) -> tuple[str, ...]:
-        endpoints = super().read(text)
+    def parse(self, text: str) -> tuple[str, ...]:
+        endpoints = super().parse(text)
         for endpoint in endpoints:
             url = endpoint if "://" in endpoint else f"http://{endpoint}"
             check_url(url, bind=False)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from kvd.server.options.discovery_types import NameServers
-from kvd.server.options.option import in_bytes, in_milliseconds, kvd_option
+from kvd.server.options.option import bytes_type, kvd_option, milliseconds_type
 from kvd.server.options.values import (
     ArchiveUrl,
     AutoOrInteger,
@@ -24,7 +24,7 @@ _GIBIBYTE: Final = 1 << 30
 KVD_OPTIONS: Final = (
     kvd_option(
         "tls-handshake-timeout",
-        in_milliseconds(100, _HOUR),
+        milliseconds_type(100, _HOUR),
         "timeout for a TLS handshake in milliseconds, measured from when the "
         "connection is accepted",
         reached="The connection is closed",
@@ -37,7 +37,7 @@ KVD_OPTIONS: Final = (
     ),
     kvd_option(
         "tls-reload-interval",
-        in_milliseconds(100, 24 * _HOUR),
+        milliseconds_type(100, 24 * _HOUR),
         "how often to check for changed certificates, keys and revocation lists, in "
         "milliseconds",
     ),
@@ -49,29 +49,29 @@ KVD_OPTIONS: Final = (
     ),
     kvd_option(
         "segment-bytes",
-        in_bytes(1 << 16, 4 * _GIBIBYTE),
+        bytes_type(1 << 16, 4 * _GIBIBYTE),
         "size in bytes at which a WAL segment file is closed and a new one is started",
     ),
     kvd_option(
         "segment-preallocate-bytes",
-        in_bytes(0, _GIBIBYTE),
+        bytes_type(0, _GIBIBYTE),
         "bytes of disk space to preallocate in the WAL, which makes fsync faster; 0 "
         "disables preallocation",
     ),
     kvd_option(
         "disk-reserve-bytes",
-        in_bytes(0, 1 << 50),
+        bytes_type(0, 1 << 50),
         "free disk space in bytes below which writes are rejected; reads are still "
         "served",
     ),
     kvd_option(
         "disk-check-interval",
-        in_milliseconds(10, _HOUR),
+        milliseconds_type(10, _HOUR),
         "how often to check free disk space, in milliseconds",
     ),
     kvd_option(
         "state-check-interval",
-        in_milliseconds(0, 365 * 24 * _HOUR),
+        milliseconds_type(0, 365 * 24 * _HOUR),
         "how often the leader starts a corruption check that compares the members' "
         "data, in milliseconds; a member that differs from the majority exits; 0 "
         "disables the check",
@@ -80,7 +80,7 @@ KVD_OPTIONS: Final = (
     # Raft entry of a larger request would block replication forever.
     kvd_option(
         "request-bytes-max",
-        in_bytes(1024, 60 << 20),
+        bytes_type(1024, 60 << 20),
         "maximum size of an HTTP request body, in bytes",
         reached=(
             "400 with code 210, http: POST too large (413 from a proxy); the "
@@ -89,7 +89,7 @@ KVD_OPTIONS: Final = (
     ),
     kvd_option(
         "header-bytes-max",
-        in_bytes(1024, 1 << 26),
+        bytes_type(1024, 1 << 26),
         "maximum total size of a request's headers, in bytes",
         reached="431; the connection is closed",
     ),
@@ -101,7 +101,7 @@ KVD_OPTIONS: Final = (
     ),
     kvd_option(
         "request-line-bytes-max",
-        in_bytes(256, 1 << 26),
+        bytes_type(256, 1 << 26),
         "maximum size of an HTTP request line, in bytes",
         reached="431; the connection is closed",
     ),
@@ -113,20 +113,20 @@ KVD_OPTIONS: Final = (
     ),
     kvd_option(
         "path-bytes-max",
-        in_bytes(64, 1 << 26),
+        bytes_type(64, 1 << 26),
         "maximum size of a v2 key, in bytes",
         reached="400 with code 209; the error names the option",
     ),
     kvd_option(
         "header-timeout",
-        in_milliseconds(100, 24 * _HOUR),
+        milliseconds_type(100, 24 * _HOUR),
         "timeout for receiving a request's headers in milliseconds, measured from "
         "their first byte",
         reached="408; the connection is closed",
     ),
     kvd_option(
         "body-timeout",
-        in_milliseconds(100, 24 * _HOUR),
+        milliseconds_type(100, 24 * _HOUR),
         "timeout in milliseconds for receiving a request's body after its headers, "
         "and for a client to read more of a pending response",
         reached=(
@@ -136,7 +136,7 @@ KVD_OPTIONS: Final = (
     ),
     kvd_option(
         "idle-timeout",
-        in_milliseconds(0, 24 * _HOUR),
+        milliseconds_type(0, 24 * _HOUR),
         "how long a connection may be idle before it is closed, in milliseconds; a "
         "connection with an open watch is not idle; 0 disables the timeout",
         reached="The connection is closed without a response",
@@ -149,7 +149,7 @@ KVD_OPTIONS: Final = (
     ),
     kvd_option(
         "client-memory-bytes",
-        in_bytes(16 << 20, 1024 * _GIBIBYTE),
+        bytes_type(16 << 20, 1024 * _GIBIBYTE),
         "memory in bytes for all clients' requests, unsent responses and watchers",
         reached=(
             "Large requests wait. Beyond that, the client that uses the most gets "
@@ -184,14 +184,14 @@ KVD_OPTIONS: Final = (
     ),
     kvd_option(
         "outbox-bytes-max",
-        in_bytes(1 << 20, 16 * _GIBIBYTE),
+        bytes_type(1 << 20, 16 * _GIBIBYTE),
         "maximum total size in bytes of writes waiting for a leader to accept them; "
         "in a proxy, of request bodies waiting for a response",
         reached="500 with code 300, etcdserver: too many requests (503 from a proxy)",
     ),
     kvd_option(
         "peer-queue-bytes-max",
-        in_bytes(1 << 20, 16 * _GIBIBYTE),
+        bytes_type(1 << 20, 16 * _GIBIBYTE),
         "maximum size in bytes of the messages queued for one peer; further messages "
         "are dropped",
         reached="No error; dropped messages are sent again",
@@ -234,7 +234,7 @@ KVD_OPTIONS: Final = (
     kvd_option("ui-title", Text(), "cluster name shown in the web UI"),
     kvd_option(
         "ui-changes-bytes-max",
-        in_bytes(1 << 16, 16 * _GIBIBYTE),
+        bytes_type(1 << 16, 16 * _GIBIBYTE),
         "maximum memory in bytes for the recent changes shown in the web UI",
         reached=(
             "No error; the oldest change in the busiest top-level directory is "
@@ -309,13 +309,13 @@ KVD_OPTIONS: Final = (
     ),
     kvd_option(
         "dead-member-timeout",
-        in_milliseconds(0, 365 * 24 * _HOUR),
+        milliseconds_type(0, 365 * 24 * _HOUR),
         "how long a non-voting member may be unreachable before autopilot removes it, "
         "in milliseconds; 0 disables the removal",
     ),
     kvd_option(
         "hang-timeout",
-        in_milliseconds(0, 24 * _HOUR),
+        milliseconds_type(0, 24 * _HOUR),
         "how long the event loop may be blocked, serving neither clients nor peers, "
         "before the process exits, in milliseconds; 0 disables the timeout",
         reached=(

@@ -16,7 +16,7 @@ import attrs
 
 from kvd.config import Config
 from kvd.errors import ConfigError
-from kvd.server.options.advertised_urls import with_reachable_urls
+from kvd.server.options.advertised_urls import replace_localhost_defaults
 from kvd.server.options.checks import (
     DISCOVERY_OPTIONS,
     bootstrap_problems,
@@ -102,8 +102,8 @@ def load(
     collector.add_environment(environ)
     collector.add_flags(flags)
     config = _build_config(collector)
-    given, unreliable = collector.given, collector.unreliable_options()
-    config, lines = with_reachable_urls(config, given, default_host)
+    given, unreliable = collector.given, collector.options_with_unknown_value()
+    config, lines = replace_localhost_defaults(config, given, default_host)
     collector.warnings.extend(lines)
     proxy = config.proxy != "off" or "proxy" in unreliable
     if "data-dir" not in unreliable:
@@ -141,7 +141,7 @@ class _SettingsCollector:
         self.is_transient = False
         self._ignored: dict[str, Setting] = {}
 
-    def unreliable_options(self) -> frozenset[str]:
+    def options_with_unknown_value(self) -> frozenset[str]:
         """Return the options that use their default because a value was unreadable."""
         unreliable = set(self.invalid)
         if self.incomplete:
@@ -237,7 +237,7 @@ class _SettingsCollector:
                 _flag_text(option.kind, given)
             ):
                 return
-            read(option.kind, given)
+            parse_setting(option.kind, given)
         except ValueError as error:
             self.reject_value(name, error, given)
             return
@@ -250,7 +250,7 @@ class _SettingsCollector:
             )
 
 
-def read(kind: ValueType, given: Setting) -> object:
+def parse_setting(kind: ValueType, given: Setting) -> object:
     """
     Parse a setting with the given value type.
 
@@ -258,7 +258,7 @@ def read(kind: ValueType, given: Setting) -> object:
     """
     if given.nested:
         raise ValueError("expected a single value or a list, not a YAML mapping")
-    return kind.read(_flag_text(kind, given))
+    return kind.parse(_flag_text(kind, given))
 
 
 def _flag_text(kind: ValueType, given: Setting) -> str:
@@ -285,7 +285,7 @@ def _build_config(collector: _SettingsCollector) -> Config:
         if given is None:
             continue
         try:
-            values[option.field] = read(option.kind, given)
+            values[option.config_field] = parse_setting(option.kind, given)
         except ValueError as error:
             if given.text or given.flag or given.nested:
                 collector.reject_value(option.name, error, given)
@@ -298,7 +298,7 @@ def _build_config(collector: _SettingsCollector) -> Config:
     if name != _DEFAULTS.name:
         urls = values.get("initial_advertise_peer_urls", urls)
     sources = (*DISCOVERY_OPTIONS, "autopilot-peers")
-    discovered = any(values.get(BY_NAME[option].field) for option in sources)
+    discovered = any(values.get(BY_NAME[option].config_field) for option in sources)
     values.setdefault("initial_cluster", () if discovered else ((name, urls),))
     return Config(**values)  # type: ignore[arg-type]  # validated by each ValueType
 

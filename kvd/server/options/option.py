@@ -35,7 +35,7 @@ class Option:
     reached: str = ""
 
     @property
-    def field(self) -> str:
+    def config_field(self) -> str:
         """The attribute of :class:`kvd.config.Config` for this option."""
         return self.name.replace("-", "_")
 
@@ -46,7 +46,7 @@ class Option:
 
     @property
     def default_text(self) -> str:
-        return self.default or self.kind.show(getattr(Config(), self.field))
+        return self.default or self.kind.format(getattr(Config(), self.config_field))
 
 
 def kvd_option(
@@ -56,11 +56,11 @@ def kvd_option(
     return Option(name, kind, meaning, kvd_only=True, reached=reached)
 
 
-def in_bytes(minimum: int, maximum: int) -> Integer:
+def bytes_type(minimum: int, maximum: int) -> Integer:
     return Integer(minimum, maximum, "bytes")
 
 
-def in_milliseconds(minimum: int, maximum: int) -> Integer:
+def milliseconds_type(minimum: int, maximum: int) -> Integer:
     return Integer(minimum, maximum, "ms")
 
 

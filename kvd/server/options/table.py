@@ -13,7 +13,7 @@ from kvd.server.options.discovery_types import (
     SrvSuffix,
 )
 from kvd.server.options.kvd_options import KVD_OPTIONS
-from kvd.server.options.option import Option, in_bytes, in_milliseconds
+from kvd.server.options.option import Option, bytes_type, milliseconds_type
 from kvd.server.options.tls import TLS
 from kvd.server.options.values import (
     AuthToken,
@@ -76,12 +76,12 @@ OPTIONS: Final = (
     ),
     Option(
         "heartbeat-interval",
-        in_milliseconds(0, 60_000),
+        milliseconds_type(0, 60_000),
         "time between the leader's heartbeats, in milliseconds",
     ),
     Option(
         "election-timeout",
-        in_milliseconds(0, _HOUR),
+        milliseconds_type(0, _HOUR),
         "election timeout in milliseconds; a follower starts an election after 1-2 "
         "times this long without a heartbeat; must be at least 5 times "
         "heartbeat-interval and at most 50000",
@@ -340,7 +340,7 @@ OPTIONS: Final = (
     ),
     Option(
         "max-request-bytes",
-        in_bytes(1, 1 << 30),
+        bytes_type(1, 1 << 30),
         "maximum size in bytes of a v3 write request; a gRPC message may be 512 KiB "
         "larger; for the v2 API, see request-bytes-max",
         reached="etcdserver: request is too large",
@@ -376,19 +376,19 @@ OPTIONS: Final = (
     ),
     Option(
         "proxy-failure-wait",
-        in_milliseconds(0, 24 * _HOUR),
+        milliseconds_type(0, 24 * _HOUR),
         "how long a proxy avoids a member after a failed request, in milliseconds",
     ),
     Option(
         "proxy-refresh-interval",
-        in_milliseconds(100, 24 * _HOUR),
+        milliseconds_type(100, 24 * _HOUR),
         "how often a proxy refreshes its member list, in milliseconds; if this is at "
         "least 30000, a proxy that knows no members retries every second",
         difference="Values below 100 are an error; etcd accepts them",
     ),
     Option(
         "proxy-dial-timeout",
-        in_milliseconds(10, _HOUR),
+        milliseconds_type(10, _HOUR),
         "timeout for a proxy to connect to a member, in milliseconds",
         difference=(
             "Values below 10 are an error; etcd accepts them, and treats 0 as no "
@@ -397,13 +397,13 @@ OPTIONS: Final = (
     ),
     Option(
         "proxy-write-timeout",
-        in_milliseconds(0, 24 * _HOUR),
+        milliseconds_type(0, 24 * _HOUR),
         "timeout for a member's host to acknowledge TCP data sent by a proxy, in "
         "milliseconds; 0 uses the system default of about 15 minutes",
     ),
     Option(
         "proxy-read-timeout",
-        in_milliseconds(0, 24 * _HOUR),
+        milliseconds_type(0, 24 * _HOUR),
         "how long a proxy waits for data from a member before closing the connection, "
         "in milliseconds; this also closes idle watches; 0 disables the timeout",
     ),

@@ -42,8 +42,8 @@ class UnsupportedOption:
 
         :raises ValueError: the value is invalid.
         """
-        return not text or self.kind.read(text) in map(
-            self.kind.read, filter(None, self.inert)
+        return not text or self.kind.parse(text) in map(
+            self.kind.parse, filter(None, self.inert)
         )
 
 
@@ -73,12 +73,14 @@ def _duration_option(name: str, why: str, default: str) -> UnsupportedOption:
     return UnsupportedOption(name, why, ("", default), kind=_DURATION)
 
 
-def _no_op_boolean(name: str, why: str) -> UnsupportedOption:
+def _ignored_boolean_option(name: str, why: str) -> UnsupportedOption:
     """Define a boolean option for which both values are accepted without a warning."""
     return _boolean_option(name, f"{why}; both values are accepted", "true")
 
 
-def _missing_feature(name: str, kind: ValueType, *default: str) -> UnsupportedOption:
+def _missing_feature_option(
+    name: str, kind: ValueType, *default: str
+) -> UnsupportedOption:
     boolean = isinstance(kind, Boolean)
     inert = ("", *default)
     return UnsupportedOption(
@@ -112,54 +114,56 @@ UNSUPPORTED: Final = (
     ),
     # Either value is accepted. In etcd, this option speeds up the first election, but
     # in kvd that election is over before a client can connect.
-    _no_op_boolean(
+    _ignored_boolean_option(
         "initial-election-tick-advance",
         "the first election waits for the full election timeout, or starts "
         "immediately in a single-member cluster",
     ),
-    _missing_feature("backend-batch-interval", _DURATION, "0"),
-    _missing_feature("backend-batch-limit", _COUNT, "0"),
-    _missing_feature("backend-bbolt-freelist-type", _ANY, "array"),
-    _missing_feature("bootstrap-defrag-threshold-megabytes", _COUNT, "0"),
+    _missing_feature_option("backend-batch-interval", _DURATION, "0"),
+    _missing_feature_option("backend-batch-limit", _COUNT, "0"),
+    _missing_feature_option("backend-bbolt-freelist-type", _ANY, "array"),
+    _missing_feature_option("bootstrap-defrag-threshold-megabytes", _COUNT, "0"),
     # etcd uses this certificate for its internal gRPC gateway connection.
-    _missing_feature("client-cert-file", _ANY),
-    _missing_feature("client-key-file", _ANY),
-    _missing_feature("compaction-batch-limit", _COUNT, "1000", "0"),
-    _missing_feature("compaction-sleep-interval", _DURATION, "0"),
-    _missing_feature("downgrade-check-time", _DURATION, "5s"),
-    _missing_feature("enable-distributed-tracing", Boolean(), "false"),
-    _missing_feature("distributed-tracing-address", _ANY, "localhost:4317"),
-    _missing_feature("distributed-tracing-service-name", _ANY, "etcd"),
-    _missing_feature("distributed-tracing-instance-id", _ANY),
-    _missing_feature("distributed-tracing-sampling-rate", _COUNT, "0"),
-    _missing_feature("experimental-enable-v2v3", _ANY),
-    _missing_feature(
+    _missing_feature_option("client-cert-file", _ANY),
+    _missing_feature_option("client-key-file", _ANY),
+    _missing_feature_option("compaction-batch-limit", _COUNT, "1000", "0"),
+    _missing_feature_option("compaction-sleep-interval", _DURATION, "0"),
+    _missing_feature_option("downgrade-check-time", _DURATION, "5s"),
+    _missing_feature_option("enable-distributed-tracing", Boolean(), "false"),
+    _missing_feature_option("distributed-tracing-address", _ANY, "localhost:4317"),
+    _missing_feature_option("distributed-tracing-service-name", _ANY, "etcd"),
+    _missing_feature_option("distributed-tracing-instance-id", _ANY),
+    _missing_feature_option("distributed-tracing-sampling-rate", _COUNT, "0"),
+    _missing_feature_option("experimental-enable-v2v3", _ANY),
+    _missing_feature_option(
         "experimental-txn-mode-write-with-shared-buffer", Boolean(), "true"
     ),
-    _missing_feature("next-cluster-version-compatible", Boolean(), "false"),
-    _missing_feature("raft-read-timeout", _DURATION, "5s"),
-    _missing_feature("raft-write-timeout", _DURATION, "5s"),
-    _missing_feature("discovery-dial-timeout", _DURATION, "2s"),
-    _missing_feature("discovery-request-timeout", _DURATION, "5s"),
-    _missing_feature("discovery-keepalive-time", _DURATION, "2s"),
-    _missing_feature("discovery-keepalive-timeout", _DURATION, "6s"),
+    _missing_feature_option("next-cluster-version-compatible", Boolean(), "false"),
+    _missing_feature_option("raft-read-timeout", _DURATION, "5s"),
+    _missing_feature_option("raft-write-timeout", _DURATION, "5s"),
+    _missing_feature_option("discovery-dial-timeout", _DURATION, "2s"),
+    _missing_feature_option("discovery-request-timeout", _DURATION, "5s"),
+    _missing_feature_option("discovery-keepalive-time", _DURATION, "2s"),
+    _missing_feature_option("discovery-keepalive-timeout", _DURATION, "6s"),
     _duration_option(
         "grpc-keepalive-min-time",
         "clients may ping at any rate below the flood limit",
         "5s",
     ),
-    _no_op_boolean(
+    _ignored_boolean_option(
         "experimental-enable-lease-checkpoint-persist",
         "lease checkpoints are always persisted",
     ),
-    _no_op_boolean(
+    _ignored_boolean_option(
         "experimental-stop-grpc-service-on-defrag", "defragmentation is a no-op in kvd"
     ),
-    _no_op_boolean(
+    _ignored_boolean_option(
         "experimental-initial-corrupt-check",
         "WAL records and snapshots are verified whenever they are read",
     ),
-    _no_op_boolean("experimental-compact-hash-check-enabled", _USE_STATE_CHECK),
+    _ignored_boolean_option(
+        "experimental-compact-hash-check-enabled", _USE_STATE_CHECK
+    ),
     _duration_option("compact-hash-check-time", _USE_STATE_CHECK, "1m"),
     _duration_option("corrupt-check-time", _USE_STATE_CHECK, "0s"),
     _boolean_option(
@@ -176,7 +180,7 @@ UNSUPPORTED: Final = (
         ("", "1"),
         kind=_COUNT,
     ),
-    _no_op_boolean("socket-reuse-address", "kvd always sets SO_REUSEADDR"),
+    _ignored_boolean_option("socket-reuse-address", "kvd always sets SO_REUSEADDR"),
     _boolean_option("socket-reuse-port", "kvd does not share a port between processes"),
     _duration_option("warning-apply-duration", _STALL_WARNING_INSTEAD, "100ms"),
     _boolean_option(

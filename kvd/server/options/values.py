@@ -81,14 +81,14 @@ class ValueType(ABC):
     def metavar(self) -> str: ...
 
     @abstractmethod
-    def read(self, text: str) -> object:
+    def parse(self, text: str) -> object:
         """
         Parse the text of a value.
 
         :raises ValueError: the text is invalid. The message says what was expected.
         """
 
-    def show(self, value: object) -> str:
+    def format(self, value: object) -> str:
         """Format a value as text that parses back to it. Lists are comma-separated."""
         return ",".join(map(str, value)) if isinstance(value, tuple) else str(value)
 
@@ -105,7 +105,7 @@ class Text(ValueType):
     empty: bool = True
     path: bool = False
 
-    def read(self, text: str) -> str:
+    def parse(self, text: str) -> str:
         if (_INVALID_PATH_CHARS if self.path else _CONTROL).search(text):
             raise ValueError("expected UTF-8 text without control characters")
         if not text and not self.empty:
@@ -120,7 +120,7 @@ class MemberName(ValueType):
 
     metavar = "NAME"
 
-    def read(self, text: str) -> str:
+    def parse(self, text: str) -> str:
         if not text or _CONTROL.search(text) or "," in text or "=" in text:
             raise ValueError(
                 'expected a non-empty name without "=", "," or control characters'
@@ -145,7 +145,7 @@ class Integer(ValueType):
     def metavar(self) -> str:
         return {"ms": "MILLISECONDS", "bytes": "BYTES"}.get(self.unit, "NUMBER")
 
-    def read(self, text: str) -> int:
+    def parse(self, text: str) -> int:
         value = int(text) if _DIGITS.fullmatch(text) else None
         if value is None or not self.minimum <= value <= self.maximum:
             unit = f" {self.unit}" if self.unit else ""
@@ -163,15 +163,15 @@ class AutoOrInteger(ValueType):
     maximum: int
     metavar: str = "auto|NUMBER"
 
-    def read(self, text: str) -> int | None:
+    def parse(self, text: str) -> int | None:
         if text == "auto":
             return None
         try:
-            return Integer(self.minimum, self.maximum).read(text)
+            return Integer(self.minimum, self.maximum).parse(text)
         except ValueError as error:
             raise ValueError(f"{error}, or auto") from None
 
-    def show(self, value: object) -> str:
+    def format(self, value: object) -> str:
         return "auto" if value is None else str(value)
 
 
@@ -180,7 +180,7 @@ class Version(ValueType):
 
     metavar = "VERSION"
 
-    def read(self, text: str) -> str:
+    def parse(self, text: str) -> str:
         if not _VERSION.fullmatch(text):
             raise ValueError("expected MAJOR.MINOR.PATCH, such as 3.5.33")
         return text
@@ -189,13 +189,13 @@ class Version(ValueType):
 class Boolean(ValueType):
     metavar = "BOOLEAN"
 
-    def read(self, text: str) -> bool:
+    def parse(self, text: str) -> bool:
         word = text.lower()
         if word not in _TRUE | _FALSE:
             raise ValueError("expected true or false")
         return word in _TRUE
 
-    def show(self, value: object) -> str:
+    def format(self, value: object) -> str:
         return "true" if value else "false"
 
 
@@ -215,7 +215,7 @@ class Choice(ValueType):
     def metavar(self) -> str:
         return "|".join(self.words)
 
-    def read(self, text: str) -> str:
+    def parse(self, text: str) -> str:
         if text not in self.words:
             expected = f"expected one of {', '.join(self.words)}"
             if self.unknown:
@@ -229,10 +229,10 @@ class ArchiveUrl(ValueType):
 
     metavar = "URL"
 
-    def read(self, text: str) -> str:
+    def parse(self, text: str) -> str:
         try:
             if text:
-                open_store(Text().read(text))
+                open_store(Text().parse(text))
         except ArchiveError as error:
             raise ValueError(error) from None
         return text
@@ -247,7 +247,7 @@ class Milliseconds(ValueType):
     minimum_minutes: int = 0
     metavar = "DURATION"
 
-    def read(self, text: str) -> int:
+    def parse(self, text: str) -> int:
         seconds = _parse_duration(text)
         if 0 <= seconds < 60 * self.minimum_minutes:
             raise ValueError(f"expected at least {self.minimum_minutes}m")
@@ -256,7 +256,7 @@ class Milliseconds(ValueType):
         # Never round a positive duration down to 0, which some options take as "never".
         return max(round(seconds * 1000), int(seconds > 0))
 
-    def show(self, value: object) -> str:
+    def format(self, value: object) -> str:
         for unit, size in (("h", 3_600_000), ("m", 60_000), ("s", 1000)):
             if isinstance(value, int) and value and value % size == 0:
                 return f"{value // size}{unit}"
@@ -268,9 +268,9 @@ class Retention(ValueType):
 
     metavar = "DURATION"
 
-    def read(self, text: str) -> str:
+    def parse(self, text: str) -> str:
         if not _DIGITS.fullmatch(text) or text[0] == "-":
-            Milliseconds().read(text)
+            Milliseconds().parse(text)
         return text
 
 
@@ -286,7 +286,7 @@ class StringList(ValueType):
 
     metavar = "LIST"
 
-    def read(self, text: str) -> tuple[str, ...]:
+    def parse(self, text: str) -> tuple[str, ...]:
         if _CONTROL.search(text):
             raise ValueError(
                 "expected a comma-separated list in UTF-8 without control characters"
@@ -299,7 +299,7 @@ class CipherSuites(ValueType):
 
     metavar = "SUITES"
 
-    def read(self, text: str) -> tuple[str, ...]:
+    def parse(self, text: str) -> tuple[str, ...]:
         names = split_list(text)
         for name in names:
             if name in INSECURE_SUITES:
@@ -316,7 +316,7 @@ class AuthToken(ValueType):
 
     metavar = "TOKENS"
 
-    def read(self, text: str) -> TokenSigning | None:
+    def parse(self, text: str) -> TokenSigning | None:
         kind, *parts = text.split(",")
         if kind == _SIMPLE and not parts:
             return None
@@ -347,7 +347,7 @@ class AuthToken(ValueType):
             raise ValueError("expected a token ttl of at least 1s")
         return TokenSigning(method, public, private, ttl)
 
-    def show(self, value: object) -> str:
+    def format(self, value: object) -> str:
         return str(value or _SIMPLE)
 
 
@@ -356,7 +356,7 @@ class FeatureGates(ValueType):
 
     metavar = "NAME=BOOLEAN,..."
 
-    def read(self, text: str) -> tuple[tuple[str, bool], ...]:
+    def parse(self, text: str) -> tuple[tuple[str, bool], ...]:
         gates: dict[str, bool] = {}
         for item in split_list(text):
             name, equals, value = item.partition("=")
@@ -364,7 +364,7 @@ class FeatureGates(ValueType):
                 raise ValueError(f"expected name=true or name=false, not {item!r}")
             if name not in _GATES:
                 raise ValueError(f"unrecognized feature gate: {name}")
-            gates[name] = Boolean().read(value)
+            gates[name] = Boolean().parse(value)
         return tuple(gates.items())
 
 
@@ -373,7 +373,7 @@ class PackageLevels(ValueType):
 
     metavar = "PACKAGE=LEVEL,..."
 
-    def read(self, text: str) -> tuple[tuple[str, str], ...]:
+    def parse(self, text: str) -> tuple[tuple[str, str], ...]:
         levels: dict[str, str] = {}
         for item in split_list(text):
             package, equals, word = item.partition("=")
@@ -406,7 +406,7 @@ class Urls(ValueType):
     empty: bool = False
     metavar: str = "URLS"
 
-    def read(self, text: str) -> tuple[str, ...]:
+    def parse(self, text: str) -> tuple[str, ...]:
         urls = split_list(text)
         if not urls and not self.empty:
             raise ValueError("expected at least one URL, such as http://127.0.0.1:2379")
@@ -431,7 +431,7 @@ class Members(ValueType):
 
     metavar = "NAME=URL,..."
 
-    def read(self, text: str) -> tuple[tuple[str, tuple[str, ...]], ...]:
+    def parse(self, text: str) -> tuple[tuple[str, tuple[str, ...]], ...]:
         members: dict[str, list[str]] = {}
         for item in split_list(text):
             name, _, url = item.partition("=")
@@ -440,12 +440,12 @@ class Members(ValueType):
                     f'expected a member in the form name=url, not "{item}"'
                 )
             check_peer_url(url.strip(), bind=False)
-            members.setdefault(MemberName().read(name), []).append(url.strip())
+            members.setdefault(MemberName().parse(name), []).append(url.strip())
         if not members:
             raise ValueError("expected at least one member in the form name=url")
         return tuple((name, tuple(urls)) for name, urls in members.items())
 
-    def show(self, value: Any) -> str:  # noqa: ANN401 -- the result of read()
+    def format(self, value: Any) -> str:  # noqa: ANN401 -- the result of parse()
         return ",".join(f"{name}={url}" for name, urls in value for url in urls)
 
 

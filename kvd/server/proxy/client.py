@@ -67,7 +67,7 @@ class UpstreamRequest:
     body: bytes = b""
 
 
-class MemberClient:
+class UpstreamClient:
     """
     Sends HTTP requests to members.
 

@@ -87,7 +87,7 @@ class Endpoints:
 
 
 @attrs.define(kw_only=True, eq=False)
-class EndpointRefresh:
+class EndpointRefresher:
     """
     Periodically refreshes the proxy's endpoints from the cluster's member list.
 
@@ -156,9 +156,9 @@ class EndpointRefresh:
                 self._log.failure("internal error while refreshing the member list")
             if not first.called:
                 first.callback(None)
-            await deferLater(self._clock, self._wait_seconds())
+            await deferLater(self._clock, self._next_refresh_delay())
 
-    def _wait_seconds(self) -> float:
+    def _next_refresh_delay(self) -> float:
         seconds = self._interval_seconds
         if seconds >= _FAST_RETRY_THRESHOLD_SECONDS and not self._endpoints.available():
             return _FAST_RETRY_SECONDS
@@ -210,8 +210,8 @@ class EndpointRefresh:
                 usable.append(url)
         return tuple(usable)
 
-    def _log_problem(self, words: str) -> None:
+    def _log_problem(self, problem: str) -> None:
         """Log a refresh error, unless it repeats the previous one."""
-        if words and words != self._problem:
-            self._log.warn("{problem}", problem=words)
-        self._problem = words
+        if problem and problem != self._problem:
+            self._log.warn("{problem}", problem=problem)
+        self._problem = problem

@@ -18,7 +18,7 @@ from kvd.net.http import common_responses
 from kvd.net.http.chunked_body import TOO_LARGE
 from kvd.net.http.exchange import AnyResponse, Request, Response
 from kvd.net.http_client import RequestNotSentError, ResponseLostError
-from kvd.server.proxy.client import SAFE_METHODS, MemberClient, UpstreamRequest
+from kvd.server.proxy.client import SAFE_METHODS, UpstreamClient, UpstreamRequest
 from kvd.server.proxy.endpoints import Endpoints
 from kvd.server.proxy.header_fields import request_fields
 from kvd.server.proxy.relay import relay_response
@@ -91,7 +91,7 @@ class Forwarder:
     """
 
     endpoints: Endpoints
-    _upstream: MemberClient
+    _upstream: UpstreamClient
     bodies: SharedLimit
     counts: ForwardingStats
     _clock: IReactorTime

@@ -27,7 +27,7 @@ from kvd.net.http_client import (
 )
 from kvd.replica.transport.connector import Connect
 from kvd.replica.transport.member_query import QUERY_TIMEOUT_SECONDS, query_members
-from kvd.server.proxy.client import MemberClient, UpstreamRequest
+from kvd.server.proxy.client import UpstreamClient, UpstreamRequest
 from kvd.server.proxy.documents import BYTES_MAX, MemberUrls, decode_members
 
 _MEMBERS: Final = UpstreamRequest(method=b"GET", target=b"/members")
@@ -47,7 +47,7 @@ class MemberQuery:
 
     _connect: Connect
     _clock: IReactorTime
-    _upstream: MemberClient
+    _upstream: UpstreamClient
 
     def __attrs_post_init__(self) -> None:
         self._queries: list[_Query] = [self._query_kvd, self._query_etcd]

@@ -56,15 +56,15 @@ def relay_response(
         length = 0
     may_end = length is None and (endless or _EVENTS in fields)
 
-    def begin(outlet: BodySink) -> BodyProducer:
-        relay = Relay(outlet, endless=may_end, clock=clock, read_seconds=read_seconds)
+    def start_relay(sink: BodySink) -> BodyProducer:
+        relay = Relay(sink, endless=may_end, clock=clock, read_seconds=read_seconds)
         relay.begin(response)
         return relay
 
     return StreamedResponse(
         status=response.code,
         headers=b"".join(b"%b: %b\r\n" % field for field in fields),
-        begin=begin,
+        begin=start_relay,
         length=length,
         # Supply a missing HTTP reason phrase, which a load balancer in front of the
         # member may have dropped.
@@ -96,13 +96,13 @@ class Relay(Protocol, TimeoutMixin):
 
     def __init__(
         self,
-        outlet: BodySink,
+        sink: BodySink,
         *,
         endless: bool,
         clock: IReactorTime,
         read_seconds: float,
     ) -> None:
-        self._outlet = outlet
+        self._sink = sink
         self._endless = endless
         self._clock = clock
         self._read_seconds = read_seconds
@@ -128,7 +128,7 @@ class Relay(Protocol, TimeoutMixin):
             return
         self.resetTimeout()
         self._between_events = data.endswith(b"\n")
-        self._outlet.send(data)
+        self._sink.send(data)
         if self._finishing:
             self._finish_at_event_boundary()
         self._pause_if_blocked()
@@ -138,7 +138,7 @@ class Relay(Protocol, TimeoutMixin):
             self._abort_response(describe_failure(reason))
         elif not self._closed:
             self._mark_closed()
-            self._outlet.end()
+            self._sink.end()
 
     def callLater(self, seconds: float, call: Callable[[], None]) -> IDelayedCall:
         return self._clock.callLater(seconds, call)
@@ -155,10 +155,10 @@ class Relay(Protocol, TimeoutMixin):
         if not self._closed:
             self._mark_closed()
             self._log.info("a member's response was interrupted: {why}", why=why)
-            self._outlet.abort()
+            self._sink.abort()
 
     def _pause_if_blocked(self) -> None:
-        if self._outlet.blocked and self._started and not self._closed:
+        if self._sink.blocked and self._started and not self._closed:
             self.setTimeout(None)
             cast(IPushProducer, self.transport).pauseProducing()
 
@@ -195,7 +195,7 @@ class Relay(Protocol, TimeoutMixin):
     def _finish_at_event_boundary(self) -> None:
         if self._between_events:
             self.stop()
-            self._outlet.end()
+            self._sink.end()
 
     def _mark_closed(self) -> None:
         self._closed = True

@@ -28,9 +28,9 @@ from kvd.net.listeners.service import PortService
 from kvd.replica.storage.disk import Disk, RealDisk
 from kvd.replica.storage.worker import ThreadWorker, Worker
 from kvd.replica.transport.connector import Connect
-from kvd.server.proxy.client import MemberClient, enable_keepalive
+from kvd.server.proxy.client import UpstreamClient, enable_keepalive
 from kvd.server.proxy.data_dir import ProxyDataDir
-from kvd.server.proxy.endpoints import EndpointRefresh, Endpoints
+from kvd.server.proxy.endpoints import EndpointRefresher, Endpoints
 from kvd.server.proxy.forwarder import Forwarder, ForwardingStats
 from kvd.server.proxy.member_query import MemberQuery
 from kvd.server.proxy.metrics import ProxyCollector
@@ -100,7 +100,7 @@ class ProxyService(PortService):
             shuffle=SystemRandom().shuffle,
             failure_wait_seconds=config.proxy_failure_wait / 1000,
         )
-        self._endpoint_refresh = EndpointRefresh(
+        self._endpoint_refresh = EndpointRefresher(
             clock=reactor,
             endpoints=self._endpoints,
             fetch_members=MemberQuery(
@@ -111,9 +111,9 @@ class ProxyService(PortService):
         )
         self._port = self._make_port()
 
-    def _make_client(self, connect: Connect) -> MemberClient:
+    def _make_client(self, connect: Connect) -> UpstreamClient:
         config = self.config
-        return MemberClient(
+        return UpstreamClient(
             reactor=self.reactor,
             connect=connect,
             prepare=partial(

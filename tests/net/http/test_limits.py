@@ -128,7 +128,7 @@ def test_every_documented_response_to_exceeding_a_limit_has_a_test_case():
 @pytest.mark.parametrize("option", DESCRIBED, ids=lambda option: option.name)
 def test_response_to_exceeding_a_limit_matches_the_documentation(make_port, option):
     value, reach, words = REACHED[option.name]
-    output, end = reach(make_port(**{option.field: value}))
+    output, end = reach(make_port(**{option.config_field: value}))
     status, code = STATUS.match(option.reached).groups()
     assert output.startswith(f"HTTP/1.1 {status} ".encode())
     if code:

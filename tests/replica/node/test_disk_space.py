@@ -103,7 +103,7 @@ def test_every_proposal_type_has_a_defined_free_disk_space_requirement():
     parts = Components(
         **dict.fromkeys(attrs.fields_dict(Components)) | {"config": Config()}
     )
-    machines = {item.name for item in (*parts.machines, parts.cluster)}
+    machines = {item.name for item in (*parts.data_state_machines, parts.cluster)}
     assert {name for name, _ in REQUIRED_SPACE_BY_PROPOSAL} == machines | {
         MEMBERSHIP,
         checksums.NAME,

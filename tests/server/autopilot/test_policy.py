@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvd.server.autopilot.policy import Policy
+from kvd.server.autopilot.policy import MembershipPolicy
 from kvd.store.membership.members import MemberRecord
 
 
@@ -12,7 +12,7 @@ def member(number, size=3, **fields):
 
 
 def policy(*members, silent=None, dead_seconds=100):
-    return Policy(
+    return MembershipPolicy(
         members=members,
         silent_seconds=silent or {},
         election_seconds=1,
@@ -82,5 +82,5 @@ def test_joining_member_replaces_an_unresponsive_member_with_the_same_name_or_ur
 
 def test_standby_learner_is_promoted_only_while_a_voter_is_unresponsive():
     standby = member(4, learner=True)
-    assert not policy(*THREE, standby, silent={3: 9}).wants_voter(standby)
-    assert policy(*THREE, standby, silent={3: 10}).wants_voter(standby)
+    assert not policy(*THREE, standby, silent={3: 9}).should_promote(standby)
+    assert policy(*THREE, standby, silent={3: 10}).should_promote(standby)

@@ -10,7 +10,7 @@ from kvd.config import Config
 from kvd.errors import ConfigError
 from kvd.replica.transport.commands import Declined
 from kvd.server.autopilot import survey
-from kvd.server.autopilot.survey import Report, Surveyor, read_key
+from kvd.server.autopilot.survey import PeerSurveyor, StatusReport, derive_shared_key
 from kvd.server.discovery.failures import DiscoveryFailed, Unreachable
 from kvd.server.discovery.srv import SrvTarget, peer_urls_in_dns
 from kvd.server.options.load import load
@@ -36,7 +36,7 @@ def key_of(secret=None, **options):
     if secret is not None:
         disk.create("/secret").append(secret)
         options.setdefault("autopilot_secret_file", "/secret")
-    return read_key(Config(**options), disk)
+    return derive_shared_key(Config(**options), disk)
 
 
 def load_flags(**flags):
@@ -91,13 +91,13 @@ def test_key_that_authenticates_peer_queries_derives_from_secret_and_cluster_tok
 
 def surveyor(number, *, requires_tls=False):
     record = MemberRecord(number, f"m{number}", (f"http://m{number}:1",), ())
-    return Surveyor(
+    return PeerSurveyor(
         clock=Clock(),
         connect=None,
         key=bytes(32),
         requires_tls=requires_tls,
         find_peers=lambda: succeed(["http://m2:1"]),
-        report=lambda _: Report(record=record),
+        report=lambda _: StatusReport(record=record),
     )
 
 
@@ -109,11 +109,13 @@ def test_replayed_or_reflected_response_to_a_peer_query_is_rejected(monkeypatch)
         return succeed(responses[0])
 
     monkeypatch.setattr(survey, "send_survey", respond_with_first_response)
-    assert result_of(caller.survey_all()).reports == [peer.report(1)]
-    rejected = survey.Survey([], [], ["http://m2:1: the response is not authentic"])
-    assert result_of(caller.survey_all()) == rejected
+    assert result_of(caller.query_all_peers()).reports == [peer.report(1)]
+    rejected = survey.SurveyResult(
+        [], [], ["http://m2:1: the response is not authentic"]
+    )
+    assert result_of(caller.query_all_peers()) == rejected
     monkeypatch.setattr(survey, "send_survey", lambda *args: succeed(args[-1]))
-    assert result_of(caller.survey_all()) == rejected
+    assert result_of(caller.query_all_peers()) == rejected
 
 
 @pytest.mark.parametrize("request_body", [b"", b"x" * 11, b"x" * 100])
@@ -123,7 +125,7 @@ def test_peer_query_without_the_shared_key_is_declined(request_body):
 
 
 def test_autopilot_without_a_secret_never_queries_a_plain_http_peer_url():
-    (problem,) = result_of(surveyor(1, requires_tls=True).survey_all()).problems
+    (problem,) = result_of(surveyor(1, requires_tls=True).query_all_peers()).problems
     assert "requires autopilot-secret-file" in problem
 
 

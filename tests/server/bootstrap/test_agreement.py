@@ -389,7 +389,7 @@ def test_member_that_lost_data_which_a_peer_relies_on_never_bootstraps_again():
 def test_simulation_catches_the_bug_of_bootstrapping_while_peers_are_unreachable(
     monkeypatch,
 ):
-    received = BootstrapAgreement._merge_lists
+    received = BootstrapAgreement._merge_directory_ids
 
     async def agree(self):
         states = await self._query_all_peers({})
@@ -433,7 +433,7 @@ def test_simulation_catches_the_bug_of_not_comparing_initial_member_lists(
 
     async def believes(self, send_request, silent):
         states = await send_request(silent)
-        received = self._merge_lists(states)
+        received = self._merge_directory_ids(states)
         if (
             not silent
             and received == self._bootstrap_list

@@ -14,7 +14,10 @@ from kvd.server.bootstrap.discover import (
     InitialMemberDiscovery,
     describe_discovery_failure,
 )
-from kvd.server.bootstrap.identity import identity_of, initial_member_records
+from kvd.server.bootstrap.identity import (
+    initial_member_identity,
+    initial_member_records,
+)
 from kvd.server.discovery.failures import (
     AlreadyRegistered,
     DiscoveryFailed,
@@ -77,7 +80,9 @@ def test_discovery_url_is_used_as_the_cluster_token(service):
             ("b", ("http://10.0.0.2:2380",)),
         ),
     )
-    assert identity_of(config, initial_member_records(config)).member_id == own
+    assert (
+        initial_member_identity(config, initial_member_records(config)).member_id == own
+    )
 
 
 def test_peer_urls_are_registered_in_sorted_order(service):
@@ -135,7 +140,8 @@ def test_srv_discovery_gives_every_member_the_same_initial_membership():
     assert config.initial_cluster != other.initial_cluster
     assert initial_member_records(config) == initial_member_records(other)
     one, two = (
-        identity_of(item, initial_member_records(item)) for item in (config, other)
+        initial_member_identity(item, initial_member_records(item))
+        for item in (config, other)
     )
     assert one.cluster_id == two.cluster_id
     assert {one.member_id, two.member_id} == {

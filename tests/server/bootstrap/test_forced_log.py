@@ -23,11 +23,11 @@ from kvd.replica.apply.request import (
     tag_change,
 )
 from kvd.server.bootstrap.forced_log import (
-    build_forced_append,
+    build_committed_entries,
+    changes_to_single_member,
     committed_removals,
-    forced_changes,
     replay_membership,
-    restore_cluster,
+    restore_membership,
 )
 from kvd.store.membership.codec import encode_publish_request, encode_record
 from kvd.store.membership.machine import ClusterMachine
@@ -68,16 +68,16 @@ def summarize_changes(changes):
 
 def test_forcing_a_new_cluster_removes_all_members_except_the_local_one():
     cluster = cluster_of(record(1), record(2), record(3), record(4, learner=True))
-    changes = forced_changes(cluster, record(2, HERE, name="other"))
+    changes = changes_to_single_member(cluster, record(2, HERE, name="other"))
     assert summarize_changes(changes) == [("REMOVE", 1), ("REMOVE", 3), ("REMOVE", 4)]
     assert cluster.members() == (record(2),)
     assert cluster.removed == {1, 3, 4}
-    assert forced_changes(cluster, record(2, HERE)) == ()
+    assert changes_to_single_member(cluster, record(2, HERE)) == ()
 
 
 def test_learner_is_promoted_before_the_voters_are_removed():
     cluster = cluster_of(record(1), record(2, learner=True))
-    changes = forced_changes(cluster, record(2, HERE))
+    changes = changes_to_single_member(cluster, record(2, HERE))
     assert summarize_changes(changes) == [("ADD_VOTER", 2), ("REMOVE", 1)]
     assert cluster.members() == (record(2),)
 
@@ -85,7 +85,7 @@ def test_learner_is_promoted_before_the_voters_are_removed():
 def test_new_member_is_added_before_the_last_voter_is_removed():
     own = record(9, HERE, name="restored")
     cluster = cluster_of(record(1, HERE), record(2), record(3))
-    changes = forced_changes(cluster, own)
+    changes = changes_to_single_member(cluster, own)
     assert summarize_changes(changes) == [
         ("REMOVE", 1),
         ("REMOVE", 3),
@@ -98,7 +98,7 @@ def test_new_member_is_added_before_the_last_voter_is_removed():
 def test_old_member_with_the_same_peer_url_is_updated_before_the_new_one_is_added():
     own = record(9, HERE)
     cluster = cluster_of(record(1, HERE))
-    changes = forced_changes(cluster, own)
+    changes = changes_to_single_member(cluster, own)
     assert summarize_changes(changes) == [
         ("UPDATE", 1),
         ("ADD_VOTER", 9),
@@ -110,7 +110,9 @@ def test_old_member_with_the_same_peer_url_is_updated_before_the_new_one_is_adde
 def test_member_is_added_to_an_empty_cluster():
     own = record(9, HERE)
     cluster = ClusterMachine()
-    assert summarize_changes(forced_changes(cluster, own)) == [("ADD_VOTER", 9)]
+    assert summarize_changes(changes_to_single_member(cluster, own)) == [
+        ("ADD_VOTER", 9)
+    ]
     assert cluster.members() == (own,)
 
 
@@ -118,7 +120,7 @@ def test_removed_member_cannot_be_added_again():
     cluster = cluster_of(record(1), record(2))
     cluster.change(ConfigChange(ChangeKind.REMOVE, 2))
     with pytest.raises(InvariantViolated):
-        forced_changes(cluster, record(2))
+        changes_to_single_member(cluster, record(2))
 
 
 @given(
@@ -142,19 +144,19 @@ def test_forcing_a_new_cluster_reduces_any_membership_to_a_single_voter(
     if members and not configuration_of(cluster).voters:
         cluster.change(add_member_change(record(7)))
     before = configuration_of(cluster)
-    changes = forced_changes(cluster, record(me, HERE, name="own"))
+    changes = changes_to_single_member(cluster, record(me, HERE, name="own"))
     configuration = before
     for change in changes:
         configuration = configuration_after(configuration, change)
         assert configuration.voters, "there is always a voter"
     assert configuration == Configuration(frozenset({me}))
     assert configuration_of(cluster) == configuration
-    assert forced_changes(cluster, record(me, HERE)) == ()
+    assert changes_to_single_member(cluster, record(me, HERE)) == ()
 
 
 def test_forcing_a_new_cluster_commits_the_whole_log_in_a_new_term():
     changes = [ConfigChange(ChangeKind.REMOVE, 1), ConfigChange(ChangeKind.REMOVE, 2)]
-    hard_state, entries = build_forced_append(
+    hard_state, entries = build_committed_entries(
         changes, last_index=7, member_id=3, term=4
     )
     assert hard_state == HardState(term=5, vote=3, commit=9)
@@ -202,11 +204,11 @@ def test_membership_is_restored_by_reading_only_the_start_of_the_snapshot():
     content = b"".join(machines.applier.snapshot())
     for size in range(len(content) - 900):
         cluster = ClusterMachine()
-        if restore_cluster(cluster, content[:size]):
+        if restore_membership(cluster, content[:size]):
             break
     assert size < 1000, "the value was not needed"
     assert cluster.members() == machines.cluster.members()
-    assert not restore_cluster(ClusterMachine(), content[: size - 1])
+    assert not restore_membership(ClusterMachine(), content[: size - 1])
 
 
 def test_membership_is_found_in_any_snapshot_section():
@@ -215,8 +217,8 @@ def test_membership_is_found_in_any_snapshot_section():
     machines.applier._machines = dict(reversed(machines.applier._machines.items()))
     content = b"".join(machines.applier.snapshot())
     cluster = ClusterMachine()
-    assert restore_cluster(cluster, content)
+    assert restore_membership(cluster, content)
     assert cluster.members() == machines.cluster.members()
     other = ClusterMachine()
     other.name = "absent"
-    assert not restore_cluster(other, content)
+    assert not restore_membership(other, content)

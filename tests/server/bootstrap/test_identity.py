@@ -8,7 +8,7 @@ import pytest
 from kvd.config import Config
 from kvd.server.bootstrap.identity import (
     bootstrap_log,
-    identity_of,
+    initial_member_identity,
     initial_member_records,
 )
 
@@ -52,6 +52,7 @@ def test_different_bootstrap_log_entries_imply_different_cluster_ids(changes):
     other = attrs.evolve(CONFIG, **changes)
     assert first_entries(other) != first_entries(CONFIG)
     ours, theirs = (
-        identity_of(item, initial_member_records(item)) for item in (CONFIG, other)
+        initial_member_identity(item, initial_member_records(item))
+        for item in (CONFIG, other)
     )
     assert ours.cluster_id != theirs.cluster_id

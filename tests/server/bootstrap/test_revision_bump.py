@@ -143,4 +143,4 @@ def test_an_implausible_clock_stops_the_restore_before_any_write(time_ns):
 
 def test_invalid_bump_revision_option_lists_the_valid_values():
     with pytest.raises(ValueError, match="from 0 to 9, or auto"):
-        AutoOrInteger(0, 9).read("-1")
+        AutoOrInteger(0, 9).parse("-1")

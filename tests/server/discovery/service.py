@@ -8,7 +8,7 @@ from urllib.parse import parse_qs, unquote, urlsplit
 from twisted.internet.defer import Deferred, fail, succeed
 
 from kvd.server.discovery.failures import TimedOut
-from kvd.server.discovery.registry import FetchResponse
+from kvd.server.discovery.registry import DiscoveryResponse
 
 HOST = "http://d.example:2379"
 TOKEN_PATH = "/v2/keys/_etcd/registry/T"
@@ -52,7 +52,7 @@ class FakeDiscoveryService:
                 self.watches.append((since, watch))
 
     def make_response(self, status, document):
-        return FetchResponse(status, self.index, json.dumps(document).encode())
+        return DiscoveryResponse(status, self.index, json.dumps(document).encode())
 
     def error(self, code, message="Message", status=404):
         return self.make_response(

@@ -15,7 +15,7 @@ from twisted.names.error import (
     DNSServerError,
 )
 
-from kvd.server.discovery.dns_client import DnsRecords, OneShotResolver
+from kvd.server.discovery.dns_client import DnsClient, OneShotResolver
 from kvd.server.discovery.failures import LookupFailed, Unreachable
 from kvd.server.discovery.srv import SrvTarget
 
@@ -72,7 +72,7 @@ class DnsHarness:
         (tmp_path / "hosts").write_text("10.0.0.7 here\nfd::7 here\n")
         self.clock = Clock()
         self.answers = FakeResolver(RECORDS)
-        self.records = DnsRecords(
+        self.records = DnsClient(
             self.clock,
             servers,
             resolver=self.answers,

@@ -23,7 +23,7 @@ from kvd.server.discovery.failures import DiscoveryFailed, TimedOut, Unreachable
 from kvd.server.discovery.fetch import (
     BYTES_MAX,
     REDIRECTS_MAX,
-    HttpFetch,
+    DiscoveryHttpClient,
     _SystemTrustPolicy,
     make_agent,
 )
@@ -75,7 +75,7 @@ class PendingFetch:
         self.agent = RequestTraversalAgent(self.server)
         self.clock = Clock()
         self.result = None
-        fetch = HttpFetch(agent=self.agent, clock=self.clock, **options)
+        fetch = DiscoveryHttpClient(agent=self.agent, clock=self.clock, **options)
         self.fetching = fetch(method, f"http://d{path}", form=form, seconds=5)
         self.fetching.addBoth(self.on_result)
         self.agent.flush()
@@ -193,7 +193,7 @@ class FailingAgent:
     ],
 )
 def test_connection_failure_is_a_retryable_error(error, body):
-    fetch = HttpFetch(agent=FailingAgent(error, body=body), clock=Clock())
+    fetch = DiscoveryHttpClient(agent=FailingAgent(error, body=body), clock=Clock())
     found = []
     fetch("GET", "http://d/", seconds=5).addErrback(found.append)
     assert isinstance(found[0].value, Unreachable)
@@ -202,7 +202,7 @@ def test_connection_failure_is_a_retryable_error(error, body):
 
 def test_unexpected_exception_is_propagated():
     found = []
-    fetch = HttpFetch(agent=FailingAgent(TypeError("ours")), clock=Clock())
+    fetch = DiscoveryHttpClient(agent=FailingAgent(TypeError("ours")), clock=Clock())
     fetch("GET", "http://d/", seconds=5).addErrback(found.append)
     assert isinstance(found[0].value, TypeError)
 
@@ -229,7 +229,9 @@ class HangingConnection:
 
     def __init__(self, proxy, url="http://10.0.0.7:99/a"):
         self.reactor = MemoryReactorClock()
-        fetch = HttpFetch(agent=make_agent(self.reactor, proxy), clock=self.reactor)
+        fetch = DiscoveryHttpClient(
+            agent=make_agent(self.reactor, proxy), clock=self.reactor
+        )
         self.outcomes = []
         self.fetching = fetch("GET", url, seconds=5)
         self.fetching.addBoth(self.outcomes.append)
@@ -265,7 +267,9 @@ def test_name_resolution_can_be_canceled():
             return Deferred(lambda looking: looking.errback(DNSLookupError("unknown")))
 
     outcomes = []
-    fetching = HttpFetch(agent=Agent(), clock=Clock())("GET", "http://a/", seconds=5)
+    fetching = DiscoveryHttpClient(agent=Agent(), clock=Clock())(
+        "GET", "http://a/", seconds=5
+    )
     fetching.addErrback(outcomes.append)
     fetching.cancel()
     (failure,) = outcomes

@@ -52,7 +52,7 @@ def read(text):
     plain = {url.replace("https:", "http:"): url for url in secure}
     return tuple(
         (name, tuple(plain.get(url, url) for url in urls))
-        for name, urls in Members().read(text.replace("https:", "http:"))
+        for name, urls in Members().parse(text.replace("https:", "http:"))
     )
 
 
@@ -78,7 +78,7 @@ def start_discovery(
 
 def run_discovery(dns, **options):
     (result,) = start_discovery(dns, **options)
-    return getattr(result, "value", None) or Members().show(result)
+    return getattr(result, "value", None) or Members().format(result)
 
 
 def test_member_finds_its_srv_record_by_address_and_gives_the_others_numeric_names():
@@ -158,7 +158,7 @@ def test_http_and_https_records_are_combined():
 
 def test_https_records_yield_valid_members():
     dns = FakeDns({HTTP: TWO[:1], HTTPS: TWO[1:]})
-    initial_members = run_discovery(dns, read=Members().read)
+    initial_members = run_discovery(dns, read=Members().parse)
     assert initial_members == (
         "0=https://infra1.example.com:2380,me=http://infra0.example.com:2380"
     )
@@ -195,7 +195,9 @@ def test_srv_lookup_is_retried_after_a_timeout():
     dns.silent.clear()
     assert found == []
     clock.advance(4)
-    assert Members().show(found[0]).startswith("0=https://infra1.example.com:2380,me=")
+    assert (
+        Members().format(found[0]).startswith("0=https://infra1.example.com:2380,me=")
+    )
     assert clock.getDelayedCalls() == []
 
 

@@ -8,7 +8,7 @@ from twisted.internet.task import Clock
 from twisted.logger import globalLogPublisher
 
 from kvd.server.discovery.failures import ClusterIsFull, DiscoveryFailed, Unreachable
-from kvd.server.discovery.registry import WATCH_SECONDS, FetchResponse, Registry
+from kvd.server.discovery.registry import WATCH_SECONDS, DiscoveryResponse, RegistryV2
 from kvd.server.discovery.token import REREAD_DELAY_SECONDS, TokenDiscovery
 from kvd.server.options.values import Members
 from tests.server.discovery.service import TOKEN_PATH, URL, FakeDiscoveryService
@@ -23,12 +23,12 @@ class Member:
         self.clock = service.clock
         self.result = None
         discovery = TokenDiscovery(
-            registry=Registry(url=URL, fetch=service),
+            registry=RegistryV2(url=URL, fetch=service),
             clock=service.clock,
             url=URL,
             member_id=member_id,
             value=value,
-            parse_members=Members().read,
+            parse_members=Members().parse,
             may_be_registered=again,
         )
         self.joining = Deferred.fromCoroutine(
@@ -45,7 +45,7 @@ class Member:
 
     @property
     def text(self):
-        return Members().show(self.result)
+        return Members().format(self.result)
 
     @property
     def failure(self):
@@ -109,7 +109,7 @@ def test_cluster_full_error_lists_the_initial_members(service):
         Member(service, f"{name}1", value)
     late = Member(service, "d4", D)
     assert late.failure == "discovery: cluster is full"
-    assert Members().show(late.result.initial_members) == f"{A},{B},{C}"
+    assert Members().format(late.result.initial_members) == f"{A},{B},{C}"
     assert "d4" not in service.keys
 
 
@@ -327,7 +327,7 @@ def test_canceling_discovery_cancels_the_pending_retry(service):
 )
 @pytest.mark.parametrize("at", [0, 1])
 def test_unexpected_response_is_a_bad_endpoint_error(service, body, at):
-    service.answers = [None] * at + [FetchResponse(200, 4, body)]
+    service.answers = [None] * at + [DiscoveryResponse(200, 4, body)]
     one = Member(service)
     if at == 0 and b"nodes" in body:
         assert one.failure.startswith("discovery: size key is bad")
@@ -347,7 +347,7 @@ def test_etcd_error_from_the_service_is_reported_verbatim(service):
     assert Member(service).failure == "discovery: token not found"
     service.answers = [None, None, service.error(110, "Insufficient credentials", 401)]
     assert "Insufficient credentials" in Member(service).failure
-    service.answers = [FetchResponse(404, 0, b"404 page not found\n")]
+    service.answers = [DiscoveryResponse(404, 0, b"404 page not found\n")]
     assert Member(service).failure == (
         'discovery: bad discovery endpoint: HTTP status 404, "404 page not found"'
     )
@@ -377,7 +377,7 @@ def test_token_path_is_normalized(url, path):
         pending.append(url)
         return Deferred()
 
-    Deferred.fromCoroutine(Registry(url=url, fetch=fetch).size())
+    Deferred.fromCoroutine(RegistryV2(url=url, fetch=fetch).cluster_size())
     assert pending == [f"http://d{path}"]
 
 

@@ -6,7 +6,7 @@ import attrs
 import pytest
 
 from kvd.config import Config
-from kvd.server.options.advertised_urls import with_reachable_urls
+from kvd.server.options.advertised_urls import replace_localhost_defaults
 from kvd.server.options.load import load
 
 EVERYWHERE = ("http://0.0.0.0:3380",)
@@ -14,7 +14,7 @@ EVERYWHERE = ("http://0.0.0.0:3380",)
 
 def apply_reachable_urls(given=(), host="192.0.2.7", **fields):
     config = attrs.evolve(Config(), **fields)
-    return with_reachable_urls(config, given, lambda: host)
+    return replace_localhost_defaults(config, given, lambda: host)
 
 
 def test_default_peer_url_is_replaced_by_the_default_route_address():
@@ -55,7 +55,10 @@ def test_explicit_initial_cluster_is_not_changed():
 )
 def test_explicit_advertised_urls_are_not_changed(fields):
     config = attrs.evolve(Config(), **fields)
-    assert with_reachable_urls(config, (), lambda: pytest.fail("asked")) == (config, [])
+    assert replace_localhost_defaults(config, (), lambda: pytest.fail("asked")) == (
+        config,
+        [],
+    )
 
 
 def test_missing_default_route_causes_a_warning():

@@ -28,7 +28,7 @@ def test_option_names_of_release_1_0_are_still_accepted():
 @pytest.mark.parametrize(("old", "current"), DEPRECATED_NAMES.items())
 def test_deprecated_name_sets_the_option_and_warns(source, old, current):
     result = SOURCES[source](old)
-    assert result.config == Config(**{BY_NAME[current].field: 4096})
+    assert result.config == Config(**{BY_NAME[current].config_field: 4096})
     (warning,) = result.warnings
     assert warning.startswith(f"option {old} is deprecated")
     assert f"use {current} instead" in warning

@@ -6,7 +6,7 @@ import attrs
 import pytest
 
 from kvd.config import Config
-from kvd.server.options.advertised_urls import with_reachable_urls
+from kvd.server.options.advertised_urls import replace_localhost_defaults
 from kvd.server.options.discovery_types import (
     DiscoveryUrl,
     Domain,
@@ -24,7 +24,7 @@ TOKEN = "http://d.example:2379/v2/keys/_etcd/registry/1"
     ["", TOKEN, "https://discovery.example/3e86b59982e49066c5d813af1c2e2579cbf573de"],
 )
 def test_valid_discovery_url_is_kept_unchanged(text):
-    assert DiscoveryUrl().read(text) == text
+    assert DiscoveryUrl().parse(text) == text
 
 
 @pytest.mark.parametrize(
@@ -48,13 +48,13 @@ def test_valid_discovery_url_is_kept_unchanged(text):
 )
 def test_invalid_discovery_url_is_rejected(text, why):
     with pytest.raises(ValueError, match=why):
-        DiscoveryUrl().read(text)
+        DiscoveryUrl().parse(text)
 
 
 def test_discovery_proxy_scheme_is_optional():
-    assert ProxyUrl().read("") == ""
-    assert ProxyUrl().read("p.example:3128") == "http://p.example:3128"
-    assert ProxyUrl().read("http://p.example") == "http://p.example"
+    assert ProxyUrl().parse("") == ""
+    assert ProxyUrl().parse("p.example:3128") == "http://p.example:3128"
+    assert ProxyUrl().parse("http://p.example") == "http://p.example"
 
 
 @pytest.mark.parametrize(
@@ -68,33 +68,33 @@ def test_discovery_proxy_scheme_is_optional():
 )
 def test_invalid_discovery_proxy_is_rejected(text, why):
     with pytest.raises(ValueError, match=why):
-        ProxyUrl().read(text)
+        ProxyUrl().parse(text)
 
 
 def test_srv_domain_must_be_a_valid_dns_name():
-    assert Domain().read("example.com.") == "example.com"
+    assert Domain().parse("example.com.") == "example.com"
     for text in ("-a", "a..b", "a b", ".", "é", "a" * 64, ".".join(["a" * 60] * 4)):
         with pytest.raises(ValueError, match="expected a DNS domain"):
-            Domain().read(text)
+            Domain().parse(text)
 
 
 def test_srv_suffix_must_be_a_single_label():
-    assert SrvSuffix().read("blue-2") == "blue-2"
+    assert SrvSuffix().parse("blue-2") == "blue-2"
     for text in ("-a", "a.b", "a" * 43):
         with pytest.raises(ValueError, match="letters, digits and hyphens"):
-            SrvSuffix().read(text)
+            SrvSuffix().parse(text)
 
 
 def test_name_servers_are_parsed_as_address_and_port():
-    assert NameServers().read("10.0.0.2, 10.0.0.3:5353,") == (
+    assert NameServers().parse("10.0.0.2, 10.0.0.3:5353,") == (
         ("10.0.0.2", 53),
         ("10.0.0.3", 5353),
     )
     for text in ("ns.example", "10.0.0.2:0", "10.0.0.2:x", "10.0.0.2/x", "a@10.0.0.2"):
         with pytest.raises(ValueError, match="expected IPv4 addresses of name servers"):
-            NameServers().read(text)
+            NameServers().parse(text)
     with pytest.raises(ValueError, match="expected at most 10 name servers"):
-        NameServers().read(",".join(["10.0.0.2"] * 11))
+        NameServers().parse(",".join(["10.0.0.2"] * 11))
 
 
 CONFLICT = (
@@ -172,7 +172,7 @@ def test_peer_urls_with_different_schemes_do_not_match():
 
 def test_advertising_the_default_route_address_does_not_disable_discovery():
     """The address advertised for 0.0.0.0 must not fill in ``initial-cluster``."""
-    config, (line,) = with_reachable_urls(
+    config, (line,) = replace_localhost_defaults(
         attrs.evolve(
             Config(),
             discovery=TOKEN,

@@ -7,7 +7,7 @@ from kvd.server.options.values import FeatureGates
 
 
 def test_feature_gates_are_parsed():
-    gates = FeatureGates().read("LeaseCheckpoint=true, PriorityRequest=false,")
+    gates = FeatureGates().parse("LeaseCheckpoint=true, PriorityRequest=false,")
     assert gates == (("LeaseCheckpoint", True), ("PriorityRequest", False))
 
 
@@ -16,7 +16,7 @@ def test_feature_gates_are_parsed():
 )
 def test_invalid_feature_gates_are_rejected(text):
     with pytest.raises(ValueError, match=r"expected|unrecognized"):
-        FeatureGates().read(text)
+        FeatureGates().parse(text)
 
 
 def test_feature_gate_overrides_the_older_option_for_the_same_feature():

@@ -11,7 +11,7 @@ def test_package_levels_accept_etcd_level_names():
     text = (
         "etcdmain=CRITICAL, etcdserver/api=d,*=Notice,,wal=WARN,http=trace,http=error"
     )
-    assert PackageLevels().read(text) == (
+    assert PackageLevels().parse(text) == (
         ("etcdmain", "fatal"),
         ("etcdserver/api", "debug"),
         ("*", "info"),
@@ -23,9 +23,9 @@ def test_package_levels_accept_etcd_level_names():
 @pytest.mark.parametrize("text", ["http", "http=", "=info", "http=loud", "a b=info"])
 def test_malformed_package_level_is_rejected(text):
     with pytest.raises(ValueError, match="expected package=LEVEL pairs"):
-        PackageLevels().read(text)
+        PackageLevels().parse(text)
 
 
 def test_empty_string_parses_to_no_per_package_log_levels_and_back():
-    assert PackageLevels().read("") == ()
-    assert PackageLevels().show(()) == ""
+    assert PackageLevels().parse("") == ()
+    assert PackageLevels().format(()) == ""

@@ -697,7 +697,7 @@ initial-cluster-state: new
 
 
 def test_option_table_matches_the_config_fields():
-    assert [option.field for option in OPTIONS if option.field != ""] == [
+    assert [option.config_field for option in OPTIONS if option.config_field != ""] == [
         field.name for field in attrs.fields(Config)
     ]
     assert not set(BY_NAME) & set(UNSUPPORTED_BY_NAME)
@@ -705,8 +705,8 @@ def test_option_table_matches_the_config_fields():
 
 @pytest.mark.parametrize("option", OPTIONS, ids=lambda option: option.name)
 def test_every_default_is_a_value_that_the_option_accepts(option):
-    default = getattr(Config(), option.field)
-    assert option.kind.read(option.kind.show(default)) == default
+    default = getattr(Config(), option.config_field)
+    assert option.kind.parse(option.kind.format(default)) == default
     assert option.meaning
     assert option.kind.metavar
 
@@ -792,9 +792,9 @@ def test_every_option_can_be_set_by_flag_environment_variable_or_config_file(opt
     elif text is None and isinstance(option.kind, Text):
         text = "some.pem"
     elif text is None:
-        text = str(getattr(Config(), option.field) + 1)
-    want = option.kind.read(text)
-    assert want != getattr(Config(), option.field)
+        text = str(getattr(Config(), option.config_field) + 1)
+    want = option.kind.parse(text)
+    assert want != getattr(Config(), option.config_field)
     base = {"advertise-client-urls": "http://127.0.0.1:9", **REQUIRED_SETTINGS}
     for pair in OPTION_PAIRS:
         if option.name in pair:
@@ -808,7 +808,7 @@ def test_every_option_can_be_set_by_flag_environment_variable_or_config_file(opt
         load_config(flags=flags, environ={variable: text}, new=False),
         load_config(flags=[(option.name, text), *flags], new=False),
     ):
-        assert getattr(result.config, option.field) == want
+        assert getattr(result.config, option.config_field) == want
         assert option.name in result.given
 
 

@@ -27,19 +27,19 @@ from kvd.server.options.values import (
 )
 def test_integer_must_be_decimal_and_within_bounds(text):
     with pytest.raises(ValueError, match="expected a whole number from 0 to 10 ms"):
-        Integer(0, 10, "ms").read(text)
+        Integer(0, 10, "ms").parse(text)
 
 
 def test_integer_option_can_treat_zero_as_its_default_value():
-    assert Integer(0, 10, zero=7).read("0") == 7
-    assert Integer(0, 10).read("0") == 0
-    assert BY_NAME["snapshot-count"].kind.read("0") == Config().snapshot_count
+    assert Integer(0, 10, zero=7).parse("0") == 7
+    assert Integer(0, 10).parse("0") == 0
+    assert BY_NAME["snapshot-count"].kind.parse("0") == Config().snapshot_count
 
 
 @given(strategies.integers(min_value=-(10**17), max_value=10**17))
 def test_integer_round_trips_through_its_text_form(value):
     kind = Integer(-(10**17), 10**17)
-    assert kind.read(kind.show(value)) == value
+    assert kind.parse(kind.format(value)) == value
 
 
 @pytest.mark.parametrize(
@@ -47,47 +47,49 @@ def test_integer_round_trips_through_its_text_form(value):
     [("1", True), ("t", True), ("TRUE", True), ("0", False), ("off", False)],
 )
 def test_boolean_accepts_go_and_yaml_spellings(text, value):
-    assert Boolean().read(text) is value
-    assert Boolean().read(Boolean().show(value)) is value
+    assert Boolean().parse(text) is value
+    assert Boolean().parse(Boolean().format(value)) is value
 
 
 def test_invalid_boolean_is_rejected():
     with pytest.raises(ValueError, match="expected true or false"):
-        Boolean().read("maybe")
+        Boolean().parse("maybe")
 
 
 def test_error_for_an_invalid_enum_option_lists_the_valid_values():
-    assert Choice(("new", "existing")).read("new") == "new"
+    assert Choice(("new", "existing")).parse("new") == "new"
     with pytest.raises(ValueError, match="expected one of new, existing"):
-        Choice(("new", "existing")).read("old")
+        Choice(("new", "existing")).parse("old")
     assert Choice(("new", "existing")).metavar == "new|existing"
 
 
 def test_text_option_rejects_control_characters():
     with pytest.raises(ValueError, match="control characters"):
-        Text().read("a\nb")
+        Text().parse("a\nb")
     with pytest.raises(ValueError, match="non-empty"):
-        Text(empty=False).read("")
-    assert Text().read("") == ""
+        Text(empty=False).parse("")
+    assert Text().parse("") == ""
 
 
 @pytest.mark.parametrize("name", ["", "a=b", "a,b", "a\x00"])
 def test_member_name_must_not_contain_the_separators_used_in_initial_cluster(name):
     with pytest.raises(ValueError, match="expected a non-empty name"):
-        MemberName().read(name)
+        MemberName().parse(name)
 
 
 def test_string_list_skips_empty_items():
-    assert StringList().read("a, b,,") == ("a", "b")
-    assert StringList().show(("a", "b")) == "a,b"
+    assert StringList().parse("a, b,,") == ("a", "b")
+    assert StringList().format(("a", "b")) == "a,b"
     with pytest.raises(ValueError, match="control characters"):
-        StringList().read("a\tb")
+        StringList().parse("a\tb")
 
 
 def test_urls_are_kept_as_given():
-    urls = Urls(bind=True).read("http://127.0.0.1:1, http://[::1]:2,http://localhost:0")
+    urls = Urls(bind=True).parse(
+        "http://127.0.0.1:1, http://[::1]:2,http://localhost:0"
+    )
     assert urls == ("http://127.0.0.1:1", "http://[::1]:2", "http://localhost:0")
-    assert Urls().show(urls) == ",".join(urls)
+    assert Urls().format(urls) == ",".join(urls)
 
 
 @pytest.mark.parametrize(
@@ -113,7 +115,7 @@ def test_urls_are_kept_as_given():
 )
 def test_invalid_listen_url_is_named_in_the_error(url, output):
     with pytest.raises(ValueError, match=output.replace("(", "\\(")) as caught:
-        Urls(bind=True).read(url)
+        Urls(bind=True).parse(url)
     assert "\n" not in str(caught.value)
 
 
@@ -127,17 +129,17 @@ def test_invalid_listen_url_is_named_in_the_error(url, output):
 )
 def test_invalid_advertised_url_is_named_in_the_error(url, output):
     with pytest.raises(ValueError, match=output):
-        Urls().read(url)
+        Urls().parse(url)
 
 
 def test_a_host_name_can_be_advertised():
-    assert Urls().read("http://host-1.example:1") == ("http://host-1.example:1",)
+    assert Urls().parse("http://host-1.example:1") == ("http://host-1.example:1",)
 
 
 def test_member_name_repeated_in_initial_cluster_gets_several_peer_urls():
-    members = Members().read("a=http://h:1,b=http://h:2,,a=http://h:3")
+    members = Members().parse("a=http://h:1,b=http://h:2,,a=http://h:3")
     assert members == (("a", ("http://h:1", "http://h:3")), ("b", ("http://h:2",)))
-    assert Members().show(members) == "a=http://h:1,a=http://h:3,b=http://h:2"
+    assert Members().format(members) == "a=http://h:1,a=http://h:3,b=http://h:2"
 
 
 @pytest.mark.parametrize(
@@ -145,16 +147,16 @@ def test_member_name_repeated_in_initial_cluster_gets_several_peer_urls():
 )
 def test_initial_cluster_requires_name_url_pairs(text):
     with pytest.raises(ValueError, match=r"expected|URL scheme"):
-        Members().read(text)
+        Members().parse(text)
 
 
 @pytest.mark.parametrize(
     "url", ["unix:///run/kvd.sock", "unix://localhost:2379", "unix://127.0.0.1:1"]
 )
 def test_client_urls_accept_unix_sockets(url):
-    assert Urls(bind=True, unix=True).read(f"http://127.0.0.1:1,{url}")[1] == url
+    assert Urls(bind=True, unix=True).parse(f"http://127.0.0.1:1,{url}")[1] == url
     with pytest.raises(UnusableValueError, match="Unix sockets are not supported"):
-        Urls(bind=True).read(url)
+        Urls(bind=True).parse(url)
 
 
 @pytest.mark.parametrize(
@@ -170,15 +172,15 @@ def test_client_urls_accept_unix_sockets(url):
 )
 def test_invalid_unix_socket_path_is_rejected(url, output):
     with pytest.raises(ValueError, match=output):
-        Urls(unix=True).read(url)
+        Urls(unix=True).parse(url)
 
 
 def test_jwt_auth_token_settings_are_parsed():
     kind = AuthToken()
-    assert kind.read("simple") is None
+    assert kind.parse("simple") is None
     text = "jwt,priv-key=a.pem,pub-key=b.pem,sign-method=ES256,ttl=10m"
-    assert kind.read(text) == TokenSigning("ES256", "b.pem", "a.pem", 600)
-    assert kind.read("jwt,sign-method=RS256,pub-key=b.pem").ttl_seconds == 300
+    assert kind.parse(text) == TokenSigning("ES256", "b.pem", "a.pem", 600)
+    assert kind.parse("jwt,sign-method=RS256,pub-key=b.pem").ttl_seconds == 300
 
 
 @pytest.mark.parametrize(
@@ -199,17 +201,17 @@ def test_jwt_auth_token_settings_are_parsed():
 )
 def test_invalid_jwt_auth_token_settings_are_rejected(text, expected):
     with pytest.raises(ValueError, match=expected):
-        AuthToken().read(text)
+        AuthToken().parse(text)
 
 
 def test_peer_unix_socket_must_have_the_host_and_port_form():
-    assert Urls(peer=True).read("unix://m1:0") == ("unix://m1:0",)
-    assert Members().read("a=unix://m1:1") == (("a", ("unix://m1:1",)),)
+    assert Urls(peer=True).parse("unix://m1:0") == ("unix://m1:0",)
+    assert Members().parse("a=unix://m1:1") == (("a", ("unix://m1:1",)),)
     with pytest.raises(ValueError, match="must be named unix://host:port"):
-        Urls(peer=True).read("unix:///run/peer.sock")
+        Urls(peer=True).parse("unix:///run/peer.sock")
 
 
 def test_only_a_client_url_may_advertise_port_zero():
-    assert BY_NAME["advertise-client-urls"].kind.read("http://a:0") == ("http://a:0",)
+    assert BY_NAME["advertise-client-urls"].kind.parse("http://a:0") == ("http://a:0",)
     with pytest.raises(ValueError, match="expected a port from 1"):
-        BY_NAME["initial-advertise-peer-urls"].kind.read("http://a:0")
+        BY_NAME["initial-advertise-peer-urls"].kind.parse("http://a:0")

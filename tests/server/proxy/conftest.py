@@ -113,7 +113,7 @@ class PendingRequest:
 
 
 class FakeUpstream:
-    """A fake ``MemberClient`` that records the requests to members."""
+    """A fake ``UpstreamClient`` that records the requests to members."""
 
     def __init__(self) -> None:
         self.requests: list[PendingRequest] = []

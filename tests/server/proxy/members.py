@@ -11,7 +11,7 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from kvd.net.tls.port import HandshakeError
-from kvd.server.proxy.client import MemberClient, UpstreamRequest
+from kvd.server.proxy.client import UpstreamClient, UpstreamRequest
 from kvd.server.proxy.relay import relay_response
 
 
@@ -86,7 +86,7 @@ class FakeEndpoint:
 
 
 class FakeMembers:
-    """A set of fake members, and the ``MemberClient`` that connects to them."""
+    """A set of fake members, and the ``UpstreamClient`` that connects to them."""
 
     def __init__(self, *, read_seconds: float = 0.0) -> None:
         self.clock = Clock()
@@ -97,7 +97,7 @@ class FakeMembers:
         self.strange: set[str] = set()
         self.prepared: list[object] = []
         self.read_seconds = read_seconds
-        self.client = MemberClient(
+        self.client = UpstreamClient(
             reactor=self.clock,
             connect=lambda url: FakeEndpoint(self, url),
             prepare=self.prepared.append,

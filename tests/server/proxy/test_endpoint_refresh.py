@@ -7,7 +7,7 @@ from twisted.internet.task import Clock
 
 from kvd.errors import PeerError, StorageError
 from kvd.server.proxy.documents import MemberUrls
-from kvd.server.proxy.endpoints import EndpointRefresh, Endpoints
+from kvd.server.proxy.endpoints import EndpointRefresher, Endpoints
 
 PEERS = ("http://p1:2380",)
 LISTED = MemberUrls(("http://p1:2380", "http://p2:2380"), ("http://c1:2379",))
@@ -23,7 +23,7 @@ class RefreshHarness:
         self.kept = []
         self.question = None
         self.keeping = None
-        self.refreshing = EndpointRefresh(
+        self.refreshing = EndpointRefresher(
             clock=self.clock,
             endpoints=self.endpoints,
             fetch_members=self.fetch,

@@ -9,12 +9,12 @@ import attrs
 
 from kvd.replica.storage import set_aside
 from kvd.server.autopilot import autopilot, policy
-from kvd.server.autopilot.newcomer import Newcomer
-from kvd.server.autopilot.survey import Surveyor
+from kvd.server.autopilot.newcomer import NewMemberStartup
+from kvd.server.autopilot.survey import PeerSurveyor
 
-_propose_list = Newcomer._propose_bootstrap_list
-_survey_all = Surveyor.survey_all
-_apply = Newcomer._request_to_join
+_propose_list = NewMemberStartup._propose_bootstrap_list
+_survey_all = PeerSurveyor.query_all_peers
+_apply = NewMemberStartup._request_to_join
 _move = set_aside._move_member_data
 
 
@@ -51,15 +51,19 @@ _replace = partial(partial, patch.object)
 
 BUGS = {
     "bootstrap-without-all": _replace(
-        Newcomer, "_propose_bootstrap_list", _bootstrap_with_whoever_responds
+        NewMemberStartup, "_propose_bootstrap_list", _bootstrap_with_whoever_responds
     ),
-    "agree-twice": _replace(Newcomer, "_may_store_members", lambda *_: True),
-    "reuse-id": _replace(Newcomer, "_request_to_join", _take_over_the_old_id),
-    "replace-live-member": _replace(policy.Policy, "_may_replace", lambda *_: True),
+    "agree-twice": _replace(
+        NewMemberStartup, "_matches_stored_members", lambda *_: True
+    ),
+    "reuse-id": _replace(NewMemberStartup, "_request_to_join", _take_over_the_old_id),
+    "replace-live-member": _replace(
+        policy.MembershipPolicy, "_may_replace", lambda *_: True
+    ),
     "ignore-quorum": _replace(policy, "majority", lambda _: 0),
     "set-aside-without-leader": _replace(
-        Surveyor, "survey_all", _take_any_member_for_a_leader
+        PeerSurveyor, "query_all_peers", _take_any_member_for_a_leader
     ),
     "delete-data": _replace(set_aside, "_move_member_data", _delete_the_identity),
-    "ignore-secret": _replace(autopilot, "read_key", lambda *_: bytes(32)),
+    "ignore-secret": _replace(autopilot, "derive_shared_key", lambda *_: bytes(32)),
 }
