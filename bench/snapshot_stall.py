@@ -24,7 +24,7 @@ from pathlib import Path
 from kvd.store.state_machine import run_to_completion
 from kvd.store.v2.commands import Command, Op, encode_command
 from kvd.store.v2.machine import V2
-from kvd.store.v2.tree import Directory, make_file
+from kvd.store.v2.tree import Directory, encode_file_node
 
 KEYS_MAX = 5_000_000
 VALUE_BYTES = 32
@@ -182,7 +182,9 @@ def compare(keys: int) -> None:
         print("immutables is not installed: not compared")
         return
     names = [f"key-{number:07d}" for number in range(0, keys, 7)]
-    node = make_file(b"v" * VALUE_BYTES, created=1, modified=1, expiration_ns=None)
+    node = encode_file_node(
+        b"v" * VALUE_BYTES, created=1, modified=1, expiration_ns=None
+    )
     directory = Directory(created=1, modified=1, expiration_ns=None, epoch=0)
     for number in range(keys):
         directory.put(f"key-{number:07d}", node)

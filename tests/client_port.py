@@ -140,7 +140,7 @@ class FakeMember:
             )
             if isinstance(value, IncrementalApply):
                 value = run_to_completion(value.steps)
-            self.v2.internal_writes(self.machines["auth"].take_writes())
+            self.v2.emulate_v2_writes(self.machines["auth"].take_v2_writes())
             answers.append((waiting, AppliedResult(self.commit_index, 2, value)))
         changes, self.changes = self.changes, []
         for waiting, change in changes:

@@ -70,7 +70,7 @@ class MissedChanges:
     last: int
 
 
-class InternalWrite(NamedTuple):
+class EmulatedV2Write(NamedTuple):
     """
     A write that etcd would make to its v2 store for membership or auth data.
 
@@ -165,7 +165,7 @@ class StateMachine(Protocol):
         :param time_ns: the proposer's clock, in nanoseconds since the epoch.
         """
 
-    def internal_writes(self, writes: Sequence[InternalWrite]) -> None:
+    def emulate_v2_writes(self, writes: Sequence[EmulatedV2Write]) -> None:
         """
         Emulate the writes that etcd makes to its v2 store for member and auth data.
 
@@ -179,7 +179,7 @@ class StateMachine(Protocol):
         :returns: True if more notifications are pending.
         """
 
-    def due(self, *, time_ns: int) -> Sequence[bytes]:
+    def due_requests(self, *, time_ns: int) -> Sequence[bytes]:
         """
         Return the requests that the leader should propose now, such as expirations.
         """
@@ -196,16 +196,16 @@ class StateMachine(Protocol):
         """
 
 
-class V2WriteEmulator(Protocol):
+class V2WriteSource(Protocol):
     """A state machine for data that etcd keeps in its v2 store, such as members."""
 
-    def take_writes(self) -> Sequence[InternalWrite]:
+    def take_v2_writes(self) -> Sequence[EmulatedV2Write]:
         """
         Return and clear the v2 store writes that etcd would have made for this data.
         """
 
 
-class V2WriteEmulatorBase:
+class V2WriteSourceBase:
     """
     Base class for state machines whose data etcd keeps in its v2 store.
 
@@ -213,16 +213,16 @@ class V2WriteEmulatorBase:
     """
 
     def __init__(self) -> None:
-        self._writes: list[InternalWrite] = []
+        self._writes: list[EmulatedV2Write] = []
 
-    def take_writes(self) -> list[InternalWrite]:
+    def take_v2_writes(self) -> list[EmulatedV2Write]:
         """
         Return and clear the v2 store writes that etcd would have made for this data.
         """
         writes, self._writes = self._writes, []
         return writes
 
-    def internal_writes(self, writes: Sequence[InternalWrite]) -> None:
+    def emulate_v2_writes(self, writes: Sequence[EmulatedV2Write]) -> None:
         """
         Ignore member and auth changes, which only the v2 store mirrors as etcd does.
         """
@@ -231,7 +231,7 @@ class V2WriteEmulatorBase:
         """Do nothing, because this state machine has no watchers."""
         return False
 
-    def due(self, *, time_ns: int) -> Sequence[bytes]:
+    def due_requests(self, *, time_ns: int) -> Sequence[bytes]:
         """
         Return no expiry requests to propose, since nothing in this state has a TTL.
         """
@@ -246,7 +246,7 @@ class FeatureLevelAware(Protocol):
     Only the cluster's level decides which formats it accepts and writes.
     """
 
-    def needs_feature_level(self, body: bytes) -> int:
+    def required_feature_level(self, body: bytes) -> int:
         """Return the minimum feature level at which a request is accepted."""
 
     def set_feature_level(self, feature_level: int) -> None:
@@ -268,7 +268,7 @@ class Checksummable(Protocol):
         """Capture the state in constant time; return a generator that checksums it."""
 
 
-class RevisionedMachine(Protocol):
+class StateMachineWithRevisions(Protocol):
     """A state machine that numbers its changes for watchers and fencing tokens."""
 
     @property
@@ -287,17 +287,17 @@ class RevisionedMachine(Protocol):
 # mypyc cannot compile runtime-checkable protocols.
 
 
-def emulates_v2_writes(machine: object) -> TypeGuard[V2WriteEmulator]:
-    return hasattr(machine, "take_writes")
+def is_v2_write_source(machine: object) -> TypeGuard[V2WriteSource]:
+    return hasattr(machine, "take_v2_writes")
 
 
 def is_feature_level_aware(machine: object) -> TypeGuard[FeatureLevelAware]:
-    return hasattr(machine, "needs_feature_level")
+    return hasattr(machine, "required_feature_level")
 
 
 def is_checksummable(machine: object) -> TypeGuard[Checksummable]:
     return hasattr(machine, "compute_checksum")
 
 
-def is_revisioned(machine: object) -> TypeGuard[RevisionedMachine]:
+def has_revisions(machine: object) -> TypeGuard[StateMachineWithRevisions]:
     return hasattr(machine, "bump_revision")

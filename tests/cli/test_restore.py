@@ -31,7 +31,7 @@ from tests.store.mvcc.conftest import Subject, finished
 
 def database(subject):
     file = export_database(subject.v3, ClusterMachine(), index=7, term=2)
-    finished(file.measure())
+    finished(file.compute_layout())
     return b"".join(file.pages())
 
 
@@ -130,7 +130,7 @@ def bolt_database(**buckets):
             for name, items in buckets.items()
         }
     )
-    finished(file.measure())
+    finished(file.compute_layout())
     return b"".join(file.pages())
 
 
@@ -254,7 +254,7 @@ def test_bbolt_database_with_a_cycle_of_pages_is_rejected():
     file = BoltFile(
         {b"key": lambda: iter([[(b"%05d" % number, b"v") for number in range(999)]])}
     )
-    finished(file.measure())
+    finished(file.compute_layout())
     data = bytearray(b"".join(file.pages()))
     top = len(data) // 4096 - 1
     at = top * 4096
@@ -272,7 +272,7 @@ def test_bbolt_database_with_a_cycle_of_pages_is_rejected():
 
 def test_bbolt_page_with_several_parents_is_rejected():
     file = BoltFile({b"key": lambda: iter([])})
-    finished(file.measure())
+    finished(file.compute_layout())
     leaf = file._root_pages[b"key"]
     # each page points twice to the previous one
     top = file._root_pages[b"key"] = leaf + 40

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from kvd.store.membership.members import member_id_of
+from kvd.store.membership.members import derive_member_id
 from tests.integration.conftest import require
 from tests.integration.nameserver import name_server
 from tests.polling import WAIT_TIMEOUT_SECONDS, until
@@ -140,7 +140,7 @@ def check_entries(service: Server, members: list[Server]) -> None:
     nodes = json.loads(body)["node"]["nodes"]
     peers = {item.name: str(item.options[PEERS]) for item in members}
     assert {node["key"].rpartition("/")[2]: node["value"] for node in nodes} == {
-        f"{member_id_of([peer], url):x}": f"{name}={peer}"
+        f"{derive_member_id([peer], url):x}": f"{name}={peer}"
         for name, peer in peers.items()
     }
 

@@ -3,7 +3,7 @@
 import pytest
 from twisted.logger import capturedLogs, formatEvent
 
-from kvd.store.membership.members import member_id_of
+from kvd.store.membership.members import derive_member_id
 from tests.simulator.autopilot.bugs import BUGS
 from tests.simulator.autopilot.cluster import AutopilotCluster
 from tests.simulator.autopilot.faults import Scenario
@@ -89,7 +89,7 @@ def a_member_loses_its_disk(waiting):
     cluster = running_cluster()
     machine = cluster.machines[2]
     old_id = machine.parts.identity.member_id
-    assert old_id == member_id_of([machine.peer_url], "etcd-cluster")
+    assert old_id == derive_member_id([machine.peer_url], "etcd-cluster")
     lose_disk(machine)
     assert cluster.settle()
     assert old_id in cluster.newest.removed

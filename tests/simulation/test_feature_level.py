@@ -4,7 +4,7 @@ import pytest
 
 from kvd.errors import ConfigError, Unavailable, UnavailableReason, UpgradeRequired
 from kvd.raft.messages import ChangeKind, ConfigChange
-from kvd.store.membership.codec import encode_feature_level, encode_record
+from kvd.store.membership.codec import encode_feature_level_request, encode_record
 from tests.simulator.ledger import NEW, OLD
 from tests.simulator.simulated_member import record_of
 
@@ -186,7 +186,9 @@ def an_old_leader_finds_the_raise(seed):
     def has_raise(run):
         log = run.core.log
         last = log.entries[-1].data if log.entries else b""
-        return log.stable == log.last and last.endswith(encode_feature_level(NEW))
+        return log.stable == log.last and last.endswith(
+            encode_feature_level_request(NEW)
+        )
 
     def stored():
         followers = [run for run in world.cluster.serving() if not run.node.is_leader]

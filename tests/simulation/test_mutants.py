@@ -647,7 +647,7 @@ def test_simulator_finds_bootstrap_that_proceeds_without_hearing_from_all_peers(
         return record is None or not record.client_urls
 
     monkeypatch.setattr(BootstrapAgreement, "_query_all_peers", deaf)
-    monkeypatch.setattr(DirectoryIds, "may_bootstrap", may_begin)
+    monkeypatch.setattr(DirectoryIds, "may_peer_bootstrap", may_begin)
     monkeypatch.setattr(DirectoryIds, "id_of", lambda self, member_id: UNKNOWN)
     monkeypatch.setattr(
         PeerListener, "_is_directory_id_known", lambda self, hello: True
@@ -806,7 +806,7 @@ def test_simulator_finds_learner_promoted_before_catching_up(monkeypatch):  # M1
         membership, "_is_learner_caught_up", lambda state, progress: True
     )
     monkeypatch.setattr(membership, "_has_enough_live_voters", lambda *_: True)
-    monkeypatch.setattr(ClusterMachine, "can_vote", lambda *_: True)
+    monkeypatch.setattr(ClusterMachine, "is_promotable", lambda *_: True)
     with pytest.raises((AssertionError, Unavailable)):
         slow_newcomer()
 
@@ -925,8 +925,8 @@ def test_simulator_finds_member_that_expires_keys_by_its_own_clock():  # K01
 
 def test_simulator_finds_key_that_expires_early():  # K02
     class Early(V2):
-        def due(self, *, time_ns):
-            return super().due(time_ns=time_ns + 1_500_000_000)
+        def due_requests(self, *, time_ns):
+            return super().due_requests(time_ns=time_ns + 1_500_000_000)
 
     expect("ahead of its own clock", factories=Factories(v2=Early), faults=("kill",))
 
@@ -1080,7 +1080,7 @@ def test_simulator_finds_snapshot_renamed_before_fsync(monkeypatch):  # S10
 
 def test_simulator_finds_key_that_never_expires():  # K02
     class Never(V2):
-        def due(self, *, time_ns):
+        def due_requests(self, *, time_ns):
             return ()
 
     expect("the end of every TTL", factories=Factories(v2=Never), faults=("kill",))

@@ -8,7 +8,7 @@ from kvd.store.mvcc import accounts, machine, ranges, transaction
 from kvd.store.mvcc.machine import V3
 from kvd.store.mvcc.messages import WatchResponse
 from kvd.store.mvcc.records import is_deletion
-from kvd.store.mvcc.store import Store, WatcherBacklog
+from kvd.store.mvcc.store import Store, WatcherRetention
 from kvd.store.mvcc.watchers import NEVER
 from tests.simulator.member import Factories
 from tests.simulator.simulated_member import Tuning
@@ -41,9 +41,9 @@ def test_simulator_finds_compaction_that_checks_only_first_undelivered_revision(
     class Hasty(V3):
         def _watcher_backlog(self):
             backlog = super()._watcher_backlog()
-            if self._store.log.first >= backlog.first_unsent:
+            if self._store.log.first >= backlog.first_unsent_revision:
                 return backlog
-            return WatcherBacklog(
+            return WatcherRetention(
                 NEVER, backlog.first_undelivered, backlog.undelivered_bytes_max
             )
 
@@ -59,8 +59,8 @@ def test_simulator_finds_compaction_that_cancels_briefly_stalled_watchers():
     class Impatient(V3):
         def _watcher_backlog(self):
             backlog = super()._watcher_backlog()
-            return WatcherBacklog(
-                backlog.first_unsent, NEVER, backlog.undelivered_bytes_max
+            return WatcherRetention(
+                backlog.first_unsent_revision, NEVER, backlog.undelivered_bytes_max
             )
 
     # A single member loses no messages, so its watchers receive many events.
@@ -96,18 +96,18 @@ def test_simulator_finds_partially_applied_transaction(monkeypatch):
 
 
 def test_simulator_finds_txn_fast_path_that_ignores_the_comparison(monkeypatch):
-    monkeypatch.setattr(machine, "comparison_holds", lambda *_: True)
+    monkeypatch.setattr(machine, "fast_path_compare_succeeds", lambda *_: True)
     expect(r"never was true: RecordedResponse\(what='Txn", faults=("kill",), v3=True)
 
 
 def test_simulator_finds_compaction_that_mishandles_tombstones(monkeypatch):
-    forget = Store._discard_change
+    forget = Store._discard_compacted_change
 
     def keep(self, revision, place, key, change):
         if not is_deletion(change):
             forget(self, revision, place, key, change)
 
-    monkeypatch.setattr(Store, "_discard_change", keep)
+    monkeypatch.setattr(Store, "_discard_compacted_change", keep)
     expect(
         "never was true: RecordedResponse\\(what='Range|KeyError"
         "|the requested revision is not "

@@ -359,7 +359,7 @@ class WatchingClient(WanderingClient):
             return
         stream = self._random.random() < 0.4
         if run.v2.index >= BUMPED_MIN > self.next_index:
-            self.next_index = run.v2.history_first_index  # as after a relist
+            self.next_index = run.v2.oldest_watchable_index  # as after a relist
         watch = OpenWatch(
             run.v2,
             since=self.next_index,

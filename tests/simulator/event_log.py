@@ -62,7 +62,7 @@ class EventLog:
                 if is_bumped or v2.index < BUMPED_MIN:
                     raise Violated(f"{name} dropped a watcher that takes everything")
                 is_bumped, position = True, bisect_left(self.indexes, BUMPED_MIN)
-                watch(v2.history_first_index)
+                watch(v2.oldest_watchable_index)
                 return
             if position == len(self.events):
                 self._add(event, name)

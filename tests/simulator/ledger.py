@@ -12,7 +12,7 @@ from twisted.python.failure import Failure
 from kvd.errors import RequestError, Unavailable
 from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.membership.feature_level import NEWEST
-from kvd.store.state_machine import InternalWrite, RestoreSteps, SnapshotSection
+from kvd.store.state_machine import EmulatedV2Write, RestoreSteps, SnapshotSection
 from tests.simulator.invariants import Violated
 from tests.simulator.random_client import RandomClient
 
@@ -48,14 +48,14 @@ class Ledger:
         del time_ns
         return self.lines.setdefault(body.decode(), index)
 
-    def internal_writes(self, writes: Sequence[InternalWrite]) -> None:
+    def emulate_v2_writes(self, writes: Sequence[EmulatedV2Write]) -> None:
         self._writes += len(writes)
 
     def publish(self) -> bool:
         """Publish nothing: the ledger has no watchers."""
         return False
 
-    def due(self, *, time_ns: int) -> Sequence[bytes]:
+    def due_requests(self, *, time_ns: int) -> Sequence[bytes]:
         """Return no expiry requests, because ledger lines do not expire."""
         del time_ns
         return ()

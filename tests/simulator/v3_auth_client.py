@@ -94,7 +94,7 @@ class V3AuthClient(RandomClient):
             self._propose(run, self._change(), AS_ROOT)
 
     def _propose(self, run: CheckedRun, request: pb.Request, by: Principal) -> None:
-        body = request.SerializeToString() + by.encode_requester()
+        body = request.SerializeToString() + by.encode_requester_field()
         run.node.propose("v3", body).addErrback(self._ignore_unavailable)
 
     def _check_token(self, run: CheckedRun) -> None:

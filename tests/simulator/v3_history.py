@@ -124,7 +124,9 @@ class V3History:
         revision = v3.compacted_revision
         if revision > self.last and not self.changes:
             found = run_to_completion(
-                v3.find(RangeRequest(key=b"\0", range_end=b"\0", revision=revision))
+                v3.evaluate_range(
+                    RangeRequest(key=b"\0", range_end=b"\0", revision=revision)
+                )
             )
             self._base = {key_of(record): record for record in found.records}
             self.first = revision + 1

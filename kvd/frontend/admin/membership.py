@@ -17,7 +17,7 @@ from kvd.store.membership.members import (
     MemberRecord,
     RejectedChange,
     RejectionReason,
-    member_id_of,
+    derive_member_id,
 )
 
 _SECOND_NS: Final = 1_000_000_000
@@ -64,7 +64,7 @@ class Membership:
         :param learners_max: the limit on such learners; see :func:`encode_record`.
         """
         seconds = self._wall_time_ns() // _SECOND_NS
-        member_id = member_id_of(peer_urls, str(seconds))
+        member_id = derive_member_id(peer_urls, str(seconds))
         votes = self._join_as_voter and not stays_learner
         kind = ChangeKind.ADD_VOTER if votes else ChangeKind.ADD_LEARNER
         record = MemberRecord(member_id, "", peer_urls, (), stays_learner=stays_learner)

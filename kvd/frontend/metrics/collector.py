@@ -185,11 +185,11 @@ class MemberCollector(Collector):
             if count := _v2_write_count(stats, counter_name):
                 yield Sample("etcd_debugging_store_writes_total", count, (action,))
         yield from unlabeled_samples(
-            etcd_debugging_store_expires_total=stats.local_count("expirations"),
+            etcd_debugging_store_expires_total=stats.count_since_startup("expirations"),
             etcd_debugging_store_watch_requests_total=stats.watch_requests,
             etcd_debugging_store_watchers=stats.watchers,
             kvd_store_index=v2.index,
-            kvd_history_first_index=v2.history_first_index,
+            kvd_history_first_index=v2.oldest_watchable_index,
         )
 
     def _v3_store_samples(self) -> Iterator[Sample]:
@@ -379,9 +379,9 @@ def _v2_write_count(stats: StoreStats, counter_name: str) -> int:
     If a create fails because a parent is a key, etcd's metrics count two creates, while
     the store statistics count one create and one set.
     """
-    count = stats.local_count(f"{counter_name}_success") + stats.local_count(
-        f"{counter_name}_fail"
-    )
+    count = stats.count_since_startup(
+        f"{counter_name}_success"
+    ) + stats.count_since_startup(f"{counter_name}_fail")
     if counter_name == "sets":
         return count - stats.creates_through_file
     return count + (stats.creates_through_file if counter_name == "creates" else 0)

@@ -17,7 +17,7 @@ from kvd.store.v2.history import HistoryEvent
 from kvd.store.v2.tree import (
     FILE_BYTES_MIN,
     File,
-    decode_file,
+    decode_file_node,
     file_expiration,
     file_modified_index,
 )
@@ -180,7 +180,7 @@ def change_json(root: Root, change: Change, *, text_max: int) -> dict[str, objec
             continue
         if root == "v3" and kept is now:
             document["version"] = revisions_and_version(kept)[2]
-        value = value_of(kept) if root == "v3" else decode_file(kept)[0]
+        value = value_of(kept) if root == "v3" else decode_file_node(kept)[0]
         document[f"{name}_size"] = len(value)
         text = as_text(value)
         if text is None:

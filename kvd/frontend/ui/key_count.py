@@ -11,7 +11,7 @@ from twisted.logger import Logger
 
 from kvd.frontend.admin.served_member import ServedMember
 from kvd.frontend.ui.readable_keys import prefix_interval
-from kvd.store.v2.tree import Directory, expand_node
+from kvd.store.v2.tree import Directory, expand_directory_chain
 
 CACHE_SECONDS: Final = 60.0
 STEP_NAMES: Final = 8_192
@@ -84,9 +84,11 @@ def _iter_key_counts(directory: Directory) -> Iterator[int | Directory]:
     """
     Yield a directory's subdirectories and its number of keys, one batch at a time.
     """
-    for part in directory.parts():
+    for part in directory.child_dicts():
         nodes = [
-            expand_node(node) for node in part.values() if not isinstance(node, bytes)
+            expand_directory_chain(node)
+            for node in part.values()
+            if not isinstance(node, bytes)
         ]
         directories = [node for node in nodes if isinstance(node, Directory)]
         yield len(part) - len(directories)

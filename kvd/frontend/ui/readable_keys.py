@@ -64,7 +64,7 @@ class ReadableKeys:
 
     def history(self, key: bytes, limit: int) -> list[tuple[int, bytes | None]]:
         """Return a key's past revisions, or an empty list if it is not readable."""
-        may_read = self._ranges.contain((key, key + b"\0"))
+        may_read = self._ranges.contains_range((key, key + b"\0"))
         return self._store.history(key, limit) if may_read else []
 
     # -- Permission checks, with the same interface as ReadableTree for v2 -------------
@@ -72,7 +72,7 @@ class ReadableKeys:
     def can_read(self, path: str) -> bool:
         """Return whether the viewer may read a key."""
         key = encode_path(path)
-        return self._ranges.contain((key, key + b"\0"))
+        return self._ranges.contains_range((key, key + b"\0"))
 
     def can_see(self, path: str) -> bool:
         """Return whether the viewer may read any possible key in a directory."""
@@ -80,4 +80,4 @@ class ReadableKeys:
 
     def can_read_all(self, path: str) -> bool:
         """Return whether the viewer may read every key in a directory."""
-        return self._ranges.contain(prefix_interval(encode_path(path)))
+        return self._ranges.contains_range(prefix_interval(encode_path(path)))

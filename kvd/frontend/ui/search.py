@@ -24,7 +24,7 @@ from kvd.frontend.v2.key_responses import FROZEN_BYTES
 from kvd.net.admission.scheduler import Scheduler
 from kvd.net.http.long_responses import BodyWriter
 from kvd.store.v2.machine import V2
-from kvd.store.v2.tree import Directory, expand_node
+from kvd.store.v2.tree import Directory, expand_directory_chain
 
 HITS_MAX: Final = 200
 _STEP_WORK: Final = 2048
@@ -138,7 +138,7 @@ def search_v2(store: V2, wanted: str, path: str, readable: ReadableTree) -> Sear
         in_place = path.lower().endswith(above)
         visible = readable.visible_names_in(path or "/")
         work = _DIRECTORY_WORK + len(path) // 64
-        for part in directory.parts():
+        for part in directory.child_dicts():
             hits: list[Hit] = []
             if in_place and last in "/".join(part).lower():
                 hits = [
@@ -184,11 +184,11 @@ def _directories_in(
     After each batch of children, None is yielded in place of a directory, so that the
     caller can let the reactor run.
     """
-    for part in directory.parts():
+    for part in directory.child_dicts():
         for name, kept in part.items():
             if isinstance(kept, bytes) or name[:1] == "_":
                 continue
-            node = expand_node(kept)
+            node = expand_directory_chain(kept)
             if isinstance(node, Directory) and is_visible(name, visible):
                 yield name, node
         yield "", None

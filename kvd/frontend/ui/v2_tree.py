@@ -18,7 +18,7 @@ from kvd.frontend.ui.viewer import ReadableTree, is_visible
 from kvd.frontend.v2.key_json import ttl_seconds
 from kvd.store.v2.machine import V2
 from kvd.store.v2.text import Value
-from kvd.store.v2.tree import Directory, Node, decode_file
+from kvd.store.v2.tree import Directory, Node, decode_file_node
 
 _STEP_NAMES: Final = 2048
 """
@@ -86,7 +86,7 @@ class V2Tree:
                 **self._ttl_field(node.expiration_ns),
                 "count": count,
             }
-        value, created, modified, expiration_ns = decode_file(node)
+        value, created, modified, expiration_ns = decode_file_node(node)
         return {
             "dir": False,
             "created": created,
@@ -104,7 +104,7 @@ class V2Tree:
         node = self._find_node(path)
         if isinstance(node, Directory):
             raise QueryError(400, "bad-request", f"{path} is a directory.")
-        return decode_file(node)[0]
+        return decode_file_node(node)[0]
 
     def _find_node(self, path: str) -> Node:
         try:
@@ -128,7 +128,7 @@ class V2Tree:
         if len(directory) * selector.weight > _STEP_NAMES:
             self._store.freeze()
         left = _STEP_NAMES
-        for part in directory.parts():
+        for part in directory.child_dicts():
             selector.add(part)
             left -= len(part) * selector.weight
             if left < 0:
@@ -148,7 +148,7 @@ class V2Tree:
         # The viewer may only read paths below this key, so omit its value.
         if not readable_tree.can_read(path):
             return {"name": name}
-        value, _, _, expiration_ns = decode_file(node)
+        value, _, _, expiration_ns = decode_file_node(node)
         return {
             "name": name,
             **self._ttl_field(expiration_ns),

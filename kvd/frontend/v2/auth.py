@@ -238,7 +238,7 @@ class AuthApi:
             return self._message_response(
                 400, "Role JSON name does not match the name in the URL"
             )
-        if not role.creates:
+        if not role.is_create_request:
             if not role.permissions.empty:
                 return self._message_response(
                     400, "Role JSON contains both permissions and grant/revoke"
@@ -283,7 +283,9 @@ class AuthApi:
         if isinstance(change, PutUser):
             known = self._member.auth.password_hash(change.name)
             return not known or bool(change.roles or change.grant)
-        return isinstance(change, PutRole) and (change.creates or bool(change.grant))
+        return isinstance(change, PutRole) and (
+            change.is_create_request or bool(change.grant)
+        )
 
     def _on_applied(
         self, applied: AppliedResult, by: Principal, change: Change

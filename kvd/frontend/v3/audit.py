@@ -180,7 +180,7 @@ class Audit:
         changes = self._machine.changes_at(revision)
         lines = _change_lines(fields, changes, revision)
         self.log.write(next(lines), user, address, "ok", revision)
-        size = 2 * changes.key_bytes() + _CHANGE_BYTES * len(changes)
+        size = 2 * changes.total_key_bytes() + _CHANGE_BYTES * len(changes)
         self.log.write_remaining(lines, size, user, address)
 
 

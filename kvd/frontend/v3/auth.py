@@ -22,7 +22,7 @@ from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.coroutine_calls import propose
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
-from kvd.store.mvcc.accounts import ROOT, Accounts, Principal, permissions_of
+from kvd.store.mvcc.accounts import ROOT, Accounts, Principal, permission_messages
 from kvd.store.mvcc.rpc_errors import RequestRejected
 from kvd.store.v2.auth import Auth as AuthOfV2
 
@@ -206,7 +206,9 @@ class Auth:
         if grants is None:
             raise RequestRejected(rpc_errors.ROLE_NOT_FOUND)
         everything = pb.Permission(permType=pb.Permission.READWRITE, range_end=b"\0")
-        permissions = [everything] if request.role == ROOT else permissions_of(grants)
+        permissions = (
+            [everything] if request.role == ROOT else permission_messages(grants)
+        )
         return self._context.respond(pb.AuthRoleGetResponse(perm=permissions))
 
     async def role_list(

@@ -112,7 +112,9 @@ class Caller:
         """
         Encode the authenticated user as a protobuf field to append to a Raft log entry.
         """
-        return b"" if self.principal is None else self.principal.encode_requester()
+        return (
+            b"" if self.principal is None else self.principal.encode_requester_field()
+        )
 
 
 class ChunkedMessage(NamedTuple):

@@ -51,7 +51,7 @@ class GarbageCollector:
     def _poll(self) -> None:
         self._polls += 1
         if not self._polls % self._stalled_watcher_polls:
-            self._context.store.release_stalled_history()
+            self._context.store.release_stalled_watcher_history()
         if not self._is_collecting:
             self._collect_batch()
 

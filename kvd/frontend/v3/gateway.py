@@ -50,7 +50,7 @@ from kvd.store.mvcc.rpc_errors import (
     Rejection,
     RequestRejected,
     Status,
-    error_after_write,
+    unsendable_response_error,
 )
 
 PREFIXES: Final = ("/v3/", "/v3beta/", "/v3alpha/")
@@ -300,7 +300,7 @@ class Gateway:
             size = response.size if response.is_nested else CHUNK_BYTES
             if response.is_nested and response.size > NESTED_BYTES_MAX:
                 raise RequestRejected(
-                    error_after_write(response.written_revision, _TOO_LONG)
+                    unsendable_response_error(response.written_revision, _TOO_LONG)
                 )
         chunks = response_json_chunks(kind, response)
         return whole_or_incremental_response(

@@ -52,7 +52,7 @@ from kvd.net.admission.log_budget import LOG_SECONDS, LogTicket
 from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
-from kvd.store.mvcc.machine import operations_of, puts_in
+from kvd.store.mvcc.machine import iter_txn_puts, txn_operations
 from kvd.store.mvcc.put_fast_path import parse_put_txn
 from kvd.store.mvcc.ranges import ITEM_BYTES, RangeResult
 from kvd.store.mvcc.records import varint
@@ -271,7 +271,7 @@ class Keys:
         """
         self._authorization.check(caller, request)
         header = self._headers.field(self._store.revision)
-        return header, (yield from self._store.find(request))
+        return header, (yield from self._store.evaluate_range(request))
 
     # -- Proposals ---------------------------------------------------------------------
 
@@ -328,7 +328,7 @@ class Keys:
         cost = partial(txn_cost, request, self._store)
         propose = partial(self._propose, _TXN, caller, request, self._txn_response)
         keys = self._store.txn_cost(request)
-        if any(put.ignore_value for put in puts_in(request)):
+        if any(put.ignore_value for put in iter_txn_puts(request)):
             return self._propose_slow_request(LOG_SECONDS, cost, propose, size)
         if keys > _CHEAP_TXN_KEYS_MAX or _has_range_comparison(request):
             return self._propose_slow_request(keys * _KEY_SECONDS, cost, propose, size)
@@ -386,7 +386,7 @@ class Keys:
         if not (selected and isinstance(response, Deferred)):
             return response
         oldest = min([selection.view.revision for selection in selected])
-        error = rpc_errors.error_after_write(
+        error = rpc_errors.unsendable_response_error(
             written, _TOO_SLOW if written else rpc_errors.COMPACTED
         )
         return self._pinned.track(response, oldest, error)
@@ -395,7 +395,9 @@ class Keys:
         """
         Protect all ranges' revisions from compaction before the first range is read.
         """
-        return iter([self._store.find(item.request, item.view) for item in selected])
+        return iter(
+            [self._store.evaluate_range(item.request, item.view) for item in selected]
+        )
 
     def _estimate_result_bytes(self, ranges: list[pb.RangeRequest]) -> int:
         """Estimate the memory needed for the result lists of these range requests."""
@@ -421,7 +423,7 @@ class Keys:
     def _serve_range(self, caller: Caller, request: pb.RangeRequest) -> _ResponseResult:
         self._authorization.check(caller, request)
         store = self._store
-        found = store.evaluate_short_range(request)
+        found = store.evaluate_small_range(request)
         if found is not None and (
             is_small_response(found.records, SCARCE_SHORT_BYTES)
             or is_small_response(found.records, self._unchunked_bytes_max())
@@ -466,7 +468,7 @@ class Keys:
         self, caller: Caller, request: pb.TxnRequest
     ) -> Generator[None, None, Encoded]:
         self._authorization.check(caller, request)
-        result = yield from self._store.read_txn(request)
+        result = yield from self._store.evaluate_read_only_txn(request)
         selected = _range_results(cast(TxnResult, result.value))
         return (yield from self._encode_txn(result, self._start_range_reads(selected)))
 
@@ -486,7 +488,7 @@ class Keys:
             )
         except RequestRejected as error:
             raise RequestRejected(
-                rpc_errors.error_after_write(written, error.rejection)
+                rpc_errors.unsendable_response_error(written, error.rejection)
             ) from None
         if isinstance(encoded_response, ChunkedMessage):
             return encoded_response._replace(written_revision=written)
@@ -708,7 +710,7 @@ def _range_results(txn: TxnResult) -> list[PendingRange]:
 def _read_only_ranges(txn: pb.TxnRequest) -> list[pb.RangeRequest] | None:
     """Return all ranges in a transaction, or None if it has any other operation."""
     ranges: list[pb.RangeRequest] = []
-    for operation in operations_of(txn):
+    for operation in txn_operations(txn):
         kind = operation.WhichOneof("request")
         if kind == "request_range":
             ranges.append(operation.request_range)
@@ -723,7 +725,7 @@ def _read_only_ranges(txn: pb.TxnRequest) -> list[pb.RangeRequest] | None:
 
 
 def _nested_txns(txn: pb.TxnRequest) -> list[pb.TxnRequest]:
-    operations = operations_of(txn)
+    operations = txn_operations(txn)
     return [item.request_txn for item in operations if item.HasField("request_txn")]
 
 

@@ -170,7 +170,7 @@ class Leases:
     ) -> Generator[None, None, Encoded]:
         """List all leases, after checking that the user may read their keys."""
         if principal is not None:
-            yield from self.machine.check_leases(principal)
+            yield from self.machine.check_lease_list_permission(principal)
         prefix = self.headers.field(self.machine.revision)
         leases = self.clock.leases_by_deadline()
         return (

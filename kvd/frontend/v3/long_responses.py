@@ -17,7 +17,7 @@ from kvd.store.mvcc.rpc_errors import (
     Rejection,
     RequestRejected,
     Status,
-    error_after_write,
+    unsendable_response_error,
 )
 
 T = TypeVar("T")
@@ -109,7 +109,7 @@ class LongResponses:
             lambda _: self._run_steps(begin, track)
         )
         _abort_when_memory_is_shed(
-            memory, result, error_after_write(written or 0, SHED_ERROR)
+            memory, result, unsendable_response_error(written or 0, SHED_ERROR)
         )
         return result.addCallbacks(
             partial(self._retain_memory, memory), partial(_release_memory, memory)

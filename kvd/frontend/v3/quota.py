@@ -14,7 +14,7 @@ from kvd.store.mvcc.intervals import interval
 from kvd.store.mvcc.leases import LEASE_BYTES
 from kvd.store.mvcc.machine import NO_SPACE, UNDELIVERED_BYTES_MAX, V3
 from kvd.store.mvcc.messages import AlarmRequest, PutRequest, Request, TxnRequest
-from kvd.store.mvcc.put_fast_path import PlainPut
+from kvd.store.mvcc.put_fast_path import FastPathPut
 from kvd.store.mvcc.rpc_errors import RequestRejected
 
 _log: Final = Logger(__name__)
@@ -127,7 +127,7 @@ def put_cost(request: PutRequest, store: V3) -> int:
     return _PUT_BYTES + size
 
 
-def plain_puts_cost(puts: list[PlainPut]) -> int:
+def plain_puts_cost(puts: list[FastPathPut]) -> int:
     """Return the quota cost in bytes of a transaction that has only plain puts."""
     return sum([_PUT_BYTES + len(key) + len(value) for key, value, _ in puts])
 

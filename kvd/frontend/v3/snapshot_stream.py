@@ -48,7 +48,7 @@ class SnapshotStream(StepStream):
         file = self._database()
         self._time_limit = self._clock.callLater(SECONDS_MAX, self.end, _TOO_SLOW)
         self._track(self._finished).addErrback(self._failed)
-        measured = self._scheduler.run_later(file.measure())
+        measured = self._scheduler.run_later(file.compute_layout())
         return measured.addCallback(lambda _: self._send_file(file))
 
     def stop(self) -> None:

@@ -361,7 +361,7 @@ class WatchCall:
         self._memory.resize(self._memory.size + _watcher_bytes(key_range))
         if self._unconfirmed:
             self._unconfirmed.append(watcher)
-        if position < store.first_watched_revision:
+        if position < store.oldest_watchable_revision:
             watcher.end_compacted()
         else:
             watcher.begin(position)
@@ -537,7 +537,7 @@ class _OpenWatcher:
         """
         self.end()
         # Clients restart their watch from this revision.
-        first = self._service.store.first_watched_revision
+        first = self._service.store.oldest_watchable_revision
         response = WatchResponse(
             watch_id=self.watch_id, canceled=True, compact_revision=first
         )
@@ -645,7 +645,7 @@ class _OpenWatcher:
         # compaction may run before the first encoding step.
         if self._previous:
             encoding = _run_with_pinned_history(
-                service.store.pin_previous_records(changes[0]), encoding
+                service.store.pin_prev_kv_records(changes[0]), encoding
             )
         self._encoding = service.scheduler.run_later(encoding, self._call.flow)
         self._encoding.addCallbacks(self._on_encoded, self._on_encode_failed)

@@ -18,9 +18,9 @@ from kvd.store.state_machine import (
     IncrementalApply,
     RestoreSteps,
     StateMachine,
-    V2WriteEmulator,
-    emulates_v2_writes,
+    V2WriteSource,
     is_feature_level_aware,
+    is_v2_write_source,
 )
 
 _UNKNOWN_MACHINE = 300
@@ -73,7 +73,7 @@ class Applier:
             known = self._all_machines.setdefault(machine.name, machine)
             invariant(known is machine, f"two state machines are named {machine.name}")
         named = self._all_machines.items()
-        self._bookkeepers = {name: it for name, it in named if emulates_v2_writes(it)}
+        self._bookkeepers = {name: it for name, it in named if is_v2_write_source(it)}
         self._growing = {name: it for name, it in named if is_feature_level_aware(it)}
         self._feature_level = 0
         # The state machines that are active at the current feature level.
@@ -119,7 +119,8 @@ class Applier:
             return name not in self._all_machines
         growing = self._growing.get(name)
         return (
-            growing is None or growing.needs_feature_level(body) <= self._feature_level
+            growing is None
+            or growing.required_feature_level(body) <= self._feature_level
         )
 
     def _sync_feature_level(self) -> None:
@@ -157,7 +158,7 @@ class Applier:
             unknown = RequestError(_UNKNOWN_MACHINE, f"unknown state machine {name!r}")
             return ApplyResult(request_id, unknown)
         growing = self._growing.get(name)
-        if growing and growing.needs_feature_level(body) > self._feature_level:
+        if growing and growing.required_feature_level(body) > self._feature_level:
             unknown = RequestError(
                 _UNKNOWN_MACHINE,
                 f"the cluster's feature level is too low for this {name!r} request",
@@ -177,11 +178,11 @@ class Applier:
                 "an entry was skipped or applied twice"
             )
 
-    def _report_internal_writes(self, bookkeeper: V2WriteEmulator) -> None:
-        writes = bookkeeper.take_writes()
+    def _report_internal_writes(self, bookkeeper: V2WriteSource) -> None:
+        writes = bookkeeper.take_v2_writes()
         if writes:
             for machine in self._machines.values():
-                machine.internal_writes(writes)
+                machine.emulate_v2_writes(writes)
 
     def deliver_watch_events(self) -> bool:
         """
@@ -204,7 +205,7 @@ class Applier:
         return [
             (name, body)
             for name, machine in self._machines.items()
-            for body in machine.due(time_ns=time_ns)
+            for body in machine.due_requests(time_ns=time_ns)
         ]
 
     def snapshot(self) -> Iterator[bytes]:

@@ -13,7 +13,7 @@ from collections.abc import Generator, Sequence
 from typing import Final
 
 from kvd.errors import ErrorCode, RequestError
-from kvd.store.state_machine import StateMachine, is_revisioned
+from kvd.store.state_machine import StateMachine, has_revisions
 
 NAME: Final = "revision-bump"
 """
@@ -43,7 +43,7 @@ def apply_bump(
         return RequestError(ErrorCode.RAFT_INTERNAL_ERROR, "undecodable revision bump")
     minimum, increment = _BODY.unpack(body)
     for machine in machines:
-        if is_revisioned(machine):
+        if has_revisions(machine):
             current = machine.revision
             yield from machine.bump_revision(
                 minimum if current < minimum else current + increment

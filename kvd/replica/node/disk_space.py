@@ -13,7 +13,7 @@ from kvd.replica.apply.checksums import NAME as CHECKSUMS
 from kvd.replica.apply.request import decode_request
 from kvd.replica.node.settings import required_free_bytes
 from kvd.store.membership.codec import load_json
-from kvd.store.mvcc.machine import puts_in
+from kvd.store.mvcc.machine import iter_txn_puts
 from kvd.store.mvcc.messages import DecodeError, Request
 from kvd.store.v2.auth_codec import decode_auth_request
 from kvd.store.v2.commands import Op, decode_command
@@ -135,7 +135,7 @@ def _proposal_kind(machine: str, body: bytes) -> str:
     if machine == "v3":
         request = Request.FromString(body)
         kind = request.WhichOneof("request") or ""
-        if kind == "txn" and any(puts_in(request.txn)):
+        if kind == "txn" and any(iter_txn_puts(request.txn)):
             return "txn that puts"
         if kind == "lease_checkpoint" and not any(
             lease.remaining_TTL for lease in request.lease_checkpoint.checkpoints

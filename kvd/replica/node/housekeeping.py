@@ -17,9 +17,9 @@ from kvd.replica.node.context import NodeContext
 from kvd.replica.node.disk_space import DiskSpaceGuard
 from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.membership.codec import (
-    encode_feature_level,
+    encode_feature_level_request,
     encode_publish_request,
-    encode_version,
+    encode_version_request,
 )
 
 _log: Final = Logger(__name__)
@@ -104,7 +104,9 @@ class Housekeeping:
         Propose the cluster version if this member is now the leader and none is set.
         """
         if self._is_leader() and not self._cluster.version:
-            self._submit("cluster", encode_version(self._settings.cluster_version))
+            self._submit(
+                "cluster", encode_version_request(self._settings.cluster_version)
+            )
 
     def tick(self) -> None:
         """
@@ -119,7 +121,7 @@ class Housekeeping:
         # level until the member publishes its record again.
         if cluster.feature_level < level <= cluster.feature_level_max:
             self._raising = True
-            self._propose("cluster", encode_feature_level(level)).addCallbacks(
+            self._propose("cluster", encode_feature_level_request(level)).addCallbacks(
                 partial(self._on_feature_level_raised, level),
                 self._on_feature_level_proposal_failed,
             )

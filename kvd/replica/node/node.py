@@ -507,7 +507,7 @@ class Node:
             change.kind is ChangeKind.ADD_VOTER
             and known is not None
             and known.learner
-            and not self._cluster.can_vote(known)
+            and not self._cluster.is_promotable(known)
         ):
             return fail(ReconfigurationRejected(ChangeRejection.NOT_CAUGHT_UP.value))
         request_id = self.proposals.next_request_id()

@@ -24,7 +24,7 @@ class LearnerPromoter:
 
     A voter that lacks much of the log could stall commits, so a new member starts as a
     learner. Permanent learners, and learners that may not vote yet
-    (``ClusterMachine.can_vote``), are not promoted.
+    (``ClusterMachine.is_promotable``), are not promoted.
 
     A rejected promotion is retried after an election timeout. The usual cause is
     another membership change in flight.
@@ -63,7 +63,7 @@ class LearnerPromoter:
             for record in self._cluster.members()
             if record.learner
             and not record.stays_learner
-            and self._cluster.can_vote(record)
+            and self._cluster.is_promotable(record)
             and self.is_wanted(record)
         }
         learner = self._raft.promotable_learner(self._required_indexes)

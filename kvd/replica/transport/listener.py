@@ -232,7 +232,7 @@ class PeerListener:
         Return whether a connecting peer's data directory ID differs from the known one.
         """
         if hello.purpose is ConnectionPurpose.BOOTSTRAP:
-            return not self._directory_ids.may_bootstrap(
+            return not self._directory_ids.may_peer_bootstrap(
                 hello.member_id, hello.directory_id
             )
         return self._has_other_directory_id(hello.member_id, hello.directory_id)
@@ -252,7 +252,7 @@ class PeerListener:
         return (
             self._directory_ids.id_of(hello.member_id) != UNKNOWN
             or hello.expected_directory_id == ours.directory_id
-            or self._directory_ids.published_id_of(ours.member_id) == UNKNOWN
+            or self._directory_ids.published_directory_id(ours.member_id) == UNKNOWN
         )
 
     def _may_admit_unlisted_member(self, hello: HelloFields) -> bool:

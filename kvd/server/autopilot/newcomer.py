@@ -14,7 +14,11 @@ from kvd.replica.storage.persistence import Storage
 from kvd.server.autopilot.survey import StatusReport, SurveyResult
 from kvd.server.bootstrap.identity import InitialLog, bootstrap_log
 from kvd.store.membership.directory_ids import InitialMembers
-from kvd.store.membership.members import MemberRecord, cluster_id_of, member_id_of
+from kvd.store.membership.members import (
+    MemberRecord,
+    derive_cluster_id,
+    derive_member_id,
+)
 
 
 def describe_missing_leader(survey: SurveyResult) -> str:
@@ -29,7 +33,7 @@ def describe_missing_leader(survey: SurveyResult) -> str:
 def _derive_cluster_id(initial_members: InitialMembers) -> int:
     """Derive a cluster ID that differs each time that a cluster is bootstrapped."""
     ids = initial_members.directory_ids
-    return cluster_id_of([*ids, *ids.values()])
+    return derive_cluster_id([*ids, *ids.values()])
 
 
 @attrs.define(kw_only=True, eq=False)
@@ -124,7 +128,7 @@ class NewMemberStartup:
 
     def _initial_member_id_of(self, record: MemberRecord) -> int:
         """Return the member ID that a process has if it is an initial member."""
-        return member_id_of(record.peer_urls, self._config.initial_cluster_token)
+        return derive_member_id(record.peer_urls, self._config.initial_cluster_token)
 
     @property
     def _own_initial_member_id(self) -> int:

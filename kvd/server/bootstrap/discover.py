@@ -24,7 +24,7 @@ from kvd.server.discovery.registry import RegistryV2, RequestSender
 from kvd.server.discovery.srv import DnsLookup, SrvDiscovery
 from kvd.server.discovery.token import MemberRegistry, TokenDiscovery
 from kvd.server.options.values import Members
-from kvd.store.membership.members import member_id_of
+from kvd.store.membership.members import derive_member_id
 
 
 @attrs.define(kw_only=True, eq=False)
@@ -84,7 +84,7 @@ class InitialMemberDiscovery:
 
     def _member_id(self) -> str:
         urls = self._config.initial_advertise_peer_urls
-        return f"{member_id_of(urls, cluster_token(self._config)):x}"
+        return f"{derive_member_id(urls, cluster_token(self._config)):x}"
 
     def _make_token_discovery(
         self,

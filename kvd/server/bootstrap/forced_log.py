@@ -26,7 +26,7 @@ from kvd.replica.apply.request import (
 from kvd.replica.apply.sections import SectionReader
 from kvd.server.bootstrap.identity import membership_change_entries
 from kvd.store.membership.codec import (
-    encode_feature_level,
+    encode_feature_level_request,
     encode_publish_request,
     encode_record,
 )
@@ -158,7 +158,10 @@ def revision_bump_requests(
         requests += [
             Request(cluster.name, NO_REQUEST, time_ns, publish),
             Request(
-                cluster.name, NO_REQUEST, time_ns, encode_feature_level(REVISION_BUMP)
+                cluster.name,
+                NO_REQUEST,
+                time_ns,
+                encode_feature_level_request(REVISION_BUMP),
             ),
         ]
     return [*requests, Request(revision_bump.NAME, NO_REQUEST, time_ns, body)]

@@ -19,7 +19,11 @@ from kvd.raft.messages import (
 from kvd.replica.apply.request import NO_REQUEST, tag_change
 from kvd.replica.storage.data_dir import Identity
 from kvd.store.membership.codec import encode_record
-from kvd.store.membership.members import MemberRecord, cluster_id_of, member_id_of
+from kvd.store.membership.members import (
+    MemberRecord,
+    derive_cluster_id,
+    derive_member_id,
+)
 
 CLUSTER_VERSION = "3.4.0"
 
@@ -41,7 +45,7 @@ class InitialLog:
 
 def initial_member_records(
     config: Config,
-    member_id_of: Callable[[Iterable[str], str], int] = member_id_of,
+    derive_member_id: Callable[[Iterable[str], str], int] = derive_member_id,
 ) -> tuple[MemberRecord, ...]:
     """
     Return the records of the initial members, which are the same on each of them.
@@ -53,7 +57,7 @@ def initial_member_records(
     """
     token = cluster_token(config)
     return tuple(
-        MemberRecord(member_id_of(urls, token), "", tuple(sorted(urls)), ())
+        MemberRecord(derive_member_id(urls, token), "", tuple(sorted(urls)), ())
         for _, urls in config.initial_cluster
     )
 
@@ -73,7 +77,7 @@ def initial_member_identity(
     """
     names = [name for name, _ in config.initial_cluster]
     own = members[names.index(config.name)].member_id
-    return Identity(own, cluster_id_of([record.member_id for record in members]))
+    return Identity(own, derive_cluster_id([record.member_id for record in members]))
 
 
 def bootstrap_log(

@@ -22,7 +22,7 @@ from kvd.server.bootstrap.peer_url_check import Lookup, resolve_url
 from kvd.server.options.checks import bootstrap_problems
 from kvd.store.membership.cluster_info import ClusterInfo
 from kvd.store.membership.feature_level import NEWEST
-from kvd.store.membership.machine import version_number
+from kvd.store.membership.machine import parse_version
 from kvd.store.membership.members import MemberRecord
 
 
@@ -130,7 +130,7 @@ class JoinRequest:
 
         :raises ConfigError: this member is not listed, or the cluster is incompatible.
         """
-        theirs, ours = version_number(info.version), version_number(CLUSTER_VERSION)
+        theirs, ours = parse_version(info.version), parse_version(CLUSTER_VERSION)
         if theirs is not None and ours is not None and theirs[:2] > ours[:2]:
             raise ConfigError(
                 "initial-cluster: incompatible with current running cluster: the "

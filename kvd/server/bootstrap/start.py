@@ -48,7 +48,7 @@ from kvd.server.discovery.failures import ClusterIsFull, DiscoveryFailed
 from kvd.server.options.checks import bootstrap_problems
 from kvd.store.membership.directory_ids import UNKNOWN, InitialMembers
 from kvd.store.membership.feature_level import NEWEST
-from kvd.store.membership.members import MemberRecord, member_id_of
+from kvd.store.membership.members import MemberRecord, derive_member_id
 
 T = TypeVar("T")
 
@@ -71,7 +71,7 @@ class Bootstrap:
                                              unless one reports that data was lost
             otherwise                    -> bootstrap a single-member cluster
 
-    :param member_id_of: computes a member ID from peer URLs and the cluster token.
+    :param derive_member_id: computes a member ID from peer URLs and the cluster token.
     :param feature_level_max: the highest feature level that this member supports.
     :param on_waiting: called with a description of what the member is waiting for.
     """
@@ -83,7 +83,7 @@ class Bootstrap:
     _connect: Connect
     _peer_ports: ListenerGroup
     _wall_time_ns: Callable[[], int]
-    _member_id_of: Callable[[Iterable[str], str], int] = member_id_of
+    _member_id_of: Callable[[Iterable[str], str], int] = derive_member_id
     _feature_level_max: int = NEWEST
     _on_waiting: Callable[[str], None] = lambda _: None
     # The bootstrap step in progress, kept so that it can be canceled.

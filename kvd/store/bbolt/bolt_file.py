@@ -31,9 +31,9 @@ class BoltFile:
     A bbolt database that is generated as a stream of pages.
 
     The first pages point to later ones, so generating it takes two passes.
-    :meth:`measure` computes the page numbers, and :meth:`pages` yields the data.
+    :meth:`compute_layout` computes the page numbers, and :meth:`pages` yields the data.
 
-    :ivar size: the file size in bytes, known after :meth:`measure`.
+    :ivar size: the file size in bytes, known after :meth:`compute_layout`.
     """
 
     def __init__(self, buckets: Mapping[bytes, ItemBatches]) -> None:
@@ -41,16 +41,16 @@ class BoltFile:
         self._root_pages: dict[bytes, int] = {}
         self.size = 0
 
-    def measure(self) -> Generator[None, None, None]:
+    def compute_layout(self) -> Generator[None, None, None]:
         """
         Compute the file size and each bucket's root page, yielding between batches.
         """
         end = _FIRST_PAGE
         for name, items in self._buckets:
-            bucket = _Bucket(end)
+            bucket = _BucketPageBuilder(end)
             for _ in bucket.pages(items):
                 yield
-            self._root_pages[name] = bucket.top
+            self._root_pages[name] = bucket.root_page
             end = bucket.end
         self.size = end * PAGE_BYTES
 
@@ -65,22 +65,22 @@ class BoltFile:
         yield b"".join((*metas, free_list, _encode_leaf(_ROOT_BUCKET_PAGE, names)))
         end = _FIRST_PAGE
         for _, items in self._buckets:
-            bucket = _Bucket(end)
+            bucket = _BucketPageBuilder(end)
             yield from bucket.pages(items)
             end = bucket.end
 
 
-class _Bucket:
+class _BucketPageBuilder:
     """
     Builds the B+ tree pages of one bucket, from the leaves up.
 
     :ivar end: the ID of the page after the bucket's last page.
-    :ivar top: the ID of the bucket's root page.
+    :ivar root_page: the ID of the bucket's root page.
     """
 
     def __init__(self, first: int) -> None:
         self.end = first
-        self.top = first
+        self.root_page = first
         # (first key, page ID) of each page that still needs a parent branch page.
         self._child_pages: list[tuple[bytes, int]] = []
 
@@ -106,14 +106,14 @@ class _Bucket:
         first = elements[0][0] if elements else b""
         yield self._add_page(first, _encode_leaf(self.end, elements))
         while len(self._child_pages) > 1:
-            below, self._child_pages = self._child_pages, []
-            yield from self._branch_pages(below)
+            children, self._child_pages = self._child_pages, []
+            yield from self._branch_pages(children)
 
-    def _branch_pages(self, below: list[tuple[bytes, int]]) -> Iterator[bytes]:
+    def _branch_pages(self, children: list[tuple[bytes, int]]) -> Iterator[bytes]:
         """Yield the branch pages that point to one level of child pages."""
         elements: list[tuple[bytes, int]] = []
         free_bytes = PAGE_BYTES - bolt.PAGE_HEADER.size
-        for name, page in below:
+        for name, page in children:
             size = bolt.BRANCH_ELEMENT.size + len(name)
             if len(elements) > 1 and size > free_bytes:
                 yield self._add_page(elements[0][0], _encode_branch(self.end, elements))
@@ -124,7 +124,7 @@ class _Bucket:
         yield self._add_page(elements[0][0], _encode_branch(self.end, elements))
 
     def _add_page(self, first_name: bytes, page: bytes) -> bytes:
-        self.top = self.end
+        self.root_page = self.end
         self._child_pages.append((first_name, self.end))
         self.end += len(page) // PAGE_BYTES
         return page
@@ -139,21 +139,21 @@ def _encode_page(number: int, flags: int, count: int, content: bytes) -> bytes:
 def _encode_leaf(number: int, elements: list[tuple[bytes, bytes, int]]) -> bytes:
     headers: list[bytes] = []
     data: list[bytes] = []
-    to_name = len(elements) * bolt.LEAF_ELEMENT.size
+    key_offset = len(elements) * bolt.LEAF_ELEMENT.size
     for name, value, flags in elements:
-        headers.append(bolt.LEAF_ELEMENT.pack(flags, to_name, len(name), len(value)))
+        headers.append(bolt.LEAF_ELEMENT.pack(flags, key_offset, len(name), len(value)))
         data += (name, value)
-        to_name += len(name) + len(value) - bolt.LEAF_ELEMENT.size
+        key_offset += len(name) + len(value) - bolt.LEAF_ELEMENT.size
     return _encode_page(number, bolt.LEAF, len(elements), b"".join(headers + data))
 
 
 def _encode_branch(number: int, elements: list[tuple[bytes, int]]) -> bytes:
     headers, names = [], []
-    to_name = len(elements) * bolt.BRANCH_ELEMENT.size
+    key_offset = len(elements) * bolt.BRANCH_ELEMENT.size
     for name, page in elements:
-        headers.append(bolt.BRANCH_ELEMENT.pack(to_name, len(name), page))
+        headers.append(bolt.BRANCH_ELEMENT.pack(key_offset, len(name), page))
         names.append(name)
-        to_name += len(name) - bolt.BRANCH_ELEMENT.size
+        key_offset += len(name) - bolt.BRANCH_ELEMENT.size
     return _encode_page(number, bolt.BRANCH, len(elements), b"".join(headers + names))
 
 
@@ -170,4 +170,4 @@ def _encode_meta_page(number: int, pages: int) -> bytes:
         pages,
         number,  # The meta page's bbolt transaction ID.
     )
-    return _encode_page(number, bolt.META, 0, meta + bolt.checksum_of(meta))
+    return _encode_page(number, bolt.META, 0, meta + bolt.meta_page_checksum(meta))

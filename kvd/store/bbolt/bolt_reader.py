@@ -33,7 +33,9 @@ class BoltReader:
         _, self._page_bytes, root = max(metas)
         self._buckets: Final = {
             name: value
-            for name, value, is_bucket in self._check_no_overlap(self._walk_pages(root))
+            for name, value, is_bucket in self._reject_overlapping_items(
+                self._walk_pages(root)
+            )
             if is_bucket
         }
 
@@ -44,7 +46,7 @@ class BoltReader:
         begin = at + bolt.PAGE_HEADER.size
         end = begin + bolt.META_PAGE.size
         meta, checksum = self._data[begin:end], self._data[end : end + _CHECKSUM_BYTES]
-        if not checksum or bolt.checksum_of(meta) != checksum:
+        if not checksum or bolt.meta_page_checksum(meta) != checksum:
             return None
         magic, version, size, _, root, *_, transaction = bolt.META_PAGE.unpack(meta)
         is_valid = (
@@ -63,24 +65,24 @@ class BoltReader:
         # A small bucket is stored inline: its root page number is 0, and its only page
         # follows the bucket header.
         found = self._walk_pages(page) if page else _leaf_items(value, bolt.BUCKET.size)
-        before = b""
-        for name, item, is_bucket in self._check_no_overlap(found):
-            if name < before:
+        previous_name = b""
+        for name, item, is_bucket in self._reject_overlapping_items(found):
+            if name < previous_name:
                 raise _corruption_error("keys are out of order")
-            before = name
+            previous_name = name
             if not is_bucket:
                 yield name, item
 
-    def _check_no_overlap(self, items: Iterator[_Item]) -> Iterator[_Item]:
+    def _reject_overlapping_items(self, items: Iterator[_Item]) -> Iterator[_Item]:
         """
         Yield a bucket's items, raising StorageError if they exceed the file's size.
 
         That can happen only if a corrupt file has overlapping items.
         """
-        left = len(self._data)
+        remaining_bytes = len(self._data)
         for name, value, is_bucket in items:
-            left -= len(name) + len(value)
-            if left < 0:
+            remaining_bytes -= len(name) + len(value)
+            if remaining_bytes < 0:
                 raise _corruption_error("items overlap")
             yield name, value, is_bucket
 
@@ -120,8 +122,10 @@ def _leaf_items(data: bytes | mmap, begin: int) -> Iterator[_Item]:
     if flags != bolt.LEAF or end + count * bolt.LEAF_ELEMENT.size > len(data):
         raise _corruption_error("a leaf page is invalid")
     for at in range(end, end + count * bolt.LEAF_ELEMENT.size, bolt.LEAF_ELEMENT.size):
-        kind, to_name, name_bytes, value_bytes = bolt.LEAF_ELEMENT.unpack_from(data, at)
-        name = at + to_name
+        kind, key_offset, name_bytes, value_bytes = bolt.LEAF_ELEMENT.unpack_from(
+            data, at
+        )
+        name = at + key_offset
         value = name + name_bytes
         value_end = value + value_bytes
         if value_end > len(data):

@@ -13,7 +13,7 @@ from kvd.store.bbolt.bolt_file import BoltFile, ItemBatches
 from kvd.store.membership.codec import record_as_etcd_json
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.mvcc import messages as pb
-from kvd.store.mvcc.accounts import Grants, User, permissions_of
+from kvd.store.mvcc.accounts import Grants, User, permission_messages
 from kvd.store.mvcc.leases import Lease
 from kvd.store.mvcc.machine import V3
 
@@ -35,7 +35,7 @@ def export_database(
     """
     accounts = machine.accounts
     alarms = [pb.AlarmMember(memberID=id_, alarm=kind) for id_, kind in machine.alarms]
-    switch = {
+    auth_bucket = {
         b"authEnabled": b"%c" % accounts.enabled,
         b"authRevision": accounts.revision.to_bytes(8, "big"),
     }
@@ -59,21 +59,25 @@ def export_database(
     users, roles = sorted(accounts.users.items()), sorted(accounts.roles.items())
     return BoltFile(
         {
-            b"alarm": _single_batch({item.SerializeToString(): b"" for item in alarms}),
-            b"auth": _single_batch(switch),
+            b"alarm": _items_as_one_batch(
+                {item.SerializeToString(): b"" for item in alarms}
+            ),
+            b"auth": _items_as_one_batch(auth_bucket),
             b"authRoles": partial(_encode_in_batches, _encode_role, roles),
             b"authUsers": partial(_encode_in_batches, _encode_user, users),
-            b"cluster": _single_batch({b"clusterVersion": cluster.version.encode()}),
-            b"key": machine.backend_items(),
+            b"cluster": _items_as_one_batch(
+                {b"clusterVersion": cluster.version.encode()}
+            ),
+            b"key": machine.export_key_bucket(),
             b"lease": partial(_encode_leases, leases),
-            b"members": _single_batch(members),
-            b"members_removed": _single_batch(dict.fromkeys(removed, b"removed")),
-            b"meta": _single_batch(meta),
+            b"members": _items_as_one_batch(members),
+            b"members_removed": _items_as_one_batch(dict.fromkeys(removed, b"removed")),
+            b"meta": _items_as_one_batch(meta),
         }
     )
 
 
-def _single_batch(items: Mapping[bytes, bytes]) -> ItemBatches:
+def _items_as_one_batch(items: Mapping[bytes, bytes]) -> ItemBatches:
     return lambda: iter([sorted(items.items())])
 
 
@@ -91,8 +95,8 @@ def _encode_leases(leases: Mapping[int, Lease]) -> Iterator[list[tuple[bytes, by
     The remaining TTLs are omitted, because they can change during the export.
     """
     runs = []
-    left = iter(leases.items())
-    while batch := list(islice(left, _STEP_ITEMS)):
+    remaining = iter(leases.items())
+    while batch := list(islice(remaining, _STEP_ITEMS)):
         runs.append(
             sorted([(id_.to_bytes(8, "big", signed=True), id_) for id_, _ in batch])
         )
@@ -118,5 +122,5 @@ def _encode_user(item: tuple[str, User]) -> tuple[bytes, bytes]:
 
 def _encode_role(item: tuple[str, Grants]) -> tuple[bytes, bytes]:
     name, grants = item
-    stored = pb.Role(name=name.encode(), keyPermission=permissions_of(grants))
+    stored = pb.Role(name=name.encode(), keyPermission=permission_messages(grants))
     return name.encode(), stored.SerializeToString()

@@ -92,10 +92,10 @@ def _scan_revisions(
             revision = changed
             compacted = max(compacted, changed)
             continue
-        due = max(revision, compacted) + 1
-        if changed > due:
+        expected = max(revision, compacted) + 1
+        if changed > expected:
             raise StorageError(
-                f"corrupt etcd database: revisions {due} to {changed - 1} are missing"
+                f"corrupt etcd database: revisions {expected} to {changed - 1} are missing"
             )
         if changed != revision:
             keys.clear()
@@ -107,7 +107,7 @@ def _scan_revisions(
             # this revision.
             compacted = max(compacted, changed)
         keys.add(key)
-        lease = 0 if _is_deletion(name) else lease_of(record)
+        lease = 0 if _is_tombstone_key(name) else lease_of(record)
         if lease and lease not in leases:
             detached[key] = changed
         else:
@@ -117,7 +117,7 @@ def _scan_revisions(
     return compacted, max(revision, compacted), detached
 
 
-def _is_deletion(name: bytes) -> bool:
+def _is_tombstone_key(name: bytes) -> bool:
     return name[REVISION_KEY.size :] == _DELETED
 
 
@@ -130,7 +130,7 @@ def _read_changes(
             continue
         changed, _, sub_revision = REVISION_KEY.unpack_from(name)
         key = key_of(record)
-        if _is_deletion(name):
+        if _is_tombstone_key(name):
             yield changed, sub_revision, key, encode_deletion(key, changed)
         elif detached.get(key) == changed:
             kv = pb.KeyValue.FromString(record)
@@ -156,10 +156,10 @@ def _read_leases(database: BoltReader) -> dict[int, int]:
 
 def _read_accounts(database: BoltReader) -> Accounts:
     accounts = Accounts()
-    switch = dict(database.items(b"auth"))
-    accounts.enabled = switch.get(b"authEnabled") == b"\1"
+    auth_bucket = dict(database.items(b"auth"))
+    accounts.enabled = auth_bucket.get(b"authEnabled") == b"\1"
     # Increment the auth revision to invalidate tokens issued before the backup.
-    now = 1 + int.from_bytes(switch.get(b"authRevision", b"\1"), "big")
+    now = 1 + int.from_bytes(auth_bucket.get(b"authRevision", b"\1"), "big")
     accounts.revision = now
     for _, item in database.items(b"authUsers"):
         user = pb.User.FromString(item)

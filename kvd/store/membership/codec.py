@@ -76,7 +76,7 @@ def record_from_json(document: object) -> MemberRecord:
         } if is_hex_id(member_id) and all(
             isinstance(url, str) for url in [*peer_urls, *client_urls]
         ):
-            folder_id = others.get("folder")
+            directory_id = others.get("folder")
             cluster_size = others.get("clusterSize")
             return MemberRecord(
                 int(member_id, 16),
@@ -84,8 +84,8 @@ def record_from_json(document: object) -> MemberRecord:
                 tuple(peer_urls),
                 tuple(client_urls),
                 learner,
-                int(folder_id, 16)
-                if isinstance(folder_id, str) and is_hex_id(folder_id)
+                int(directory_id, 16)
+                if isinstance(directory_id, str) and is_hex_id(directory_id)
                 else 0,
                 feature_level_from_json(others.get("level")),
                 others.get("staysLearner") is True,
@@ -144,7 +144,7 @@ def encode_record(record: MemberRecord, learners_max: int = 1) -> bytes:
     return dump_json(record_as_json(record) | limit)
 
 
-def decode_learners_max(data: bytes) -> int:
+def decode_learner_limit(data: bytes) -> int:
     """
     Return the ``max-learners`` limit that :func:`encode_record` stored with a record.
     """
@@ -167,7 +167,7 @@ def encode_publish_request(
     member_id: int,
     name: str,
     client_urls: tuple[str, ...],
-    folder_id: int = 0,
+    directory_id: int = 0,
     feature_level: int = FIRST,
     *,
     cluster_size: int = 0,
@@ -184,7 +184,7 @@ def encode_publish_request(
         name,
         (),
         tuple(client_urls),
-        directory_id=folder_id,
+        directory_id=directory_id,
         feature_level=feature_level,
         cluster_size=cluster_size,
         is_stopping=is_stopping,
@@ -192,11 +192,11 @@ def encode_publish_request(
     return dump_json({"publish": record_as_json(record)})
 
 
-def encode_version(version: str) -> bytes:
+def encode_version_request(version: str) -> bytes:
     """Encode a request to set the cluster version, for example to ``3.4.0``."""
     return dump_json({"version": version})
 
 
-def encode_feature_level(feature_level: int) -> bytes:
+def encode_feature_level_request(feature_level: int) -> bytes:
     """Encode a request to raise the feature level, provided all members support it."""
     return dump_json({"level": feature_level})

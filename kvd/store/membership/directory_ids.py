@@ -73,9 +73,9 @@ class DirectoryIds:
     def id_of(self, member_id: int) -> int:
         """Return the ID of a member's data directory, or ``UNKNOWN``."""
         initial_id = self.initial_members.directory_ids.get(member_id, UNKNOWN)
-        return self.published_id_of(member_id) or initial_id
+        return self.published_directory_id(member_id) or initial_id
 
-    def published_id_of(self, member_id: int) -> int:
+    def published_directory_id(self, member_id: int) -> int:
         """
         Return the data directory ID that a member published through the Raft log.
 
@@ -93,7 +93,7 @@ class DirectoryIds:
         record = cluster.member(member_id)
         return record.directory_id if record is not None else UNKNOWN
 
-    def may_bootstrap(self, member_id: int, folder_id: int) -> bool:
+    def may_peer_bootstrap(self, member_id: int, directory_id: int) -> bool:
         """
         True if a peer with no data may bootstrap, as far as the local member knows.
 
@@ -105,4 +105,4 @@ class DirectoryIds:
         record = self._cluster.member(member_id)
         has_run = record is not None and bool(record.client_urls)
         initial_id = self.initial_members.directory_ids.get(member_id)
-        return initial_id == folder_id and not has_run
+        return initial_id == directory_id and not has_run

@@ -13,10 +13,10 @@ from kvd.store.membership import codec
 from kvd.store.membership.feature_level import AUTOPILOT, FIRST, NEWEST
 from kvd.store.membership.members import MemberRecord, RejectedChange, RejectionReason
 from kvd.store.state_machine import (
-    InternalWrite,
+    EmulatedV2Write,
     RestoreSteps,
     SnapshotSection,
-    V2WriteEmulatorBase,
+    V2WriteSourceBase,
 )
 
 FORMER_MAX = 100
@@ -26,12 +26,12 @@ _VERSION = 1
 _CHUNK_BYTES = 32 << 10
 
 
-class ClusterMachine(V2WriteEmulatorBase):
+class ClusterMachine(V2WriteSourceBase):
     """
     The state machine for the member list, cluster version and feature level.
 
     Membership changes arrive through :meth:`change`, and other requests through
-    :meth:`apply`. etcd records these events in its v2 store, and :meth:`take_writes`
+    :meth:`apply`. etcd records these events in its v2 store, and :meth:`take_v2_writes`
     returns the equivalent writes.
 
     :ivar removed: IDs of removed members, which can never be reused.
@@ -81,7 +81,7 @@ class ClusterMachine(V2WriteEmulatorBase):
         levels = [record.feature_level for record in self._members.values()]
         return max(self.feature_level, min(levels, default=FIRST))
 
-    def can_vote(self, learner: MemberRecord) -> bool:
+    def is_promotable(self, learner: MemberRecord) -> bool:
         """
         True if a learner's record allows it to be promoted.
 
@@ -107,8 +107,10 @@ class ClusterMachine(V2WriteEmulatorBase):
         # For each membership change, etcd reads the current and the removed members
         # from its v2 store. Emulate those reads, since they show in the v2 store
         # statistics.
-        gone = InternalWrite("get", "/0/removed_members", "", ok=bool(self.removed))
-        self._writes += [InternalWrite("get", "/0/members", ""), gone]
+        read_removed = EmulatedV2Write(
+            "get", "/0/removed_members", "", ok=bool(self.removed)
+        )
+        self._writes += [EmulatedV2Write("get", "/0/members", ""), read_removed]
         id_ = change.member_id
         if id_ in self.removed:
             return RejectedChange(RejectionReason.REMOVED, id_)
@@ -147,7 +149,7 @@ class ClusterMachine(V2WriteEmulatorBase):
             old is None
             and record.stays_learner
             and sum(other.stays_learner for other in others)
-            >= codec.decode_learners_max(change.context)
+            >= codec.decode_learner_limit(change.context)
         ):
             return RejectedChange(RejectionReason.TOO_MANY_LEARNERS, id_)
         return self._store_member(record, "create" if old is None else "update")
@@ -155,8 +157,8 @@ class ClusterMachine(V2WriteEmulatorBase):
     def _store_member(self, record: MemberRecord, action: str) -> MemberRecord:
         self._members[record.member_id] = record
         attributes = {"peerURLs": list(record.peer_urls)}
-        key = f"{_member_key(record.member_id)}/raftAttributes"
-        self._writes.append(InternalWrite(action, key, json.dumps(attributes)))
+        key = f"{_member_v2_path(record.member_id)}/raftAttributes"
+        self._writes.append(EmulatedV2Write(action, key, json.dumps(attributes)))
         return record
 
     def _is_last_voter(self, member_id: int) -> bool:
@@ -181,9 +183,9 @@ class ClusterMachine(V2WriteEmulatorBase):
         self.former[member_id] = old
         if len(self.former) > FORMER_MAX:
             del self.former[next(iter(self.former))]
-        gone = f"/0/removed_members/{member_id:x}"
-        self._writes.append(InternalWrite("delete", _member_key(member_id), ""))
-        self._writes.append(InternalWrite("create", gone, ""))
+        removed_path = f"/0/removed_members/{member_id:x}"
+        self._writes.append(EmulatedV2Write("delete", _member_v2_path(member_id), ""))
+        self._writes.append(EmulatedV2Write("create", removed_path, ""))
         return old
 
     def apply(self, *, index: int, time_ns: int, body: bytes) -> object:
@@ -199,16 +201,18 @@ class ClusterMachine(V2WriteEmulatorBase):
         try:
             match codec.load_json(body):
                 case {"publish": document}:
-                    return self._publish_attributes(codec.record_from_json(document))
+                    return self._apply_member_attributes(
+                        codec.record_from_json(document)
+                    )
                 case {"version": str(version)}:
-                    return self._raise_version(version)
+                    return self._increase_cluster_version(version)
                 case {"level": int(level)}:
-                    return self._raise_feature_level(level)
+                    return self._increase_feature_level(level)
         except RequestError as error:
             return error
         return RequestError(300, "undecodable cluster request")
 
-    def _publish_attributes(
+    def _apply_member_attributes(
         self, published: MemberRecord
     ) -> MemberRecord | RejectedChange:
         id_ = published.member_id
@@ -233,22 +237,22 @@ class ClusterMachine(V2WriteEmulatorBase):
             )
         self._members[id_] = record
         attributes = {"name": record.name, "clientURLs": list(record.client_urls)}
-        key = f"{_member_key(id_)}/attributes"
-        self._writes.append(InternalWrite("set", key, json.dumps(attributes)))
+        key = f"{_member_v2_path(id_)}/attributes"
+        self._writes.append(EmulatedV2Write("set", key, json.dumps(attributes)))
         return record
 
-    def _raise_version(self, version: str) -> str | RequestError:
+    def _increase_cluster_version(self, version: str) -> str | RequestError:
         """Raise the cluster version. An equal or lower version changes nothing."""
-        number = version_number(version)
+        number = parse_version(version)
         if number is None:
             return RequestError(300, f"invalid cluster version: {version}")
-        now = version_number(self.version)
-        if now is None or number > now:
+        current = parse_version(self.version)
+        if current is None or number > current:
             self.version = version
-            self._writes.append(InternalWrite("set", "/0/version", version))
+            self._writes.append(EmulatedV2Write("set", "/0/version", version))
         return self.version
 
-    def _raise_feature_level(self, level: int) -> int:
+    def _increase_feature_level(self, level: int) -> int:
         """
         Raise the cluster's feature level, if all current members support the new one.
 
@@ -302,27 +306,27 @@ class ClusterMachine(V2WriteEmulatorBase):
                     feature_level = codec.feature_level_from_json(others.get("level"))
                     self._check_feature_level(feature_level)
                     records = [codec.record_from_json(document) for document in members]
-                    gone = frozenset(int(id_, 16) for id_ in removed)
+                    removed_ids = frozenset(int(id_, 16) for id_ in removed)
                 case _:
                     raise StorageError("the snapshot's cluster section is corrupt")
         except (RequestError, ValueError, TypeError):
             raise StorageError("the snapshot's cluster section is corrupt") from None
 
-        def replace() -> None:
+        def install_state() -> None:
             self._members = {record.member_id: record for record in records}
-            self.removed = gone
+            self.removed = removed_ids
             self.version = decided
             self.feature_level = feature_level
             self._writes.clear()
 
-        return replace
+        return install_state
 
 
-def _member_key(member_id: int) -> str:
+def _member_v2_path(member_id: int) -> str:
     return f"/0/members/{member_id:x}"
 
 
-def version_number(version: str) -> tuple[int, ...] | None:
+def parse_version(version: str) -> tuple[int, ...] | None:
     """Parse a version such as ``3.4.0`` into a tuple, or return None if invalid."""
     parts = version.split(".")
     if len(parts) == 3 and all(

@@ -67,7 +67,7 @@ class RejectedChange:
     member_id: int
 
 
-def member_id_of(peer_urls: Iterable[str], token: str) -> int:
+def derive_member_id(peer_urls: Iterable[str], token: str) -> int:
     """
     Derive a member ID from its peer URLs, as etcd does.
 
@@ -77,7 +77,7 @@ def member_id_of(peer_urls: Iterable[str], token: str) -> int:
     return _hash_to_id("".join([*sorted(peer_urls), token]).encode())
 
 
-def cluster_id_of(member_ids: Iterable[int]) -> int:
+def derive_cluster_id(member_ids: Iterable[int]) -> int:
     """Derive the cluster ID from the IDs of the initial members, as etcd does."""
     return _hash_to_id(b"".join(id_.to_bytes(8, "big") for id_ in sorted(member_ids)))
 

@@ -19,7 +19,7 @@ from kvd.store.mvcc.intervals import FROM_KEY, interval
 from kvd.store.mvcc.leases import Lease, LeaseOwner
 from kvd.store.mvcc.permissions import (
     KeyRanges,
-    LeaseKeyChecker,
+    LeaseAccessChecker,
     UserPermissions,
     is_request_allowed,
     requires_root,
@@ -58,7 +58,7 @@ class Principal(ValueClass):
         self.user: Final = user
         self.revision: Final = revision
 
-    def encode_requester(self) -> bytes:
+    def encode_requester_field(self) -> bytes:
         """
         Encode the ``requester`` field that is appended to this user's log entries.
         """
@@ -118,7 +118,7 @@ class User(ValueClass):
         ).SerializeToString()
 
 
-def permissions_of(grants: Grants) -> list[pb.Permission]:
+def permission_messages(grants: Grants) -> list[pb.Permission]:
     """Return a role's permissions as protobuf messages, sorted by key."""
     return [
         pb.Permission(permType=kind, key=key, range_end=range_end)
@@ -193,7 +193,7 @@ class Accounts:
             return rpc_errors.PERMISSION_DENIED
         if not self.is_credential_valid(principal):
             return rpc_errors.AUTH_OLD_REVISION
-        lease_keys = LeaseKeyChecker(leases, user.name, user.created)
+        lease_keys = LeaseAccessChecker(leases, user.name, user.created)
         permissions = self.effective_permissions(user)
         if is_request_allowed(permissions, request, lease_keys) and (
             not isinstance(request, pb.LeaseRevokeRequest)
@@ -221,11 +221,11 @@ class Accounts:
         user = self.users.get(owner.user)
         if user is None or user.created != owner.created or ROOT in user.roles:
             return True
-        return user.name == permissions.user or permissions.write.covers_ranges(
+        return user.name == permissions.user or permissions.write.contains_all_ranges(
             self.effective_permissions(user).write
         )
 
-    def lease_owner(self, name: str) -> LeaseOwner | None:
+    def lease_owner_for_user(self, name: str) -> LeaseOwner | None:
         """Return the owner to record for a lease that is granted to this user."""
         user = self.users.get(name) if self.enabled else None
         return None if user is None else LeaseOwner(user.name, user.created)
@@ -268,7 +268,7 @@ class Accounts:
 
     # -- Changes to users and roles ----------------------------------------------------
 
-    def change(self, kind: str, request: pb.Message) -> Rejection | None:
+    def apply_change(self, kind: str, request: pb.Message) -> Rejection | None:
         """
         Apply an auth request other than a role deletion (see :meth:`delete_role`).
 
@@ -360,7 +360,7 @@ class Accounts:
             return rpc_errors.USER_NOT_FOUND
         if request.role not in user.roles:
             return rpc_errors.ROLE_NOT_GRANTED
-        self.put_user(_without_role(user, request.role))
+        self.put_user(_user_without_role(user, request.role))
         self._advance_auth_revision()
         return None
 
@@ -389,10 +389,10 @@ class Accounts:
         grants = self.roles.get(name)
         if grants is None:
             return rpc_errors.ROLE_NOT_FOUND
-        others: dict[str, User] = {}
+        updated_users: dict[str, User] = {}
         for at, user in enumerate(self.users.values(), 1):
             if name in user.roles:
-                other = others[user.name] = _without_role(user, name)
+                other = updated_users[user.name] = _user_without_role(user, name)
                 self._update_size_and_checksum(user.encode(), -1)
                 self._update_size_and_checksum(other.encode(), 1)
             if not at % _STEP_ITEMS:
@@ -404,7 +404,7 @@ class Accounts:
             if not at % _STEP_ITEMS:
                 yield
         self._update_size_and_checksum(_encode_role(name), -1)
-        self.users.update(others)
+        self.users.update(updated_users)
         del self.roles[name]
         self._advance_auth_revision()
         return None
@@ -440,19 +440,19 @@ class Accounts:
         key_range = request.key, request.range_end
         if key_range not in grants:
             return rpc_errors.PERMISSION_NOT_GRANTED
-        left = grants.copy()
+        remaining = grants.copy()
         self._update_size_and_checksum(
-            _encode_permission(request.role, key_range, left.pop(key_range)), -1
+            _encode_permission(request.role, key_range, remaining.pop(key_range)), -1
         )
-        self.roles[request.role] = left
+        self.roles[request.role] = remaining
         self._advance_auth_revision()
         return None
 
     # -- Updates that maintain the size and checksum -----------------------------------
 
-    def _update_size_and_checksum(self, item: bytes, times: int) -> None:
-        self.size += times * (len(item) + _ITEM_BYTES)
-        self.checksum += times * (crc32(item) + 1)
+    def _update_size_and_checksum(self, item: bytes, sign: int) -> None:
+        self.size += sign * (len(item) + _ITEM_BYTES)
+        self.checksum += sign * (crc32(item) + 1)
 
     def put_user(self, user: User) -> None:
         """Add a user, replacing any user with the same name."""
@@ -486,7 +486,7 @@ class Accounts:
     # -- Snapshots ---------------------------------------------------------------------
 
     @property
-    def is_never_configured(self) -> bool:
+    def is_auth_unused(self) -> bool:
         """
         True if auth was never configured, so older releases can read the snapshot.
         """
@@ -500,7 +500,7 @@ class Accounts:
         users, roles = list(self.users.values()), list(self.roles.items())
         return header.SerializeToString(), _encode_users(users), _encode_roles(roles)
 
-    def restore_header(self, data: bytes) -> None:
+    def restore_auth_state(self, data: bytes) -> None:
         """Restore the enabled flag and the auth revisions from a snapshot."""
         header = pb.StoredAccounts.FromString(data)
         self.enabled = header.enabled
@@ -528,7 +528,7 @@ class Accounts:
         )
 
 
-def _without_role(user: User, role: str) -> User:
+def _user_without_role(user: User, role: str) -> User:
     """Return a copy of a user without the given role."""
     return user._replace(roles=tuple([name for name in user.roles if name != role]))
 

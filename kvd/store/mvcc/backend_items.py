@@ -11,7 +11,7 @@ from typing import Final, TypeAlias
 from kvd.store.mvcc.change_log import iter_changes
 from kvd.store.mvcc.intervals import EVERYTHING
 from kvd.store.mvcc.messages import KeyValue
-from kvd.store.mvcc.ranges import RECORD_BYTES, STEP_BYTES, record_batches
+from kvd.store.mvcc.ranges import RECORD_BYTES, STEP_BYTES, iter_record_batches
 from kvd.store.mvcc.records import is_deletion, key_of, mod_revision_of
 from kvd.store.mvcc.revision_pins import RevisionPin
 from kvd.store.mvcc.store import Store
@@ -27,7 +27,7 @@ Item: TypeAlias = tuple[bytes, bytes]
 """An item of etcd's key bucket: (revision key, encoded record)."""
 
 
-def stored_items(
+def key_bucket_items(
     store: Store,
     revision: int,
     pin: RevisionPin,  # noqa: ARG001 -- it lives as long as the steps
@@ -52,7 +52,7 @@ def stored_items(
     # (revision, key) of each change that is compacted but not yet removed from the
     # change log, and that was its key's latest version at revision ``live_at``.
     current: set[tuple[int, bytes]] = set()
-    for batch in record_batches(store, live_at, EVERYTHING):
+    for batch in iter_record_batches(store, live_at, EVERYTHING):
         run = []
         for record in batch:
             modified = mod_revision_of(record)
@@ -66,7 +66,7 @@ def stored_items(
     items: list[Item] = []
     budget = STEP_BYTES
     for modified, sub_revision, change in chain(
-        _assign_sub_revisions(older), iter_logged_changes(store, first, revision)
+        _assign_sub_revisions(older), iter_change_log(store, first, revision)
     ):
         if (
             not first <= modified <= compacted
@@ -101,7 +101,7 @@ def _assign_sub_revisions(
         yield modified, last_sub_revision, record
 
 
-def iter_logged_changes(
+def iter_change_log(
     store: Store, first: int, last: int
 ) -> Iterator[tuple[int, int, bytes]]:
     """Yield (revision, sub-revision, change) for revisions ``first`` to ``last``."""

@@ -96,11 +96,11 @@ class ChangeMap:
         other._size = self._size
         return other
 
-    def key_bytes(self) -> int:
+    def total_key_bytes(self) -> int:
         """Return the total length in bytes of the keys that this revision changed."""
         return sum([sum(map(len, part)) for part in self._parts])
 
-    def compact_form(self) -> Changes:
+    def unwrap_if_single(self) -> Changes:
         """Return this map, or just its change if it has only one, to save memory."""
         return next(iter(self._parts[0].values())) if self._size == 1 else self
 
@@ -201,7 +201,7 @@ class ChangeLog:
         changes = self.at(revision)
         return changes if isinstance(changes, bytes) else changes[key]
 
-    def next_key_set_change(self, revision: int) -> int:
+    def next_create_or_delete(self, revision: int) -> int:
         """
         Return the first revision >= ``revision`` that created or deleted keys, or 0.
         """

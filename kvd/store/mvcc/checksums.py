@@ -7,9 +7,9 @@ from zlib import crc32
 
 from google_crc32c import extend
 
-from kvd.store.mvcc.backend_items import iter_logged_changes, stored_items
+from kvd.store.mvcc.backend_items import iter_change_log, key_bucket_items
 from kvd.store.mvcc.intervals import EVERYTHING
-from kvd.store.mvcc.ranges import RECORD_BYTES, STEP_BYTES, record_batches
+from kvd.store.mvcc.ranges import RECORD_BYTES, STEP_BYTES, iter_record_batches
 from kvd.store.mvcc.revision_pins import RevisionPin
 from kvd.store.mvcc.store import Store
 from kvd.store.state_machine import ChecksumSteps
@@ -28,12 +28,12 @@ def hash_kv(
     # Emulate an etcd quirk: if no key exists at the requested revision, etcd hashes
     # every record that survived the last compaction.
     live_at = compacted
-    for records in record_batches(store, revision, EVERYTHING):
+    for records in iter_record_batches(store, revision, EVERYTHING):
         if records:
             live_at = revision
             break
         yield
-    items = stored_items(store, revision, pin, compacted=compacted, live_at=live_at)
+    items = key_bucket_items(store, revision, pin, compacted=compacted, live_at=live_at)
     for batch in items:
         for name, value in batch:
             crc = extend(extend(crc, name), value)
@@ -50,10 +50,10 @@ def compute_checksum(store: Store, header: bytes, pin: RevisionPin) -> ChecksumS
     :param header: the encoded state other than keys, such as leases and alarms.
     """
     revision, compacted = store.revision, store.compacted_revision
-    return _checksum_steps(store, revision, compacted, header, pin)
+    return _checksum_in_batches(store, revision, compacted, header, pin)
 
 
-def _checksum_steps(
+def _checksum_in_batches(
     store: Store,
     revision: int,
     compacted: int,
@@ -63,7 +63,7 @@ def _checksum_steps(
     crc = crc32(header)
     total = 0
     budget = STEP_BYTES
-    for batch in record_batches(store, revision, EVERYTHING):
+    for batch in iter_record_batches(store, revision, EVERYTHING):
         for record in batch:
             crc = crc32(record, crc)
             budget -= len(record) + RECORD_BYTES
@@ -76,7 +76,7 @@ def _checksum_steps(
         # after one that produced no records.
         if revision != store.revision:
             yield
-    for _, _, change in iter_logged_changes(
+    for _, _, change in iter_change_log(
         store, max(compacted + 1, store.log.first), revision
     ):
         crc = crc32(change, crc)

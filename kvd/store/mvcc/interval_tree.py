@@ -29,7 +29,7 @@ class _Node:
         self.right: _Node | None = None
         self.end = key_range[1]
 
-    def update(self) -> None:
+    def update_max_end(self) -> None:
         """Recompute the highest interval end in this subtree after a child changed."""
         end = self.key_range[1]
         for side in (self.left, self.right):
@@ -52,10 +52,10 @@ class IntervalTree:
         """Remove an interval, which must be in the tree."""
         self._root = _remove(self._root, _sort_key(key_range))
 
-    def containing(self, key: bytes) -> list[Interval]:
+    def intervals_containing(self, key: bytes) -> list[Interval]:
         """Return all intervals that contain a key."""
         found: list[Interval] = []
-        _collect_containing(self._root, key, found)
+        _collect_intervals_containing(self._root, key, found)
         return found
 
 
@@ -64,9 +64,11 @@ def _sort_key(key_range: Interval) -> tuple[bytes, bool, bytes]:
     return start, end is None, end or b""
 
 
-def _collect_containing(node: _Node | None, key: bytes, found: list[Interval]) -> None:
+def _collect_intervals_containing(
+    node: _Node | None, key: bytes, found: list[Interval]
+) -> None:
     while node is not None and (node.end is None or key < node.end):
-        _collect_containing(node.left, key, found)
+        _collect_intervals_containing(node.left, key, found)
         if key < node.key_range[0]:
             return
         if contains(node.key_range, key):
@@ -79,13 +81,13 @@ def _add(node: _Node | None, new: _Node) -> _Node:
         return new
     if new.rank > node.rank:
         new.left, new.right = _split_tree(node, new.order)
-        new.update()
+        new.update_max_end()
         return new
     if new.order < node.order:
         node.left = _add(node.left, new)
     else:
         node.right = _add(node.right, new)
-    node.update()
+    node.update_max_end()
     return node
 
 
@@ -97,10 +99,10 @@ def _split_tree(
         return None, None
     if node.order < order:
         node.right, above = _split_tree(node.right, order)
-        node.update()
+        node.update_max_end()
         return node, above
     below, node.left = _split_tree(node.left, order)
-    node.update()
+    node.update_max_end()
     return below, node
 
 
@@ -113,7 +115,7 @@ def _remove(node: _Node | None, order: tuple[bytes, bool, bytes]) -> _Node | Non
         node.left = _remove(node.left, order)
     else:
         node.right = _remove(node.right, order)
-    node.update()
+    node.update_max_end()
     return node
 
 
@@ -125,8 +127,8 @@ def _join_trees(below: _Node | None, above: _Node | None) -> _Node | None:
         return below
     if below.rank > above.rank:
         below.right = _join_trees(below.right, above)
-        below.update()
+        below.update_max_end()
         return below
     above.left = _join_trees(below, above.left)
-    above.update()
+    above.update_max_end()
     return above

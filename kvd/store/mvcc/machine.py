@@ -10,7 +10,7 @@ from typing import Final
 from kvd.errors import StorageError, WatchersFailed
 from kvd.store.mvcc import checksums, rpc_errors, snapshot
 from kvd.store.mvcc.accounts import Accounts, Principal
-from kvd.store.mvcc.backend_items import Item, stored_items
+from kvd.store.mvcc.backend_items import Item, key_bucket_items
 from kvd.store.mvcc.change_log import (
     OBSERVED_CHANGES_MAX,
     ChangeMap,
@@ -37,12 +37,12 @@ from kvd.store.mvcc.messages import (
     RequestOp,
     TxnRequest,
 )
-from kvd.store.mvcc.put_fast_path import PlainPut, parse_put_entry
+from kvd.store.mvcc.put_fast_path import FastPathPut, parse_put_entry
 from kvd.store.mvcc.ranges import (
     RangeResult,
     estimate_range_size,
     evaluate_range,
-    evaluate_short_range,
+    evaluate_small_range,
 )
 from kvd.store.mvcc.records import key_of, mod_revision_of
 from kvd.store.mvcc.results import (
@@ -56,21 +56,30 @@ from kvd.store.mvcc.results import (
 from kvd.store.mvcc.revision_pins import RevisionPin
 from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected, Status
 from kvd.store.mvcc.snapshot import SnapshotState
-from kvd.store.mvcc.store import FIRST_REVISION, GC_STEP_CHANGES, Store, WatcherBacklog
-from kvd.store.mvcc.transaction import STEP_KEYS, Transaction, comparison_holds
+from kvd.store.mvcc.store import (
+    FIRST_REVISION,
+    GC_STEP_CHANGES,
+    Store,
+    WatcherRetention,
+)
+from kvd.store.mvcc.transaction import (
+    STEP_KEYS,
+    Transaction,
+    fast_path_compare_succeeds,
+)
 from kvd.store.mvcc.watchers import (
     FAILED,
     MATCHES_MAX,
     NEVER,
-    Backlog,
     Callback,
+    UnsyncedWatchers,
     Watcher,
     WatcherGroup,
 )
 from kvd.store.state_machine import (
     ChecksumSteps,
+    EmulatedV2Write,
     IncrementalApply,
-    InternalWrite,
     MissedChanges,
     RestoreSteps,
     SnapshotSection,
@@ -88,14 +97,14 @@ Maximum number of active alarms, since clients can raise them for any member ID.
 All members must agree on this limit, so changing it needs a new feature level.
 """
 
-_UNREADABLE: Final = Rejection(Status.INTERNAL, "cannot decode the request")
+_UNDECODABLE: Final = Rejection(Status.INTERNAL, "cannot decode the request")
 
-# A transaction's compares and deletions may examine at most _WEIGHT_FREE keys plus
-# _WALKS_MAX times the number of keys in the store. The limit exists because a
+# A transaction's compares and deletions may examine at most _TXN_COST_BASE keys plus
+# _TXN_COST_PER_KEY times the number of keys in the store. The limit exists because a
 # transaction blocks all later Raft entries while it is applied. All members must agree
 # on the limit, so changing it needs a new feature level.
-_WALKS_MAX: Final = 8
-_WEIGHT_FREE: Final = 100_000
+_TXN_COST_PER_KEY: Final = 8
+_TXN_COST_BASE: Final = 100_000
 
 UNDELIVERED_BYTES_MAX: Final = 128 << 20
 """
@@ -117,7 +126,7 @@ _LEASE_OWNERS_LEVEL: Final = 5
 _USERS_LEVEL: Final = 4  # The feature level that added users and roles.
 # The protobuf tag of an alarm request (field 8), the last request type that predates v3
 # auth. Auth requests have higher field numbers.
-_LAST_BEFORE_USERS: Final = b"\x42"
+_LAST_TAG_BEFORE_AUTH: Final = b"\x42"
 _IMPORT_LEVEL: Final = 5
 _IMPORT: Final = b"\xaa\x01"  # The protobuf tag of a key import request (field 21).
 _TXN: Final = 0x1A  # The protobuf tag of a transaction (field 3).
@@ -190,15 +199,15 @@ class V3:
         self.lease_expired: Callable[[int, int, int], object] | None = None
         self._live = WatcherGroup(FIRST_REVISION + 1, matches_max=matches_max)
         # Unsynced watchers, split into those slightly behind and those far behind.
-        self._near = Backlog(matches_max=matches_max)
-        self._far = Backlog(matches_max=matches_max)
+        self._slightly_behind = UnsyncedWatchers(matches_max=matches_max)
+        self._far_behind = UnsyncedWatchers(matches_max=matches_max)
         # The two sets of lagging watchers take turns at catching up.
-        self._backlogs = [self._near, self._far]
+        self._backlogs = [self._slightly_behind, self._far_behind]
         # The oldest revision that a slow watcher still needs, for two periods: since
-        # the last call to release_stalled_history, and between the last two calls.
+        # the last call to release_stalled_watcher_history, and between the last two calls.
         self._undelivered = self._undelivered_before = NEVER
         # Stores that a snapshot or key import replaced, which are freed incrementally.
-        self._replaced: list[Store] = []
+        self._replaced_stores: list[Store] = []
         # The MVCC stores that recent transactions ran on, oldest first. A transaction's
         # range reads are evaluated only after the whole batch of Raft entries is
         # applied. By then a key import may have replaced the store that they must read,
@@ -207,7 +216,7 @@ class V3:
 
     # -- Applying log entries ----------------------------------------------------------
 
-    def needs_feature_level(self, body: bytes) -> int:
+    def required_feature_level(self, body: bytes) -> int:
         """
         Return the feature level that an encoded v3 request needs.
 
@@ -215,7 +224,7 @@ class V3:
         """
         if body.startswith(_IMPORT):
             return _IMPORT_LEVEL
-        is_older = body[:1] <= _LAST_BEFORE_USERS
+        is_older = body[:1] <= _LAST_TAG_BEFORE_AUTH
         return self.since_feature_level if is_older else _USERS_LEVEL
 
     def set_feature_level(self, feature_level: int) -> None:
@@ -230,15 +239,17 @@ class V3:
         self._store.time_ns = time_ns
         if not (self.accounts.enabled or self._alarms):
             plain = parse_put_entry(body)
-            if plain is not None and comparison_holds(plain.comparison, self._store):
-                return self._apply_plain_puts(plain.puts, is_txn=body[0] == _TXN)
+            if plain is not None and fast_path_compare_succeeds(
+                plain.comparison, self._store
+            ):
+                return self._apply_fast_path_puts(plain.puts, is_txn=body[0] == _TXN)
         try:
             request = Request.FromString(body)
         except DecodeError:
-            return _UNREADABLE
+            return _UNDECODABLE
         kind = request.WhichOneof("request")
         if kind is None:
-            return _UNREADABLE
+            return _UNDECODABLE
         if self.accounts.enabled:
             rejection = self.check_entry_permission(request, getattr(request, kind))
             if rejection is not None:
@@ -250,14 +261,16 @@ class V3:
         if kind == "put":
             return self._apply_put(request.put)
         if kind == "txn":
-            weight = _txn_cost(self._store, request.txn)
-            if weight > _txn_cost_limit(self._store):
+            cost = _txn_cost(self._store, request.txn)
+            if cost > _txn_cost_limit(self._store):
                 return rpc_errors.TOO_MANY_OPS
-            return self._run_or_defer(self._apply_txn(request.txn), weight, len(body))
+            return self._apply_now_or_in_steps(
+                self._apply_txn(request.txn), cost, len(body)
+            )
         if kind == "delete_range":
             deletion = request.delete_range
             keys = _count_keys(self._store, deletion.key, deletion.range_end)
-            return self._run_or_defer(self._apply_delete(deletion), keys)
+            return self._apply_now_or_in_steps(self._apply_delete(deletion), keys)
         if kind == "compaction":
             return self._apply_compaction(request.compaction)
         if kind == "lease_grant":
@@ -269,7 +282,7 @@ class V3:
             revoking = self._revoke_lease(
                 request.lease_revoke.ID, lease, expired=request.requester.is_member
             )
-            return self._run_or_defer(revoking, len(lease.keys))
+            return self._apply_now_or_in_steps(revoking, len(lease.keys))
         if kind == "lease_checkpoint":
             return self._checkpoint_leases(request.lease_checkpoint)
         if kind == "import_keys":
@@ -281,12 +294,14 @@ class V3:
         if kind == "role_delete":
             grants = self.accounts.roles.get(request.role_delete.role, {})
             items = len(self.accounts.users) + len(grants)
-            return self._run_or_defer(self._delete_role(request.role_delete), items)
-        rejection = self.accounts.change(kind, getattr(request, kind))
+            return self._apply_now_or_in_steps(
+                self._delete_role(request.role_delete), items
+            )
+        rejection = self.accounts.apply_change(kind, getattr(request, kind))
         return rejection or ApplyResult(self._store.revision)
 
     @staticmethod
-    def _run_or_defer(
+    def _apply_now_or_in_steps(
         steps: Generator[None, None, object], keys: int, size: int = 0
     ) -> object:
         """
@@ -294,7 +309,7 @@ class V3:
 
         The wrapper is an :class:`IncrementalApply`, which the caller runs in steps.
         """
-        if _can_apply_at_once(keys, size):
+        if _can_apply_without_yielding(keys, size):
             return run_to_completion(steps)
         return IncrementalApply(steps)
 
@@ -310,8 +325,8 @@ class V3:
             self._store.revision, PutResult(before if put.prev_kv else None)
         )
 
-    def _apply_plain_puts(
-        self, puts: list[PlainPut], *, is_txn: bool
+    def _apply_fast_path_puts(
+        self, puts: list[FastPathPut], *, is_txn: bool
     ) -> ApplyResult | Rejection:
         """
         Apply a put or a put-only transaction on the fast path.
@@ -415,7 +430,7 @@ class V3:
         # it.
         owner: LeaseOwner | None = None
         if self._feature_level >= _LEASE_OWNERS_LEVEL:
-            owner = self.accounts.lease_owner(user)
+            owner = self.accounts.lease_owner_for_user(user)
         lease = self.leases[request.ID] = Lease(request.TTL, owner=owner)
         self._lease_sum += lease_checksum(request.ID, lease)
         self.leases_granted += 1
@@ -491,7 +506,9 @@ class V3:
         """
         return self.accounts.check_permission(principal, request, self.leases)
 
-    def check_leases(self, principal: Principal) -> Generator[None, None, None]:
+    def check_lease_list_permission(
+        self, principal: Principal
+    ) -> Generator[None, None, None]:
         """
         Check that a user may read the keys of all leases, yielding between batches.
 
@@ -532,19 +549,19 @@ class V3:
         if (
             NO_SPACE in kinds
             and kind in _BLOCKED_BY_NO_SPACE_ALARM
-            and (kind != "txn" or any(puts_in(request.txn)))
+            and (kind != "txn" or any(iter_txn_puts(request.txn)))
         ):
             return rpc_errors.NO_SPACE
         return None
 
     # -- Unused parts of the StateMachine interface ------------------------------------
 
-    def internal_writes(self, writes: Sequence[InternalWrite]) -> None:
+    def emulate_v2_writes(self, writes: Sequence[EmulatedV2Write]) -> None:
         """
         Ignore member and auth changes, which only the v2 store mirrors as etcd does.
         """
 
-    def due(self, *, time_ns: int) -> Sequence[bytes]:
+    def due_requests(self, *, time_ns: int) -> Sequence[bytes]:
         """
         Return no periodic requests for the leader to propose.
 
@@ -557,23 +574,25 @@ class V3:
 
     def snapshot(self) -> SnapshotSection:
         state = SnapshotState(self._store, self.leases, self._alarms, self.accounts)
-        chunks = snapshot.encode(state, self._pin_change_log())
+        chunks = snapshot.encode(state, self._protect_history_from_gc())
         return SnapshotSection(self.name, snapshot.VERSION, chunks)
 
-    def _pin_change_log(self) -> RevisionPin:
+    def _protect_history_from_gc(self) -> RevisionPin:
         return self._store.pin(self._store.log.first - 1)
 
     def compute_checksum(self) -> ChecksumSteps:
         header = b"%d %d %r" % (len(self.leases), self._lease_sum, self.alarms)
         accounts = self.accounts
-        if not accounts.is_never_configured:
+        if not accounts.is_auth_unused:
             header += b" %d %d %d %d" % (
                 accounts.enabled,
                 accounts.revision,
                 accounts.since,
                 accounts.checksum,
             )
-        return checksums.compute_checksum(self._store, header, self._pin_change_log())
+        return checksums.compute_checksum(
+            self._store, header, self._protect_history_from_gc()
+        )
 
     def prepare_restore(self, *, version: int, chunks: Iterable[bytes]) -> RestoreSteps:
         """
@@ -594,20 +613,20 @@ class V3:
         return partial(self._replace_state, state)
 
     def _replace_state(self, state: SnapshotState) -> None:
-        self._live.detach_from_store()
+        self._live.copy_unprocessed_changes()
         for backlog in self._backlogs:
             if backlog.group is not None:
-                backlog.group.detach_from_store()
-        seen, note = self._store.revision, self._store.observer
-        self._replaced.append(self._store)
+                backlog.group.copy_unprocessed_changes()
+        seen, observer = self._store.revision, self._store.observer
+        self._replaced_stores.append(self._store)
         self._store = state.store
         self.leases = state.leases
         self._lease_sum = state.lease_sum
         self._alarms = state.alarms
         self.accounts = state.accounts
-        if note is not None:
-            state.store.observer = note
-            self._report_restored_changes(note, seen)
+        if observer is not None:
+            state.store.observer = observer
+            self._replay_snapshot_to_observer(observer, seen)
 
     def history(self, key: bytes, limit: int) -> list[tuple[int, bytes | None]]:
         """Return a key's most recent changes as (revision, record), newest first."""
@@ -621,7 +640,7 @@ class V3:
         # Also search the MVCC stores that were recently replaced. A key import later in
         # the same batch of Raft entries may have replaced the store that has this
         # revision.
-        for store in [self._store, *reversed(self._replaced)]:
+        for store in [self._store, *reversed(self._replaced_stores)]:
             if store.log.first <= revision < store.log.end:
                 changes = store.log.at(revision)
                 if not isinstance(changes, bytes):
@@ -631,7 +650,7 @@ class V3:
         return found
 
     def observe_changes(
-        self, note: Callable[[RevisionSummary | MissedChanges], object]
+        self, observer: Callable[[RevisionSummary | MissedChanges], object]
     ) -> None:
         """
         Register a callback that receives a summary of each new revision.
@@ -639,10 +658,10 @@ class V3:
         After a snapshot is restored, it also receives the snapshot's newest revisions.
         The callback runs during apply, so it must be as cheap as ``list.append``.
         """
-        self._store.observer = note
+        self._store.observer = observer
 
-    def _report_restored_changes(
-        self, note: Callable[[RevisionSummary | MissedChanges], object], seen: int
+    def _replay_snapshot_to_observer(
+        self, observer: Callable[[RevisionSummary | MissedChanges], object], seen: int
     ) -> None:
         """
         Pass a restored snapshot's newest revisions to the ``observe_changes`` callback.
@@ -655,7 +674,7 @@ class V3:
         found: list[RevisionSummary] = []
         while revision >= first and budget > 0:
             changes = store.log.at(revision)
-            noted = tuple(
+            summarized = tuple(
                 [
                     (key, change, self.previous_record(change))
                     for key, change in islice(iter_keyed_changes(changes), budget)
@@ -663,16 +682,16 @@ class V3:
             )
             # A revision without changes comes from a forced revision increase
             # (``bump_revision``), which discarded all earlier history.
-            if not noted:
+            if not summarized:
                 break
             count = 1 if isinstance(changes, bytes) else len(changes)
-            found.append(RevisionSummary(revision, 0, count, noted))
-            budget -= len(noted)
+            found.append(RevisionSummary(revision, 0, count, summarized))
+            budget -= len(summarized)
             revision -= 1
         if revision > seen:
-            note(MissedChanges(self.name, seen + 1, revision))
+            observer(MissedChanges(self.name, seen + 1, revision))
         for summary in reversed(found):
-            note(summary)
+            observer(summary)
 
     # -- Local reads -------------------------------------------------------------------
 
@@ -687,7 +706,7 @@ class V3:
         return self._store.compacted_revision
 
     @property
-    def first_watched_revision(self) -> int:
+    def oldest_watchable_revision(self) -> int:
         """
         The oldest revision at which a watch can start, or 0 if there is no limit.
 
@@ -736,7 +755,7 @@ class V3:
 
         :raises RequestRejected: if the revision is compacted or in the future.
         """
-        rejection = self._store.check_readable(revision)
+        rejection = self._store.check_revision_readable(revision)
         if rejection is not None:
             raise RequestRejected(rejection)
 
@@ -752,18 +771,18 @@ class V3:
         """Estimate how many records a range request returns, without reading them."""
         return estimate_range_size(self._store, request)
 
-    def evaluate_short_range(self, request: RangeRequest) -> RangeResult | None:
+    def evaluate_small_range(self, request: RangeRequest) -> RangeResult | None:
         """
         Evaluate a small, unsorted range request at the current revision immediately.
 
-        :returns: None if the request needs the incremental :meth:`find` instead.
+        :returns: None if the request needs the incremental :meth:`evaluate_range` instead.
         """
         # Count the Range RPC in the metrics here, because every Range RPC calls this
         # method first.
         self.ranges += 1
-        return evaluate_short_range(self._store, request)
+        return evaluate_small_range(self._store, request)
 
-    def find(
+    def evaluate_range(
         self, request: RangeRequest, view: ReadView | None = None
     ) -> Generator[None, None, RangeResult]:
         """
@@ -776,10 +795,10 @@ class V3:
             self.check_revision(request.revision)
             revision = request.revision
             view = ReadView(revision if revision > 0 else self._store.revision)
-        store = self._store_with_revision(view.revision)
+        store = self._store_holding_revision(view.revision)
         return evaluate_range(store, request, view, store.pin(view.revision))
 
-    def _store_with_revision(self, revision: int) -> Store:
+    def _store_holding_revision(self, revision: int) -> Store:
         """
         Return the store that holds a revision, even if a key import just replaced it.
         """
@@ -796,7 +815,9 @@ class V3:
         """
         return _txn_cost(self._store, txn)
 
-    def read_txn(self, txn: TxnRequest) -> Generator[None, None, ApplyResult]:
+    def evaluate_read_only_txn(
+        self, txn: TxnRequest
+    ) -> Generator[None, None, ApplyResult]:
         """
         Incrementally evaluate a read-only transaction at the current revision.
 
@@ -832,23 +853,23 @@ class V3:
         :raises RequestRejected: see :meth:`check_revision`.
         """
         self.check_revision(revision)
-        hold = self._pin_change_log()
-        return checksums.hash_kv(self._store, revision or self._store.revision, hold)
+        pin = self._protect_history_from_gc()
+        return checksums.hash_kv(self._store, revision or self._store.revision, pin)
 
-    def backend_items(self) -> Callable[[], Iterator[list[Item]]]:
+    def export_key_bucket(self) -> Callable[[], Iterator[list[Item]]]:
         """
         Protect the current history from compaction, to export it in etcd's format.
 
         :returns: a function that iterates over the items of etcd's key bucket. See
-            :func:`kvd.store.mvcc.backend_items.stored_items`.
+            :func:`kvd.store.mvcc.export_key_bucket.key_bucket_items`.
         """
         store = self._store
         compacted = store.compacted_revision
         return partial(
-            stored_items,
+            key_bucket_items,
             store,
             store.revision,
-            self._pin_change_log(),
+            self._protect_history_from_gc(),
             compacted=compacted,
             live_at=compacted,
             with_last_tombstones=True,
@@ -877,7 +898,7 @@ class V3:
         """
         Register a watcher for a key interval.
 
-        :param position: the start revision, at least :attr:`first_watched_revision`.
+        :param position: the start revision, at least :attr:`oldest_watchable_revision`.
         :param callback: see :data:`kvd.store.mvcc.watchers.Callback`.
         """
         # Revision 1 is the empty store, so the first event is at revision 2.
@@ -888,19 +909,23 @@ class V3:
 
     def resume(self, watcher: Watcher) -> None:
         """Resume delivery to a paused watcher, from its current position."""
-        if watcher.position > self._store.revision and self._live.may_join(watcher):
+        if watcher.position > self._store.revision and self._live.can_add_watcher(
+            watcher
+        ):
             self._live.add(watcher)
         else:
             self._undelivered = min(self._undelivered, watcher.position)
             is_near = watcher.position >= self._store.revision - NEAR_REVISIONS
-            (self._near if is_near else self._far).waiting[watcher] = None
+            (self._slightly_behind if is_near else self._far_behind).waiting[
+                watcher
+            ] = None
 
     def cancel(self, watcher: Watcher) -> None:
         """Cancel a watcher, so that it receives no further changes."""
         watcher.callback = None
         if not self._live.remove(watcher):
-            self._near.remove(watcher)
-            self._far.remove(watcher)
+            self._slightly_behind.remove(watcher)
+            self._far_behind.remove(watcher)
 
     @property
     def synced_watcher_count(self) -> int:
@@ -929,18 +954,18 @@ class V3:
             if not backlog.is_empty:
                 self._catch_up_watchers(backlog)
                 break
-        return not (self._near.is_empty and self._far.is_empty)
+        return not (self._slightly_behind.is_empty and self._far_behind.is_empty)
 
-    def _catch_up_watchers(self, backlog: Backlog) -> None:
-        late, live = backlog.current_group(), self._live
-        self._deliver_to_watchers(late)
+    def _catch_up_watchers(self, backlog: UnsyncedWatchers) -> None:
+        unsynced, live = backlog.catch_up_group(), self._live
+        self._deliver_to_watchers(unsynced)
         if (
-            late.position >= live.position
-            and not late.has_pending_changes
+            unsynced.position >= live.position
+            and not unsynced.has_pending_changes
             and not live.has_pending_changes
         ):
-            for watcher in late.all():
-                watcher.position = max(watcher.position, late.position)
+            for watcher in unsynced.all():
+                watcher.position = max(watcher.position, unsynced.position)
                 live.add(watcher)
             backlog.group = None
 
@@ -952,8 +977,8 @@ class V3:
             then canceled, and the store and all other watchers are unaffected.
         """
         try:
-            group.cancel_compacted(self._store.log.first)
-            has_more = group.step(self._store)
+            group.cancel_compacted_watchers(self._store.log.first)
+            has_more = group.deliver_next_batch(self._store)
         except Exception as error:
             for watcher in group.reset_after_failure():
                 callback = watcher.callback
@@ -977,7 +1002,7 @@ class V3:
         # which case the lookup finds nothing older than the change.
         return None if found is None or mod_revision_of(found) >= revision else found
 
-    def pin_previous_records(self, change: bytes) -> RevisionPin:
+    def pin_prev_kv_records(self, change: bytes) -> RevisionPin:
         """
         Protect from compaction the ``prev_kv`` records of this and later changes.
 
@@ -991,20 +1016,20 @@ class V3:
     def has_garbage(self) -> bool:
         """True if :meth:`collect_garbage` has memory to free."""
         return any(
-            not store.is_pinned for store in self._replaced
-        ) or self._store.has_garbage(self._watcher_backlog())
+            not store.is_pinned for store in self._replaced_stores
+        ) or self._store.has_garbage(self._watcher_retention())
 
-    def _watcher_backlog(self) -> WatcherBacklog:
-        first_unsent = self._live.first_unsent
+    def _watcher_retention(self) -> WatcherRetention:
+        first_unsent = self._live.first_unsent_revision
         for backlog in self._backlogs:
             if backlog.group is not None:
-                first_unsent = min(first_unsent, backlog.group.first_unsent)
+                first_unsent = min(first_unsent, backlog.group.first_unsent_revision)
         first_undelivered = min(self._undelivered, self._undelivered_before)
-        return WatcherBacklog(
+        return WatcherRetention(
             first_unsent, first_undelivered, self._undelivered_bytes_max
         )
 
-    def release_stalled_history(self) -> None:
+    def release_stalled_watcher_history(self) -> None:
         """
         Stop keeping compacted changes for watchers whose clients have stopped reading.
 
@@ -1016,33 +1041,33 @@ class V3:
 
     def collect_garbage(self, limit: int) -> None:
         """Free the memory of about ``limit`` compacted changes."""
-        for store in self._replaced:
+        for store in self._replaced_stores:
             # A read that began before the store was replaced may still be using it.
             if not store.is_pinned:
                 if not store.free_one_batch():
-                    self._replaced.remove(store)
+                    self._replaced_stores.remove(store)
                 return
-        self._store.collect_garbage(limit, self._watcher_backlog())
+        self._store.collect_garbage(limit, self._watcher_retention())
 
 
-def operations_of(txn: TxnRequest) -> list[RequestOp]:
+def txn_operations(txn: TxnRequest) -> list[RequestOp]:
     """Return the operations in both branches of a transaction, without recursing."""
     # Slice instead of iterating: iteration over a protobuf list ends by raising
     # IndexError, which is slow.
     return txn.success[:] + txn.failure[:]
 
 
-def puts_in(txn: TxnRequest) -> Iterator[PutRequest]:
+def iter_txn_puts(txn: TxnRequest) -> Iterator[PutRequest]:
     """Yield the puts in all branches of a transaction, including nested ones."""
-    for operation in operations_of(txn):
+    for operation in txn_operations(txn):
         kind = operation.WhichOneof("request")
         if kind == "request_put":
             yield operation.request_put
         elif kind == "request_txn":
-            yield from puts_in(operation.request_txn)
+            yield from iter_txn_puts(operation.request_txn)
 
 
-def _can_apply_at_once(keys: int, size: int) -> bool:
+def _can_apply_without_yielding(keys: int, size: int) -> bool:
     """
     True if a request is cheap enough to apply without yielding to the reactor.
 
@@ -1053,25 +1078,25 @@ def _can_apply_at_once(keys: int, size: int) -> bool:
 
 def _txn_cost_limit(store: Store) -> int:
     """Return a transaction's maximum cost, counted as operations plus keys examined."""
-    return _WEIGHT_FREE + _WALKS_MAX * len(store.live)
+    return _TXN_COST_BASE + _TXN_COST_PER_KEY * len(store.live)
 
 
 def _txn_cost(store: Store, txn: TxnRequest) -> int:
     """Return a transaction's cost: its operations plus the keys that they examine."""
-    weight = 0
+    cost = 0
     for compare in txn.compare[:]:
-        weight += 1
+        cost += 1
         if compare.range_end:
-            weight += _count_keys(store, compare.key, compare.range_end)
-    for operation in operations_of(txn):
-        weight += 1
+            cost += _count_keys(store, compare.key, compare.range_end)
+    for operation in txn_operations(txn):
+        cost += 1
         kind = operation.WhichOneof("request")
         if kind == "request_txn":
-            weight += _txn_cost(store, operation.request_txn)
+            cost += _txn_cost(store, operation.request_txn)
         elif kind == "request_delete_range":
             deletion = operation.request_delete_range
-            weight += _count_keys(store, deletion.key, deletion.range_end)
-    return weight
+            cost += _count_keys(store, deletion.key, deletion.range_end)
+    return cost
 
 
 def _count_keys(store: Store, key: bytes, range_end: bytes) -> int:

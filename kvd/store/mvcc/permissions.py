@@ -35,7 +35,7 @@ class KeyRanges:
         self._ends: Final = ends
         self.size: Final = len(starts)
 
-    def contain(self, key_range: Interval) -> bool:
+    def contains_range(self, key_range: Interval) -> bool:
         """
         True if these key ranges cover all of ``key_range``.
 
@@ -48,10 +48,11 @@ class KeyRanges:
         last = self._ends[at]
         return last is None or (end is not None and start < last and end <= last)
 
-    def covers_ranges(self, other: KeyRanges) -> bool:
+    def contains_all_ranges(self, other: KeyRanges) -> bool:
         """True if these key ranges contain every key of ``other``."""
         return all(
-            self.contain(key_range) for key_range in other.intersect_range(EVERYTHING)
+            self.contains_range(key_range)
+            for key_range in other.intersect_range(EVERYTHING)
         )
 
     def intersect_range(self, key_range: Interval) -> Iterator[Interval]:
@@ -117,7 +118,7 @@ class UserPermissions:
         self.write: Final = write
 
 
-WALKS_MAX: Final = 10_000
+RANGE_LOOKUPS_MAX: Final = 10_000
 """
 Maximum number of key ranges that one request's lease permission checks may examine.
 
@@ -126,21 +127,21 @@ members must agree on this limit, so changing it needs a new feature level.
 """
 
 
-class LeaseKeyChecker:
+class LeaseAccessChecker:
     """
     Checks a user's access to the keys of leases, caching results for one request.
 
     :param user: the name of the requesting user.
     :param created: the auth revision at which that user was added.
-    :ivar is_over_limit: True if the checks exceeded :data:`WALKS_MAX`.
+    :ivar is_over_limit: True if the checks exceeded :data:`RANGE_LOOKUPS_MAX`.
     """
 
     def __init__(self, leases: Mapping[int, Lease], user: str, created: int) -> None:
         self._leases: Final = leases
         self._user: Final = user
         self._created: Final = created
-        self._known: dict[int, bool] = {}
-        self._left = WALKS_MAX
+        self._cached_results: dict[int, bool] = {}
+        self._lookups_left = RANGE_LOOKUPS_MAX
         self.is_over_limit = False
 
     def may_use_lease(self, permissions: UserPermissions, lease_id: int) -> bool:
@@ -150,25 +151,27 @@ class LeaseKeyChecker:
         caller = self._user, self._created
         if owner is not None and (owner.user, owner.created) == caller:
             return True
-        return self.are_lease_keys_within(permissions.write, lease_id)
+        return self.are_lease_keys_in_ranges(permissions.write, lease_id)
 
-    def are_lease_keys_within(self, ranges: KeyRanges, lease_id: int) -> bool:
+    def are_lease_keys_in_ranges(self, ranges: KeyRanges, lease_id: int) -> bool:
         """
         True if ``ranges`` contains all keys of a lease.
 
         Results are cached by lease, so every call must pass the same ``ranges``.
         """
-        known = self._known.get(lease_id)
+        known = self._cached_results.get(lease_id)
         if known is None:
-            known = self._known[lease_id] = self._check_keys(ranges, lease_id)
+            known = self._cached_results[lease_id] = self._check_lease_keys(
+                ranges, lease_id
+            )
         return known
 
-    def _check_keys(self, ranges: KeyRanges, lease_id: int) -> bool:
+    def _check_lease_keys(self, ranges: KeyRanges, lease_id: int) -> bool:
         lease = self._leases.get(lease_id)
         if lease is None:
             return True
-        self._left -= min(ranges.size, len(lease.keys))
-        if self._left < 0:
+        self._lookups_left -= min(ranges.size, len(lease.keys))
+        if self._lookups_left < 0:
             self.is_over_limit = True
             return False
         return ranges.contains_all_keys(lease.keys)
@@ -176,11 +179,11 @@ class LeaseKeyChecker:
 
 # A function that checks the permissions for one type of request. Its second argument is
 # typed as Any because each function takes a different request class.
-_Rule: TypeAlias = Callable[[UserPermissions, Any, LeaseKeyChecker], bool]
+_Rule: TypeAlias = Callable[[UserPermissions, Any, LeaseAccessChecker], bool]
 
 
 def is_request_allowed(
-    permissions: UserPermissions, request: pb.Message, leases: LeaseKeyChecker
+    permissions: UserPermissions, request: pb.Message, leases: LeaseAccessChecker
 ) -> bool:
     """
     True if a user's permissions allow a request.
@@ -199,18 +202,18 @@ def requires_root(request: pb.Message) -> bool:
 
 
 def _allows_range(
-    permissions: UserPermissions, request: pb.RangeRequest, _leases: LeaseKeyChecker
+    permissions: UserPermissions, request: pb.RangeRequest, _leases: LeaseAccessChecker
 ) -> bool:
-    return permissions.read.contain(interval(request.key, request.range_end))
+    return permissions.read.contains_range(interval(request.key, request.range_end))
 
 
 def _allows_put(
-    permissions: UserPermissions, request: pb.PutRequest, leases: LeaseKeyChecker
+    permissions: UserPermissions, request: pb.PutRequest, leases: LeaseAccessChecker
 ) -> bool:
     key_range = interval(request.key, b"")
     return (
-        permissions.write.contain(key_range)
-        and (not request.prev_kv or permissions.read.contain(key_range))
+        permissions.write.contains_range(key_range)
+        and (not request.prev_kv or permissions.read.contains_range(key_range))
         and (not request.lease or leases.may_use_lease(permissions, request.lease))
     )
 
@@ -218,16 +221,16 @@ def _allows_put(
 def _allows_delete(
     permissions: UserPermissions,
     request: pb.DeleteRangeRequest,
-    _leases: LeaseKeyChecker,
+    _leases: LeaseAccessChecker,
 ) -> bool:
     key_range = interval(request.key, request.range_end)
-    return permissions.write.contain(key_range) and (
-        not request.prev_kv or permissions.read.contain(key_range)
+    return permissions.write.contains_range(key_range) and (
+        not request.prev_kv or permissions.read.contains_range(key_range)
     )
 
 
 def _allows_txn(
-    permissions: UserPermissions, request: pb.TxnRequest, leases: LeaseKeyChecker
+    permissions: UserPermissions, request: pb.TxnRequest, leases: LeaseAccessChecker
 ) -> bool:
     """
     True if a user may run a transaction's compares and both of its branches.
@@ -235,7 +238,9 @@ def _allows_txn(
     Compares need read permission, since their outcome could leak key contents.
     """
     for compare in request.compare:
-        if not permissions.read.contain(interval(compare.key, compare.range_end)):
+        if not permissions.read.contains_range(
+            interval(compare.key, compare.range_end)
+        ):
             return False
     for branch in (request.success, request.failure):
         for operation in branch:
@@ -248,7 +253,7 @@ def _allows_txn(
 
 
 def _allows_watch(
-    permissions: UserPermissions, request: pb.WatchRequest, leases: LeaseKeyChecker
+    permissions: UserPermissions, request: pb.WatchRequest, leases: LeaseAccessChecker
 ) -> bool:
     if request.WhichOneof("request_union") != "create_request":
         return True
@@ -258,25 +263,27 @@ def _allows_watch(
 def _allows_watch_create(
     permissions: UserPermissions,
     request: pb.WatchCreateRequest,
-    _leases: LeaseKeyChecker,
+    _leases: LeaseAccessChecker,
 ) -> bool:
-    return permissions.read.contain(interval(request.key or b"\0", request.range_end))
+    return permissions.read.contains_range(
+        interval(request.key or b"\0", request.range_end)
+    )
 
 
-def _allows_lease_use(
+def _allows_lease_revoke_or_keepalive(
     permissions: UserPermissions,
     request: pb.LeaseRevokeRequest | pb.LeaseKeepAliveRequest,
-    leases: LeaseKeyChecker,
+    leases: LeaseAccessChecker,
 ) -> bool:
     return leases.may_use_lease(permissions, request.ID)
 
 
-def _allows_time_to_live(
+def _allows_lease_time_to_live(
     permissions: UserPermissions,
     request: pb.LeaseTimeToLiveRequest,
-    leases: LeaseKeyChecker,
+    leases: LeaseAccessChecker,
 ) -> bool:
-    return not request.keys or leases.are_lease_keys_within(
+    return not request.keys or leases.are_lease_keys_in_ranges(
         permissions.read, request.ID
     )
 
@@ -289,9 +296,9 @@ _RULES: Final[dict[type, _Rule]] = {
     pb.WatchRequest: _allows_watch,
     pb.WatchCreateRequest: _allows_watch_create,
     pb.LeaseGrantRequest: lambda _permissions, _request, _leases: True,
-    pb.LeaseRevokeRequest: _allows_lease_use,
-    pb.LeaseKeepAliveRequest: _allows_lease_use,
-    pb.LeaseTimeToLiveRequest: _allows_time_to_live,
+    pb.LeaseRevokeRequest: _allows_lease_revoke_or_keepalive,
+    pb.LeaseKeepAliveRequest: _allows_lease_revoke_or_keepalive,
+    pb.LeaseTimeToLiveRequest: _allows_lease_time_to_live,
     # Allow LeaseLeases requests here. The lease service does the real permission check
     # itself, in batches, because it must examine the keys of all leases.
     pb.LeaseLeasesRequest: lambda _permissions, _request, _leases: True,

@@ -13,10 +13,10 @@ from typing import Final, TypeAlias
 
 from kvd.base.value_class import ValueClass
 
-PlainPut: TypeAlias = tuple[bytes, bytes, int]
+FastPathPut: TypeAlias = tuple[bytes, bytes, int]
 """A put as (non-empty key, value, lease ID or 0)."""
 
-_NO_PUT: Final[PlainPut] = (b"", b"", 0)
+_NO_PUT: Final[FastPathPut] = (b"", b"", 0)
 
 PUTS_MAX: Final = 256
 """Maximum puts in a fast-path transaction. Longer ones are applied incrementally."""
@@ -59,7 +59,7 @@ class Comparison(ValueClass):
         self.number: Final = number
 
 
-class PlainPuts(ValueClass):
+class FastPathPuts(ValueClass):
     """
     A parsed put, or a transaction whose success branch contains only puts.
 
@@ -70,12 +70,12 @@ class PlainPuts(ValueClass):
 
     __slots__ = ("puts", "comparison")
 
-    def __init__(self, puts: list[PlainPut], comparison: Comparison | None) -> None:
+    def __init__(self, puts: list[FastPathPut], comparison: Comparison | None) -> None:
         self.puts: Final = puts
         self.comparison: Final = comparison
 
 
-def parse_put_entry(body: bytes) -> PlainPuts | None:
+def parse_put_entry(body: bytes) -> FastPathPuts | None:
     """
     Parse an encoded ``kvdpb.Request`` that is a put or a put-only transaction.
 
@@ -85,7 +85,7 @@ def parse_put_entry(body: bytes) -> PlainPuts | None:
     try:
         if body[0] == _PUT_ENTRY:
             put = _parse_put(body, 0, len(body))
-            return PlainPuts([put], None) if put[0] else None
+            return FastPathPuts([put], None) if put[0] else None
         size, at = _read_canonical_varint(body, 1)
         is_txn = body[0] == _TXN_ENTRY and at + size == len(body)
         return parse_put_txn(body, at) if is_txn else None
@@ -93,9 +93,9 @@ def parse_put_entry(body: bytes) -> PlainPuts | None:
         return None
 
 
-def parse_put_txn(txn: bytes, at: int = 0) -> PlainPuts | None:
+def parse_put_txn(txn: bytes, at: int = 0) -> FastPathPuts | None:
     """Parse an encoded put-only ``TxnRequest`` at offset ``at``, or return None."""
-    puts: list[PlainPut] = []
+    puts: list[FastPathPut] = []
     comparison = None
     end = len(txn)
     try:
@@ -117,10 +117,10 @@ def parse_put_txn(txn: bytes, at: int = 0) -> PlainPuts | None:
                 return None
             puts.append(put)
             at = stop
-        is_plain = at == end or _reads_one_key(txn, at)
+        is_plain = at == end or _is_single_key_failure_branch(txn, at)
     except IndexError:
         return None
-    return PlainPuts(puts, comparison) if puts and is_plain else None
+    return FastPathPuts(puts, comparison) if puts and is_plain else None
 
 
 def _parse_comparison(txn: bytes, at: int, stop: int) -> Comparison | None:
@@ -148,7 +148,7 @@ def _parse_comparison(txn: bytes, at: int, stop: int) -> Comparison | None:
     return Comparison(key, result=result, target=target, number=number)
 
 
-def _reads_one_key(txn: bytes, at: int) -> bool:
+def _is_single_key_failure_branch(txn: bytes, at: int) -> bool:
     """
     True if the rest of a transaction is a failure branch that reads a single key.
 
@@ -165,7 +165,7 @@ def _reads_one_key(txn: bytes, at: int) -> bool:
     return True
 
 
-def _parse_put(message: bytes, at: int, stop: int) -> PlainPut:
+def _parse_put(message: bytes, at: int, stop: int) -> FastPathPut:
     """
     Parse a ``PutRequest`` field, from its tag at ``at`` up to ``stop``.
 

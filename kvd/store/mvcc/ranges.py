@@ -96,7 +96,7 @@ def estimate_range_size(store: Store, request: RangeRequest) -> int:
     return size
 
 
-def evaluate_short_range(store: Store, request: RangeRequest) -> RangeResult | None:
+def evaluate_small_range(store: Store, request: RangeRequest) -> RangeResult | None:
     """
     Evaluate a small, unsorted range request at the current revision immediately.
 
@@ -136,7 +136,7 @@ def evaluate_range(
     :param pin: keeps the view's revision readable.
     """
     key_range = interval(request.key, request.range_end)
-    overlay = yield from _visible_txn_changes(view)
+    overlay = yield from _earlier_changes_in_txn(view)
     if not request.range_end:
         record = _record_at(store, view.revision, overlay, request.key)
         if record is None:
@@ -150,13 +150,13 @@ def evaluate_range(
     if request.count_only or not count:
         return RangeResult([], count, False)
     limit = max(request.limit, 0)
-    found_in = record_batches(store, view.revision, key_range, overlay)
+    batches = iter_record_batches(store, view.revision, key_range, overlay)
     if has_revision_filter(request):
-        found_in = _filter_by_revision(found_in, request)
+        batches = _filter_by_revision(batches, request)
     if needs_sorting(request):
-        return (yield from _sort_records(found_in, request, count))
+        return (yield from _sort_records(batches, request, count))
     found: list[bytes] = []
-    for batch in found_in:
+    for batch in batches:
         found += batch
         if limit and len(found) > limit:
             return RangeResult(found[:limit], count, True)
@@ -179,7 +179,7 @@ def needs_sorting(request: RangeRequest) -> bool:
     return request.sort_target != _KEY or request.sort_order == _DESCEND
 
 
-def _visible_txn_changes(view: ReadView) -> Generator[None, None, ChangeMap]:
+def _earlier_changes_in_txn(view: ReadView) -> Generator[None, None, ChangeMap]:
     """Return the changes that a transaction made before one of its range requests."""
     changes = view.changes
     if changes is None:
@@ -209,19 +209,19 @@ def _count_keys_at(
     """
     count = store.live.count(key_range[0], key_range[1])
     newest = store.revision
-    looked_at = 0
-    revision = store.log.next_key_set_change(view.revision + 1)
+    examined = 0
+    revision = store.log.next_create_or_delete(view.revision + 1)
     while 0 < revision <= newest:
         for change in iter_changes(store.log.at(revision)):
             count -= _key_count_delta(change, key_range)
-            looked_at += 1
-            if not looked_at % STEP_KEYS:
+            examined += 1
+            if not examined % STEP_KEYS:
                 yield
-        revision = store.log.next_key_set_change(revision + 1)
+        revision = store.log.next_create_or_delete(revision + 1)
     for change in overlay.values():
         count += _key_count_delta(change, key_range)
-        looked_at += 1
-        if not looked_at % STEP_KEYS:
+        examined += 1
+        if not examined % STEP_KEYS:
             yield
     return count
 
@@ -238,7 +238,7 @@ def _key_count_delta(change: bytes, key_range: Interval) -> int:
 # -- Reading records -------------------------------------------------------------------
 
 
-def record_batches(
+def iter_record_batches(
     store: Store, revision: int, key_range: Interval, overlay: ChangeMap = _UNCHANGED
 ) -> Iterator[list[bytes]]:
     """
@@ -283,19 +283,16 @@ def _record_at(
 
 
 def _filter_by_revision(
-    record_batches: Iterator[list[bytes]], request: RangeRequest
+    iter_record_batches: Iterator[list[bytes]], request: RangeRequest
 ) -> Iterator[list[bytes]]:
-    least_mod, least_create = request.min_mod_revision, request.min_create_revision
-    most_mod = request.max_mod_revision or 1 << 63
-    most_create = request.max_create_revision or 1 << 63
-    for batch in record_batches:
+    min_mod, min_create = request.min_mod_revision, request.min_create_revision
+    max_mod = request.max_mod_revision or 1 << 63
+    max_create = request.max_create_revision or 1 << 63
+    for batch in iter_record_batches:
         found = []
         for record in batch:
             created, modified, _ = revisions_and_version(record)
-            if (
-                least_mod <= modified <= most_mod
-                and least_create <= created <= most_create
-            ):
+            if min_mod <= modified <= max_mod and min_create <= created <= max_create:
                 found.append(record)
         yield found
 
@@ -304,7 +301,7 @@ def _filter_by_revision(
 
 
 def _sort_records(
-    record_batches: Iterator[list[bytes]], request: RangeRequest, count: int
+    iter_record_batches: Iterator[list[bytes]], request: RangeRequest, count: int
 ) -> Generator[None, None, RangeResult]:
     order = _ORDERS[request.sort_target]
     descending = request.sort_order == _DESCEND
@@ -313,7 +310,7 @@ def _sort_records(
     # be a copy of a long value.
     runs: list[list[tuple[bytes | int, bytes]]] = []
     seen = 0
-    for batch in chain.from_iterable(map(_split_into_batches, record_batches)):
+    for batch in chain.from_iterable(map(_split_into_batches, iter_record_batches)):
         seen += len(batch)
         run = [(order(record), record) for record in batch]
         if 0 < limit <= STEP_KEYS and runs:

@@ -127,7 +127,7 @@ def mod_revision_of(change: bytes) -> int:
     return read_varint(change, at + 1)[0]
 
 
-def _offset_after_version(record: bytes) -> int:
+def _offset_after_version_field(record: bytes) -> int:
     size, at = read_varint(record, 1)
     at += size
     for _ in range(3):
@@ -137,7 +137,7 @@ def _offset_after_version(record: bytes) -> int:
 
 def _value_bounds(record: bytes) -> tuple[int, int]:
     """Return the start and end offsets of the value within a record."""
-    at = _offset_after_version(record)
+    at = _offset_after_version_field(record)
     if at == len(record) or record[at] != _VALUE:
         return at, at
     size, at = read_varint(record, at + 1)
@@ -167,7 +167,7 @@ def lease_of(record: bytes) -> int:
 
 def without_value(record: bytes) -> bytes:
     """Return a record without its value, for ``keys_only`` ranges."""
-    at = _offset_after_version(record)
+    at = _offset_after_version_field(record)
     if at == len(record) or record[at] != _VALUE:
         return record
     size, end = read_varint(record, at + 1)

@@ -160,7 +160,7 @@ WATCH_DUPLICATE_ID: Final = "mvcc: duplicate watch ID provided on the WatchStrea
 WATCH_COMPACTED: Final = "etcdserver: mvcc: required revision has been compacted"
 
 
-def error_after_write(revision: int, reason: Rejection) -> Rejection:
+def unsendable_response_error(revision: int, reason: Rejection) -> Rejection:
     """
     Make the error for an applied transaction whose response cannot be sent.
 

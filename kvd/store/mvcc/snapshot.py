@@ -36,7 +36,7 @@ from kvd.store.mvcc.change_log import ChangeLog, ChangeMap, iter_changes
 from kvd.store.mvcc.intervals import EVERYTHING
 from kvd.store.mvcc.leases import Lease, LeaseOwner, lease_checksum
 from kvd.store.mvcc.messages import DecodeError
-from kvd.store.mvcc.ranges import record_batches
+from kvd.store.mvcc.ranges import iter_record_batches
 from kvd.store.mvcc.records import (
     is_deletion,
     key_of,
@@ -112,7 +112,7 @@ def encode(state: SnapshotState, pin: RevisionPin) -> Iterator[bytes]:
     leases = state.leases.copy()
     header += [_encode_item(_ALARM_KIND, _ALARM.pack(*alarm)) for alarm in state.alarms]
     accounts: list[tuple[int, Iterator[bytes]]] = []
-    if not state.accounts.is_never_configured:
+    if not state.accounts.is_auth_unused:
         first, users, roles = state.accounts.encode()
         header.append(_encode_item(_ACCOUNTS_KIND, first))
         accounts = [(_USER_KIND, users), (_ROLE_KIND, roles)]
@@ -144,8 +144,8 @@ def encode_history(
     for lease_id, ttl in leases.items():
         yield _encode_item(_LEASE_KIND, _LEASE.pack(lease_id, ttl, 0))
     for kind, items in ((_USER_KIND, users), (_ROLE_KIND, roles)):
-        for item in items:
-            yield _encode_item(kind, item)
+        for read_item in items:
+            yield _encode_item(kind, read_item)
     for sub_revision, record in records:
         yield _encode_item(_RECORD_KIND, _COUNT.pack(sub_revision) + record)
     for revision_changes in changes:
@@ -175,15 +175,15 @@ def _encode_items(
     pin: RevisionPin,  # noqa: ARG001 -- lives as long as the generator
 ) -> Iterator[list[bytes]]:
     yield header
-    left = iter(leases.items())
-    while lease_batch := list(islice(left, _STEP_ITEMS)):
-        yield [_lease_item(id_, lease) for id_, lease in lease_batch]
+    remaining_leases = iter(leases.items())
+    while lease_batch := list(islice(remaining_leases, _STEP_ITEMS)):
+        yield [_encode_lease_item(id_, lease) for id_, lease in lease_batch]
     for kind, items in accounts:
         while item_batch := list(islice(items, _STEP_ITEMS)):
-            yield [_encode_item(kind, item) for item in item_batch]
+            yield [_encode_item(kind, read_item) for read_item in item_batch]
     first = store.log.first
     if first > 2:
-        for batch in record_batches(store, first - 1, EVERYTHING):
+        for batch in iter_record_batches(store, first - 1, EVERYTHING):
             # Start with a no-op item, so that even a batch without matching records
             # produces a chunk and lets the caller yield to the reactor.
             yield [_NO_OP_ITEM] + [
@@ -228,7 +228,7 @@ def _encode_items(
     yield parts
 
 
-def _lease_item(lease_id: int, lease: Lease) -> bytes:
+def _encode_lease_item(lease_id: int, lease: Lease) -> bytes:
     owner = lease.owner
     if owner is None:
         return _encode_item(
@@ -245,7 +245,7 @@ def _sub_revision_of(store: Store, record: bytes) -> int:
 class _ItemReader(ChunkReader):
     """Reads (kind, content) items from a v3 snapshot section."""
 
-    def item(self) -> tuple[int, bytes]:
+    def read_item(self) -> tuple[int, bytes]:
         header = self.take(_ITEM_BYTES)
         # Decode the big-endian length without struct, which is faster for millions of
         # items.
@@ -274,7 +274,7 @@ def decode_snapshot(chunks: Iterable[bytes]) -> Generator[None, None, SnapshotSt
 
 
 def _read_state(source: _ItemReader) -> Generator[None, None, SnapshotState]:
-    kind, content = source.item()
+    kind, content = source.read_item()
     if kind != _HEADER_KIND:
         raise StorageError("corrupt v3 snapshot: the header is missing")
     revision, compacted, first = _HEADER.unpack(content)
@@ -287,17 +287,17 @@ def _read_state(source: _ItemReader) -> Generator[None, None, SnapshotState]:
     state = SnapshotState(store, {}, {}, Accounts())
     change_count = 0
     changes = ChangeMap()
-    turnover = False
-    left = _STEP_BYTES
+    key_set_changed = False
+    budget = _STEP_BYTES
     while True:
-        kind, content = source.item()
+        kind, content = source.read_item()
         if kind in (_LEASE_KIND, _OWNED_LEASE_KIND):
             _restore_lease(state, kind, content)
         elif kind == _ALARM_KIND:
             member_id, alarm = _ALARM.unpack(content)
             state.alarms[member_id, alarm] = None
         elif kind == _ACCOUNTS_KIND:
-            state.accounts.restore_header(content)
+            state.accounts.restore_auth_state(content)
         elif kind == _USER_KIND:
             state.accounts.restore_user(content)
         elif kind == _ROLE_KIND:
@@ -311,31 +311,31 @@ def _read_state(source: _ItemReader) -> Generator[None, None, SnapshotState]:
             store.finish_revision(ChangeMap(), key_set_changed=False)
         elif kind == _CHANGE_KIND:
             key = key_of(content)
-            turnover = _restore_change(store, key, content) or turnover
+            key_set_changed = _restore_change(store, key, content) or key_set_changed
             if change_count <= 1:
-                store.finish_revision(content, key_set_changed=turnover)
-                turnover = False
+                store.finish_revision(content, key_set_changed=key_set_changed)
+                key_set_changed = False
             else:
                 changes[key] = content
                 if len(changes) == change_count:
-                    store.finish_revision(changes, key_set_changed=turnover)
+                    store.finish_revision(changes, key_set_changed=key_set_changed)
                     change_count = 0
                     changes = ChangeMap()
-                    turnover = False
+                    key_set_changed = False
         elif kind == _END_KIND:
             break
         else:
             raise StorageError("corrupt v3 snapshot: an item has an unknown type")
-        left -= len(content) + (_STEP_BYTES // _STEP_ITEMS)
-        if left < 0:
-            left = _STEP_BYTES
+        budget -= len(content) + (_STEP_BYTES // _STEP_ITEMS)
+        if budget < 0:
+            budget = _STEP_BYTES
             yield
     if changes or store.revision != revision or source.has_remaining():
         raise StorageError(
             "corrupt v3 snapshot: the data is incomplete or has trailing bytes"
         )
     if state.leases:
-        yield from _attach_lease_keys(state)
+        yield from _attach_keys_to_leases(state)
     return state
 
 
@@ -388,9 +388,9 @@ def _restore_change(store: Store, key: bytes, change: bytes) -> bool:
     return True
 
 
-def _attach_lease_keys(state: SnapshotState) -> Generator[None, None, None]:
+def _attach_keys_to_leases(state: SnapshotState) -> Generator[None, None, None]:
     """Rebuild each lease's set of attached keys from the live records."""
-    for batch in record_batches(state.store, state.store.revision, EVERYTHING):
+    for batch in iter_record_batches(state.store, state.store.revision, EVERYTHING):
         for record in batch:
             lease = state.leases.get(lease_of(record))
             if lease is not None:

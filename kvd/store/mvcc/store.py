@@ -66,21 +66,24 @@ garbage collector tracks neither the parts nor the tuple.
 """
 
 
-class WatcherBacklog(ValueClass):
+class WatcherRetention(ValueClass):
     """
     The revisions that watchers still need, which garbage collection must retain.
 
-    :ivar first_unsent: the oldest revision not yet offered to all active watchers.
+    :ivar first_unsent_revision: the oldest revision not yet offered to all active watchers.
     :ivar first_undelivered: the oldest revision that a slow client has not accepted. It
         is retained only while the history is smaller than ``undelivered_bytes_max``.
     """
 
-    __slots__ = ("first_unsent", "first_undelivered", "undelivered_bytes_max")
+    __slots__ = ("first_unsent_revision", "first_undelivered", "undelivered_bytes_max")
 
     def __init__(
-        self, first_unsent: int, first_undelivered: int, undelivered_bytes_max: int
+        self,
+        first_unsent_revision: int,
+        first_undelivered: int,
+        undelivered_bytes_max: int,
     ) -> None:
-        self.first_unsent: Final = first_unsent
+        self.first_unsent_revision: Final = first_unsent_revision
         self.first_undelivered: Final = first_undelivered
         self.undelivered_bytes_max: Final = undelivered_bytes_max
 
@@ -120,7 +123,9 @@ class Store:
         self._pins = RevisionPins()
         # The not yet discarded changes of the revision that garbage collection is
         # working on, or None between revisions.
-        self._left: Iterator[tuple[int, tuple[bytes, bytes]]] | None = None
+        self._changes_to_discard: Iterator[tuple[int, tuple[bytes, bytes]]] | None = (
+            None
+        )
         # Garbage collection frees the records that were overwritten or deleted at the
         # compacted revision in batches. These fields hold the last revision for which
         # it finished, and the changes that it has yet to process.
@@ -128,7 +133,7 @@ class Store:
         self._superseded_to_free: Iterator[tuple[bytes, bytes]] | None = None
         # The changes of a revision that has left the change log. There may be a
         # million, so they are deallocated in batches.
-        self._freed = ChangeMap()
+        self._changes_to_free = ChangeMap()
 
     # -- Reading -----------------------------------------------------------------------
 
@@ -149,7 +154,7 @@ class Store:
                 return None if is_deletion(change) else change
         return base
 
-    def check_readable(self, revision: int) -> Rejection | None:
+    def check_revision_readable(self, revision: int) -> Rejection | None:
         """
         Return the error for a compacted or future revision, or None if it is readable.
 
@@ -216,7 +221,7 @@ class Store:
         """Add a live record to its key's history, before it is replaced or deleted."""
         modified = mod_revision_of(record)
         history = self.histories.get(key)
-        if modified < self.log.first + (self._left is not None):
+        if modified < self.log.first + (self._changes_to_discard is not None):
             revisions = bytearray()
             if history is not None:
                 older, revisions = history
@@ -253,17 +258,17 @@ class Store:
 
     # -- Garbage collection ------------------------------------------------------------
 
-    def has_garbage(self, backlog: WatcherBacklog) -> bool:
+    def has_garbage(self, retention: WatcherRetention) -> bool:
         """True if :meth:`collect_garbage` can free memory now."""
         return (
-            bool(self._freed)
+            bool(self._changes_to_free)
             or self._superseded_to_free is not None
             or (
                 (
                     self.log.first < self._first_retained_revision()
-                    or self._may_free_old_records()
+                    or self._may_free_superseded_records()
                 )
-                and self._is_oldest_revision_delivered(backlog)
+                and self._is_oldest_revision_delivered(retention)
             )
         )
 
@@ -279,65 +284,67 @@ class Store:
         pinned = self._pins.oldest()
         return compacted if pinned is None else min(compacted, pinned + 1)
 
-    def _is_oldest_revision_delivered(self, backlog: WatcherBacklog) -> bool:
+    def _is_oldest_revision_delivered(self, retention: WatcherRetention) -> bool:
         """True if the change log's oldest revision need not be kept for any watcher."""
         first = self.log.first
-        return first < backlog.first_unsent and (
-            first < backlog.first_undelivered
+        return first < retention.first_unsent_revision and (
+            first < retention.first_undelivered
             or self.revision - first >= UNDELIVERED_REVISIONS_MAX
-            or self.size - self.live_size >= backlog.undelivered_bytes_max
+            or self.size - self.live_size >= retention.undelivered_bytes_max
         )
 
-    def collect_garbage(self, limit: int, backlog: WatcherBacklog) -> None:
+    def collect_garbage(self, limit: int, retention: WatcherRetention) -> None:
         """Free about ``limit`` compacted changes that no reader or watcher needs."""
         if self._superseded_to_free is not None:
-            limit = self._free_old_records(self._superseded_to_free, limit)
+            limit = self._free_superseded_records(self._superseded_to_free, limit)
         # Compute this once, outside the loop, since it scans what may be thousands of
         # pinned revisions.
         end = self._first_retained_revision()
         while limit > 0 and (
-            self._freed
-            or (self.log.first < end and self._is_oldest_revision_delivered(backlog))
+            self._changes_to_free
+            or (self.log.first < end and self._is_oldest_revision_delivered(retention))
         ):
             limit -= 1
-            if self._freed:
-                self._freed.free(_FREED_AT_ONCE)
+            if self._changes_to_free:
+                self._changes_to_free.free(_FREED_AT_ONCE)
                 continue
             revision = self.log.first
-            left = self._left
-            if left is None:
+            remaining = self._changes_to_discard
+            if remaining is None:
                 changes = self.log.at(revision)
                 if isinstance(changes, bytes):
                     self.log.discard_oldest()
-                    self._discard_change(revision, 0, key_of(changes), changes)
+                    self._discard_compacted_change(
+                        revision, 0, key_of(changes), changes
+                    )
                 else:
-                    self._left = enumerate(changes.items())
+                    self._changes_to_discard = enumerate(changes.items())
                 continue
-            item = next(left, None)
+            item = next(remaining, None)
             if item is None:
-                self._left = None
-                self._freed = cast(ChangeMap, self.log.at(revision))
+                self._changes_to_discard = None
+                self._changes_to_free = cast(ChangeMap, self.log.at(revision))
                 self.log.discard_oldest()
             else:
                 sub_revision, (key, change) = item
-                self._discard_change(revision, sub_revision, key, change)
+                self._discard_compacted_change(revision, sub_revision, key, change)
 
         if (
             limit > 0
-            and self._may_free_old_records()
-            and self._is_oldest_revision_delivered(backlog)
+            and self._may_free_superseded_records()
+            and self._is_oldest_revision_delivered(retention)
         ):
             changes = self.log.at(self.log.first)
-            self._free_old_records(iter_keyed_changes(changes), limit)
+            self._free_superseded_records(iter_keyed_changes(changes), limit)
 
-    def _may_free_old_records(self) -> bool:
+    def _may_free_superseded_records(self) -> bool:
         first = self.log.first
         if first != self.compacted_revision or self._superseded_freed_at == first:
             return False
         pinned = self._pins.oldest()
         return first < self.log.end and (pinned is None or pinned >= first)
 
-    def _free_old_records(
+    def _free_superseded_records(
         self, changes: Iterator[tuple[bytes, bytes]], limit: int
     ) -> int:
         """
@@ -371,7 +378,7 @@ class Store:
         self._superseded_freed_at = self.log.first
         return limit
 
-    def _discard_change(
+    def _discard_compacted_change(
         self, revision: int, sub_revision: int, key: bytes, change: bytes
     ) -> None:
         """

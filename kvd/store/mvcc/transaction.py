@@ -32,7 +32,7 @@ from kvd.store.mvcc.messages import (
     TxnRequest,
 )
 from kvd.store.mvcc.put_fast_path import Comparison
-from kvd.store.mvcc.ranges import STEP_BYTES, record_batches
+from kvd.store.mvcc.ranges import STEP_BYTES, iter_record_batches
 from kvd.store.mvcc.records import (
     encode_deletion,
     encode_record,
@@ -101,14 +101,14 @@ class Transaction:
         # The key-to-record map that will replace the store's live keys at the commit.
         # It is built in advance only when revoking a lease with many keys, and is
         # otherwise None.
-        self._left: SortedMap[bytes, bytes] | None = None
+        self._live_after_commit: SortedMap[bytes, bytes] | None = None
         self._detached: list[tuple[int, bytes]] = []
         self._key_set_changed = False
         self._step_keys = 0  # The number of keys examined since the last yield.
         # Counts of the operations that run() has executed, for metrics.
         self.puts = self.deletes = self.ranges = 0
 
-    def _should_yield_after(self, keys: int) -> bool:
+    def _count_keys_and_check_yield(self, keys: int) -> bool:
         """Count ``keys`` more examined keys; return True if it is time to yield."""
         self._step_keys += keys
         if self._step_keys < STEP_KEYS:
@@ -127,7 +127,7 @@ class Transaction:
         succeeded = True
         for compare in txn.compare[:]:
             succeeded = yield from self._evaluate_compare(compare)
-            if self._should_yield_after(1):
+            if self._count_keys_and_check_yield(1):
                 yield
             if not succeeded:
                 break
@@ -144,22 +144,24 @@ class Transaction:
         # Raft log, so writes may be applied while it runs.
         store, revision = self._store, self._revision - 1
         if not compare.range_end:
-            return _compare_holds(compare, [store.record_at(compare.key, revision)])
+            return _compare_succeeds(compare, [store.record_at(compare.key, revision)])
         # Examine fewer keys between yields if the compare's value is long, because each
         # key's value is compared with it.
         count = max(min(STEP_KEYS, STEP_BYTES // (len(compare.value) + 1)), 1)
         key_range = interval(compare.key, compare.range_end)
         is_empty = True
-        for batch in record_batches(store, revision, key_range):
+        for batch in iter_record_batches(store, revision, key_range):
             for at in range(0, max(len(batch), 1), count):
                 records = batch[at : at + count]
                 is_empty = is_empty and not records
-                holds = _compare_holds(compare, records)
-                if self._should_yield_after(max(len(records), 1) * STEP_KEYS // count):
+                holds = _compare_succeeds(compare, records)
+                if self._count_keys_and_check_yield(
+                    max(len(records), 1) * STEP_KEYS // count
+                ):
                     yield
                 if not holds:
                     return False
-        return not is_empty or _compare_holds(compare, [None])
+        return not is_empty or _compare_succeeds(compare, [None])
 
     # -- Validation --------------------------------------------------------------------
 
@@ -181,7 +183,7 @@ class Transaction:
                 rejection = (
                     rpc_errors.FUTURE_REV
                     if is_future
-                    else self._store.check_readable(revision)
+                    else self._store.check_revision_readable(revision)
                 )
             elif kind == "request_txn":
                 rejection = self.check(next(inner))
@@ -221,10 +223,10 @@ class Transaction:
                 results.append((yield from self.run(next(inner))))
             else:
                 self.ranges += 1
-                results.append(self._defer_range(operation.request_range))
+                results.append(self._defer_range_request(operation.request_range))
             if not self._changes:
                 unchanged += 1
-            if self._should_yield_after(1):
+            if self._count_keys_and_check_yield(1):
                 yield
         return TxnResult(branch.succeeded, results, unchanged)
 
@@ -276,7 +278,7 @@ class Transaction:
                     count += 1
                     if request.prev_kv:
                         removed.append(record)
-            if self._should_yield_after(len(keys)):
+            if self._count_keys_and_check_yield(len(keys)):
                 yield
             if len(keys) < STEP_KEYS:
                 break
@@ -314,11 +316,11 @@ class Transaction:
         if len(keys) > STEP_KEYS:
             # Build the map of remaining keys incrementally now. Removing this many keys
             # during the commit would block the reactor.
-            self._left = yield from live.without(keys)
+            self._live_after_commit = yield from live.without(keys)
         else:
             self._deleted = [(key, key + b"\0") for key in keys]
 
-    def _defer_range(self, request: RangeRequest) -> PendingRange:
+    def _defer_range_request(self, request: RangeRequest) -> PendingRange:
         revision, seen = request.revision, len(self._changes)
         if revision > 0 or not seen:
             view = ReadView(revision if revision > 0 else self._revision - 1)
@@ -349,8 +351,8 @@ class Transaction:
             return
         if store.observer is not None:
             store.observer(self._summarize_revision())
-        if self._left is not None:
-            store.live = self._left
+        if self._live_after_commit is not None:
+            store.live = self._live_after_commit
         for start, end in self._deleted:
             store.live.remove_between(start, end)
         leases = self._leases
@@ -360,7 +362,7 @@ class Transaction:
             if leases:
                 self._update_lease_keys(key, record, before)
         store.finish_revision(
-            changes.compact_form(), key_set_changed=self._key_set_changed
+            changes.unwrap_if_single(), key_set_changed=self._key_set_changed
         )
 
     def _summarize_revision(self) -> RevisionSummary:
@@ -371,13 +373,15 @@ class Transaction:
         live.
         """
         changes, puts, live = self._changes, self._puts, self._store.live
-        noted = tuple(
+        summarized = tuple(
             [
                 (key, change, puts[key] if key in puts else live.get(key))
                 for key, change in changes.first(OBSERVED_CHANGES_MAX)
             ]
         )
-        return RevisionSummary(self._revision, self._store.time_ns, len(changes), noted)
+        return RevisionSummary(
+            self._revision, self._store.time_ns, len(changes), summarized
+        )
 
     def _update_lease_keys(
         self, key: bytes, record: bytes, before: bytes | None
@@ -391,7 +395,7 @@ class Transaction:
                 self._leases[lease].keys.put(key, None)
 
 
-def comparison_holds(comparison: Comparison | None, store: Store) -> bool:
+def fast_path_compare_succeeds(comparison: Comparison | None, store: Store) -> bool:
     """
     Evaluate a compare from ``put_fast_path``, with the same result as ``Transaction``.
     """
@@ -399,31 +403,31 @@ def comparison_holds(comparison: Comparison | None, store: Store) -> bool:
         return True
     record = store.live.get(comparison.key)
     found = 0 if record is None else _NUMBERS[comparison.target][1](record)
-    return _satisfies_operator(comparison.result, found - comparison.number)
+    return _satisfies_compare_operator(comparison.result, found - comparison.number)
 
 
-def _compare_holds(compare: Compare, records: Sequence[bytes | None]) -> bool:
+def _compare_succeeds(compare: Compare, records: Sequence[bytes | None]) -> bool:
     """
     True if a comparison holds for all the records.
 
     :param records: the records to compare, with None for a key that does not exist.
     """
-    target, wanted = compare.target, compare.result
+    target, operator = compare.target, compare.result
     if target == _VALUE:
-        return _value_compare_holds(compare.value, wanted, records)
+        return _value_compare_succeeds(compare.value, operator, records)
     # For an unknown compare target, compare the lease field with the mod revision.
     # Earlier releases do so, and all members must reach the same result.
     field, read = _NUMBERS.get(target, ("lease", mod_revision_of))
     number: int = getattr(compare, field)
     for record in records:
         found = 0 if record is None else read(record)
-        if not _satisfies_operator(wanted, found - number):
+        if not _satisfies_compare_operator(operator, found - number):
             return False
     return True
 
 
-def _value_compare_holds(
-    given: bytes, wanted: int, records: Sequence[bytes | None]
+def _value_compare_succeeds(
+    given: bytes, operator: int, records: Sequence[bytes | None]
 ) -> bool:
     for record in records:
         if record is None:
@@ -431,22 +435,22 @@ def _value_compare_holds(
         # Copy only as much of the stored value as decides the comparison, since one
         # request may compare a long value many times.
         value = bytes(value_memoryview(record)[: len(given) + 1])
-        if not _satisfies_operator(wanted, (value > given) - (value < given)):
+        if not _satisfies_compare_operator(operator, (value > given) - (value < given)):
             return False
     return True
 
 
-def _satisfies_operator(wanted: int, order: int) -> bool:
+def _satisfies_compare_operator(operator: int, order: int) -> bool:
     """
     True if an ordering satisfies a compare operator.
 
     :param order: negative, zero or positive if the stored value is less than, equal to
         or greater than the given one.
     """
-    if wanted == _EQUAL:
+    if operator == _EQUAL:
         return order == 0
-    if wanted == _GREATER:
+    if operator == _GREATER:
         return order > 0
-    if wanted == _LESS:
+    if operator == _LESS:
         return order < 0
     return order != 0

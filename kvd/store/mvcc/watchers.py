@@ -144,7 +144,7 @@ class _WatcherIndex:
                 self._others.remove(key_range)
         return True
 
-    def matching(self, key: bytes) -> list[dict[Watcher, None]]:
+    def watchers_for_key(self, key: bytes) -> list[dict[Watcher, None]]:
         """Return the sets of watchers whose intervals contain a key."""
         found = []
         key_range = self._keys.get(key)
@@ -156,10 +156,12 @@ class _WatcherIndex:
                 key_range = prefixes.get(key[:length])
                 if key_range is not None:
                     found.append(self._groups[key_range])
-        found += [self._groups[other] for other in self._others.containing(key)]
+        found += [
+            self._groups[other] for other in self._others.intervals_containing(key)
+        ]
         return found
 
-    def group(self, key_range: Interval) -> dict[Watcher, None]:
+    def watchers_of_interval(self, key_range: Interval) -> dict[Watcher, None]:
         """Return the watchers of exactly this interval."""
         return self._groups.get(key_range, {})
 
@@ -182,26 +184,26 @@ class WatcherGroup:
         self._matches_max: Final = matches_max
         self.first_undelivered = NEVER
         self._index = _WatcherIndex()
-        self._gathered: dict[Watcher, list[bytes]] = {}
+        self._queued: dict[Watcher, list[bytes]] = {}
         # The changes still to be matched against the watchers, if the last batch ended
         # in the middle of a revision.
-        self._left: Iterator[bytes] | None = None
+        self._unmatched_changes: Iterator[bytes] | None = None
         # For a revision with very many changes, maps each watched key interval to the
         # changes matched so far. The interval's watchers share that list.
         self._shared: dict[Interval, list[bytes]] | None = None
-        self._first_gathered = position
+        self._first_queued = position
 
     @property
     def has_pending_changes(self) -> bool:
         """True if this watcher group has read changes that it has not delivered yet."""
-        return bool(self._gathered) or self._left is not None
+        return bool(self._queued) or self._unmatched_changes is not None
 
     @property
-    def first_unsent(self) -> int:
+    def first_unsent_revision(self) -> int:
         """
         The oldest revision that has not been offered to all watchers of the group.
         """
-        return self._first_gathered if self.has_pending_changes else self.position
+        return self._first_queued if self.has_pending_changes else self.position
 
     @property
     def watcher_count(self) -> int:
@@ -212,24 +214,24 @@ class WatcherGroup:
         """True if a watcher belongs to this group."""
         return self._index.has(watcher)
 
-    def may_join(self, watcher: Watcher) -> bool:
+    def can_add_watcher(self, watcher: Watcher) -> bool:
         """True if a watcher can join this group without missing changes."""
-        return watcher.position >= self.position + (self._left is not None)
+        return watcher.position >= self.position + (self._unmatched_changes is not None)
 
     def add(self, watcher: Watcher) -> None:
-        """Add a watcher to this group. :meth:`may_join` must be true for it."""
+        """Add a watcher to this group. :meth:`can_add_watcher` must be true for it."""
         self._index.add(watcher)
 
     def remove(self, watcher: Watcher) -> bool:
         """Remove a watcher and its pending changes; return False if it is absent."""
-        self._gathered.pop(watcher, None)
+        self._queued.pop(watcher, None)
         return self._index.remove(watcher)
 
     def all(self) -> list[Watcher]:
         """Return all watchers of the group, in no particular order."""
         return self._index.all()
 
-    def cancel_compacted(self, first: int) -> None:
+    def cancel_compacted_watchers(self, first: int) -> None:
         """
         Cancel the watchers that need revisions before ``first``, which are compacted.
         """
@@ -237,8 +239,8 @@ class WatcherGroup:
             return
         for watcher in self.all():
             if watcher.position < first:
-                self._gathered[watcher] = []
-        self.position = self._first_gathered = first
+                self._queued[watcher] = []
+        self.position = self._first_queued = first
 
     def reset_after_failure(self) -> list[Watcher]:
         """
@@ -246,35 +248,35 @@ class WatcherGroup:
         """
         watchers = self.all()
         self._index = _WatcherIndex()
-        self._gathered.clear()
+        self._queued.clear()
         # Skip the rest of a partly processed revision. No watcher misses those changes:
         # the group is now empty, and watchers can join only between revisions.
-        self.position += self._left is not None
-        self._left = self._shared = None
+        self.position += self._unmatched_changes is not None
+        self._unmatched_changes = self._shared = None
         return watchers
 
-    def detach_from_store(self) -> None:
+    def copy_unprocessed_changes(self) -> None:
         """
         Copy the changes that this watcher group has yet to process.
 
         The group then no longer references the old store, which can be freed.
         """
-        if self._left is not None:
-            self._left = iter(list(self._left))
+        if self._unmatched_changes is not None:
+            self._unmatched_changes = iter(list(self._unmatched_changes))
 
-    def step(self, store: Store) -> bool:
+    def deliver_next_batch(self, store: Store) -> bool:
         """
         Deliver one batch of changes to their watchers; return True if more remain.
         """
         if not self._index.size:
-            self._gathered.clear()
-            self._left = self._shared = None
+            self._queued.clear()
+            self._unmatched_changes = self._shared = None
             self.position = store.revision + 1
             return False
-        if self._left is not None or not self._gathered:
-            self._first_gathered = self.first_unsent
+        if self._unmatched_changes is not None or not self._queued:
+            self._first_queued = self.first_unsent_revision
             self._collect_changes(store)
-        if self._left is None:
+        if self._unmatched_changes is None:
             self._deliver_queued_changes()
         return self.has_pending_changes or self.position <= store.revision
 
@@ -284,8 +286,8 @@ class WatcherGroup:
         """
         budget = self._matches_max
         while budget > 0:
-            left = self._left
-            if left is None:
+            unmatched = self._unmatched_changes
+            if unmatched is None:
                 if not store.log.first <= self.position <= store.revision:
                     return
                 changes = store.log.at(self.position)
@@ -294,17 +296,17 @@ class WatcherGroup:
                     self.position += 1
                     continue
                 if len(changes) > self._matches_max:
-                    if self._gathered:
+                    if self._queued:
                         # The next revision has very many changes. Deliver the changes
                         # that are already queued for watchers before processing it.
                         return
                     self._shared = {}
-                left = self._left = iter(changes.values())
-            change = next(left, None)
+                unmatched = self._unmatched_changes = iter(changes.values())
+            change = next(unmatched, None)
             if change is None:
-                self._left = None
+                self._unmatched_changes = None
                 if self._shared is not None:
-                    self._queue_shared_changes(self._shared)
+                    self._queue_large_revision(self._shared)
                     return
                 self.position += 1
             elif self._shared is not None:
@@ -321,7 +323,7 @@ class WatcherGroup:
         Watchers of the same interval share the list. With a list per watcher, a
         thousand watchers of a million keys would delay all other watchers for minutes.
         """
-        groups = self._index.matching(key_of(change))
+        groups = self._index.watchers_for_key(key_of(change))
         for group in groups:
             key_range = next(iter(group)).key_range
             changes = shared.get(key_range)
@@ -331,12 +333,12 @@ class WatcherGroup:
                 changes.append(change)
         return 1 + len(groups)
 
-    def _queue_shared_changes(self, shared: dict[Interval, list[bytes]]) -> None:
+    def _queue_large_revision(self, shared: dict[Interval, list[bytes]]) -> None:
         """Queue the shared change lists of a very large revision for their watchers."""
         for key_range, changes in shared.items():
-            for watcher in self._index.group(key_range):
+            for watcher in self._index.watchers_of_interval(key_range):
                 if watcher.position <= self.position:
-                    self._gathered[watcher] = changes
+                    self._queued[watcher] = changes
         self._shared = None
         self.position += 1
 
@@ -348,26 +350,26 @@ class WatcherGroup:
         gets at once.
         """
         cost = 1 + (len(change) >> 10)
-        gathered = self._gathered
-        for group in self._index.matching(key_of(change)):
+        queued = self._queued
+        for group in self._index.watchers_for_key(key_of(change)):
             for watcher in group:
                 if watcher.position <= self.position:
-                    changes = gathered.get(watcher)
+                    changes = queued.get(watcher)
                     if changes is None:
-                        gathered[watcher] = [change]
+                        queued[watcher] = [change]
                     else:
                         changes.append(change)
             cost += len(group)
         return cost
 
     def _deliver_queued_changes(self) -> None:
-        gathered = self._gathered
+        queued = self._queued
         revision = self.position - 1
         budget = DELIVERY_BUDGET
-        for watcher in list(islice(gathered, CALLBACKS_MAX)):
+        for watcher in list(islice(queued, CALLBACKS_MAX)):
             if budget <= 0:
                 return
-            changes = gathered.pop(watcher, None)
+            changes = queued.pop(watcher, None)
             # A callback that ran earlier in this loop removed this watcher from the
             # group.
             if changes is None:
@@ -383,7 +385,7 @@ class WatcherGroup:
                 self._index.remove(watcher)
 
 
-class Backlog:
+class UnsyncedWatchers:
     """
     A set of unsynced watchers that are catching up.
 
@@ -408,7 +410,7 @@ class Backlog:
         if self.group is not None:
             self.group.remove(watcher)
 
-    def current_group(self) -> WatcherGroup:
+    def catch_up_group(self) -> WatcherGroup:
         """
         Return the group of watchers that is catching up.
 

@@ -96,7 +96,7 @@ class PutRole(Role):
     """A request to create a role, or to update it if it grants or revokes anything."""
 
     @property
-    def creates(self) -> bool:
+    def is_create_request(self) -> bool:
         return not any(part and not part.empty for part in (self.grant, self.revoke))
 
 

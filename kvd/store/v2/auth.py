@@ -7,10 +7,10 @@ from typing import NamedTuple
 
 from kvd.errors import RequestError, StorageError
 from kvd.store.state_machine import (
-    InternalWrite,
+    EmulatedV2Write,
     RestoreSteps,
     SnapshotSection,
-    V2WriteEmulatorBase,
+    V2WriteSourceBase,
 )
 from kvd.store.v2.accounts import (
     GUEST,
@@ -36,7 +36,7 @@ from kvd.store.v2.auth_codec import (
     encode_auth,
 )
 from kvd.store.v2.commands import Principal
-from kvd.store.v2.text import text_bytes
+from kvd.store.v2.text import encode_text
 
 _VERSION = 1
 INSUFFICIENT = "Insufficient credentials"
@@ -69,7 +69,7 @@ class AccessDecision(NamedTuple):
     missing: int
 
 
-class Auth(V2WriteEmulatorBase):
+class Auth(V2WriteSourceBase):
     """
     The state machine for v2 users and roles.
 
@@ -203,7 +203,7 @@ class Auth(V2WriteEmulatorBase):
             return new
         self._update_accounts_size(new, self._users[name])
         self._users[name] = new
-        self._record_write("update", f"/users/{name}")
+        self._record_v2_write("update", f"/users/{name}")
         return AuthResult(new)
 
     def _create_user(self, change: PutUser) -> AuthResult | AuthRejection:
@@ -213,7 +213,7 @@ class Auth(V2WriteEmulatorBase):
                 400, f"auth: Cannot create user {name} with an empty password"
             )
         if name in self._users:
-            self._record_failed_write("create", f"/users/{name}")
+            self._record_failed_v2_write("create", f"/users/{name}")
             return AuthRejection(409, f"auth: User {name} already exists.")
         since = self.index + 1
         user = User(
@@ -221,7 +221,7 @@ class Auth(V2WriteEmulatorBase):
         ).with_implicit_root_role()
         self._update_accounts_size(user, None)
         self._users[name] = user
-        self._record_write("create", f"/users/{name}")
+        self._record_v2_write("create", f"/users/{name}")
         return AuthResult(user, created=True)
 
     def _put_role(self, change: PutRole) -> AuthResult | AuthRejection:
@@ -229,9 +229,9 @@ class Auth(V2WriteEmulatorBase):
         if name == ROOT:
             return _root_role_error()
         old = self._roles.get(name)
-        if change.creates:
+        if change.is_create_request:
             if old is not None:
-                self._record_failed_write("create", f"/roles/{name}")
+                self._record_failed_v2_write("create", f"/roles/{name}")
                 return AuthRejection(409, f"auth: Role {name} already exists.")
             role = Role(name, change.permissions, change.grant, change.revoke)
             return self._create_role(role)
@@ -242,13 +242,13 @@ class Auth(V2WriteEmulatorBase):
             return new
         self._update_accounts_size(new, old)
         self._roles[name] = new
-        self._record_write("update", f"/roles/{name}")
+        self._record_v2_write("update", f"/roles/{name}")
         return AuthResult(new)
 
     def _create_role(self, role: Role) -> AuthResult:
         self._update_accounts_size(role, None)
         self._roles[role.name] = role
-        self._record_write("create", f"/roles/{role.name}")
+        self._record_v2_write("create", f"/roles/{role.name}")
         return AuthResult(role, created=True)
 
     def _remove_user(self, name: str) -> AuthResult | AuthRejection:
@@ -258,10 +258,10 @@ class Auth(V2WriteEmulatorBase):
             )
         old = self._users.pop(name, None)
         if old is None:
-            self._record_failed_write("delete", f"/users/{name}")
+            self._record_failed_v2_write("delete", f"/users/{name}")
             return AuthRejection(404, f"auth: User {name} does not exist")
         self._update_accounts_size(None, old)
-        self._record_write("delete", f"/users/{name}")
+        self._record_v2_write("delete", f"/users/{name}")
         return AuthResult()
 
     def _remove_role(self, name: str) -> AuthResult | AuthRejection:
@@ -269,15 +269,15 @@ class Auth(V2WriteEmulatorBase):
             return _root_role_error()
         old = self._roles.pop(name, None)
         if old is None:
-            self._record_failed_write("delete", f"/roles/{name}")
+            self._record_failed_v2_write("delete", f"/roles/{name}")
             return AuthRejection(404, f"auth: Role {name} doesn't exist.")
         self._update_accounts_size(None, old)
-        self._record_write("delete", f"/roles/{name}")
+        self._record_v2_write("delete", f"/roles/{name}")
         return AuthResult()
 
-    def _set_enabled(self, switch: SetAuthEnabled) -> AuthResult | AuthRejection:
-        made = False
-        if not switch.on:
+    def _set_enabled(self, request: SetAuthEnabled) -> AuthResult | AuthRejection:
+        created_guest_role = False
+        if not request.on:
             if not self.enabled:
                 return AuthRejection(409, "auth: already disabled")
         elif self.enabled:
@@ -286,10 +286,10 @@ class Auth(V2WriteEmulatorBase):
             return AuthRejection(409, "auth: No root user available, please create one")
         elif GUEST not in self._roles:
             self._create_role(GUEST_ROLE)
-            made = True
-        self.enabled = switch.on
-        self._record_write("update", "/enabled")
-        return AuthResult(created=made)
+            created_guest_role = True
+        self.enabled = request.on
+        self._record_v2_write("update", "/enabled")
+        return AuthResult(created=created_guest_role)
 
     def _update_accounts_size(
         self, new: User | Role | None, old: User | Role | None
@@ -300,23 +300,23 @@ class Auth(V2WriteEmulatorBase):
 
     # -- The writes that etcd would make to its v2 store -------------------------------
 
-    def _record_write(self, action: str, key: str) -> None:
+    def _record_v2_write(self, action: str, key: str) -> None:
         self.index += 1
-        self._ensure_auth_directories()
-        self._writes.append(InternalWrite(action, _STORE + key, ""))
+        self._emulate_auth_directory_creation()
+        self._writes.append(EmulatedV2Write(action, _STORE + key, ""))
 
-    def _record_failed_write(self, action: str, key: str) -> None:
-        self._ensure_auth_directories()
-        self._writes.append(InternalWrite(action, _STORE + key, "", ok=False))
+    def _record_failed_v2_write(self, action: str, key: str) -> None:
+        self._emulate_auth_directory_creation()
+        self._writes.append(EmulatedV2Write(action, _STORE + key, "", ok=False))
 
-    def _ensure_auth_directories(self) -> None:
+    def _emulate_auth_directory_creation(self) -> None:
         """
         Emulate etcd's creation of its ``/2`` auth directories on the first auth change.
         """
         if not self.written:
             self.written = True
             self._writes.extend(
-                InternalWrite("create", _STORE + key, "")
+                EmulatedV2Write("create", _STORE + key, "")
                 for key in ("", "/users", "/roles", "/enabled")
             )
 
@@ -324,8 +324,8 @@ class Auth(V2WriteEmulatorBase):
 
     def snapshot(self) -> SnapshotSection:
         accounts: tuple[User | Role, ...] = (
-            *(self._users[name] for name in sorted(self._users, key=text_bytes)),
-            *(self._roles[name] for name in sorted(self._roles, key=text_bytes)),
+            *(self._users[name] for name in sorted(self._users, key=encode_text)),
+            *(self._roles[name] for name in sorted(self._roles, key=encode_text)),
         )
         captured = AuthSnapshot(self.enabled, self.index, self.written, accounts)
         return SnapshotSection(self.name, _VERSION, encode_auth(captured))
@@ -345,7 +345,7 @@ class Auth(V2WriteEmulatorBase):
         captured = decode_auth(chunks) if version else AuthSnapshot(False, 0, False, ())
         size = sum([len(encode_account(account)) for account in captured.accounts])
 
-        def replace() -> None:
+        def install_state() -> None:
             self.enabled = captured.enabled
             self.index = captured.index
             self.written = captured.written
@@ -355,11 +355,11 @@ class Auth(V2WriteEmulatorBase):
             self._roles = {it.name: it for it in accounts if isinstance(it, Role)}
             self._writes.clear()
 
-        return replace
+        return install_state
 
 
 def _non_hidden_names(names: Iterable[str]) -> list[str]:
-    return sorted((name for name in names if name[:1] != "_"), key=text_bytes)
+    return sorted((name for name in names if name[:1] != "_"), key=encode_text)
 
 
 def _root_role_error() -> AuthRejection:

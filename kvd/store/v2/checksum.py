@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from zlib import crc32
 
 from kvd.store.state_machine import ChecksumSteps
-from kvd.store.v2.tree import Directory, Node, expand_node
+from kvd.store.v2.tree import Directory, Node, expand_directory_chain
 
 # Bytes that the checksum processes between two yields. Each node counts as _NODE_BYTES
 # plus the size of its value.
@@ -27,30 +27,30 @@ def compute_checksum(index: int, root: Directory) -> ChecksumSteps:
     """
     total = 0
     budget = STEP_BYTES
-    open_ = [(crc32(b"/"), _iter_children(root))]
-    while open_:
-        path, children = open_.pop()
+    stack = [(crc32(b"/"), _iter_children(root))]
+    while stack:
+        path, children = stack.pop()
         for name, node in children:
             path_crc = crc32(name.encode("utf-8", "surrogateescape"), path)
             if isinstance(node, Directory):
                 total += (path_crc + 1) * (crc32(_encode_directory(node)) + 1)
-                open_.append((crc32(b"/", path_crc), _iter_children(node)))
+                stack.append((crc32(b"/", path_crc), _iter_children(node)))
                 budget -= _NODE_BYTES
             else:
                 total += (path_crc + 1) * (crc32(node) + 1)
                 budget -= _NODE_BYTES + len(node)
             if budget < 0:
                 budget = STEP_BYTES
-                open_.append((path, children))
+                stack.append((path, children))
                 yield
                 break
     return b"%x %x %x" % (index, crc32(_encode_directory(root)), total)
 
 
 def _iter_children(directory: Directory) -> Iterator[tuple[str, Node]]:
-    for part in directory.parts():
-        for name, kept in part.items():
-            yield name, expand_node(kept)
+    for part in directory.child_dicts():
+        for name, stored in part.items():
+            yield name, expand_directory_chain(stored)
 
 
 def _encode_directory(directory: Directory) -> bytes:

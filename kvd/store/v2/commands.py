@@ -19,7 +19,7 @@ from typing import Final, NamedTuple
 
 from kvd.base.value_class import ValueClass
 from kvd.errors import ErrorCode, RequestError
-from kvd.store.v2.text import LONG_BYTES, Value, as_bytes, slice_value, text_bytes
+from kvd.store.v2.text import LONG_BYTES, Value, as_bytes, encode_text, slice_value
 
 _VERSION: Final = 1
 _HEADER: Final = struct.Struct(">BBBQqIIII")
@@ -135,7 +135,7 @@ def encode_command(command: Command) -> bytes:
     :raises RequestError: if a number does not fit its field.
     """
     expires, prev, by = command.expiration_ns, command.prev_value, command.by
-    path_bytes = text_bytes(command.path)
+    path_bytes = encode_text(command.path)
     value_bytes = as_bytes(command.value)
     prev_bytes = b"" if prev is None else as_bytes(prev)
     flags = (
@@ -160,14 +160,16 @@ def encode_command(command: Command) -> bytes:
         parts = (header, path_bytes, value_bytes, prev_bytes)
         if by is None:
             return b"".join(parts)
-        user = text_bytes(by.user)
-        checked = _AUTH_HEADER.pack(_AUTH_VERSION, command.slash, by.index, len(user))
+        user = encode_text(by.user)
+        auth_header = _AUTH_HEADER.pack(
+            _AUTH_VERSION, command.slash, by.index, len(user)
+        )
     except struct.error:
         raise RequestError(
             ErrorCode.RAFT_INTERNAL_ERROR,
             "a number in the v2 command is too large to encode",
         ) from None
-    return b"".join((checked, user, *parts))
+    return b"".join((auth_header, user, *parts))
 
 
 def is_import(body: bytes) -> bool:
@@ -186,7 +188,7 @@ def decode_command(body: bytes) -> Command:
     :raises RequestError: if the data is malformed or has an unknown version.
     """
     if body[:1] == b"\2":
-        return _decode_authenticated(body)
+        return _decode_authenticated_command(body)
     try:
         (
             version,
@@ -200,21 +202,21 @@ def decode_command(body: bytes) -> Command:
             prev_size,
         ) = _HEADER.unpack_from(body)
     except struct.error:
-        raise _decode_error("it is truncated") from None
+        raise _undecodable_command_error("it is truncated") from None
     op = _OPS.get(number)
     if version != _VERSION or op is None or flags > _ALL_FLAGS:
-        raise _decode_error(
+        raise _undecodable_command_error(
             f"its version {version}, operation {number} or flags {flags} are unknown"
         )
     path_end = _HEADER.size + path_size
     prev_at = path_end + value_size
     if prev_at + prev_size != len(body):
-        raise _decode_error("its length is wrong")
+        raise _undecodable_command_error("its length is wrong")
     path = body[_HEADER.size : path_end].decode("utf-8", "surrogateescape")
     if op is not Op.SYNC and (
         path[:1] != "/" or "//" in path or (path[-1] == "/" and path != "/")
     ):
-        raise _decode_error("its path is not normalized")
+        raise _undecodable_command_error("its path is not normalized")
     value: Value
     if len(body) < LONG_BYTES:  # Fast path for the common short command.
         value = body[path_end:prev_at]
@@ -237,15 +239,15 @@ def decode_command(body: bytes) -> Command:
     )
 
 
-def _decode_authenticated(body: bytes) -> Command:
+def _decode_authenticated_command(body: bytes) -> Command:
     try:
         _, slash, index, size = _AUTH_HEADER.unpack_from(body)
     except struct.error:
-        raise _decode_error("it is truncated") from None
+        raise _undecodable_command_error("it is truncated") from None
     at = _AUTH_HEADER.size + size
     inner = body[at:]
     if slash > 1 or inner[:1] == b"\2":
-        raise _decode_error("unknown version or trailing-slash flag")
+        raise _undecodable_command_error("unknown version or trailing-slash flag")
     user = body[_AUTH_HEADER.size : at].decode("utf-8", "surrogateescape")
     return decode_command(inner)._replace(by=Principal(user, index), slash=slash == 1)
 
@@ -255,7 +257,7 @@ def _decode_expiration(op: Op, instant: int) -> int | None:
     return instant if op is Op.SYNC else instant or None
 
 
-def _decode_error(why: str) -> RequestError:
+def _undecodable_command_error(why: str) -> RequestError:
     return RequestError(
         ErrorCode.RAFT_INTERNAL_ERROR, f"cannot decode a v2 command: {why}"
     )

@@ -53,7 +53,7 @@ class DisposalQueue:
             garbage = waiting.pop()
             count -= 1
             if isinstance(garbage, Directory):
-                waiting.extend(garbage.parts())
+                waiting.extend(garbage.child_dicts())
             elif isinstance(garbage, dict):
                 waiting.extend(
                     node.last if isinstance(node, DirectoryChain) else node

@@ -59,7 +59,7 @@ class ExpiryIndex:
     def __init__(self) -> None:
         self._groups: dict[str, SortedMap[tuple[int, str], None]] = {}
         self._paths: SortedMap[str, None] = SortedMap()
-        self._soonest: SortedMap[tuple[int, str, str], None] = SortedMap()
+        self._next_expirations: SortedMap[tuple[int, str, str], None] = SortedMap()
 
     def __len__(self) -> int:
         return sum(len(group) for group in self._groups.values())
@@ -107,13 +107,13 @@ class ExpiryIndex:
 
         Nodes with the same expiration are ordered by path.
         """
-        soonest = self._soonest.first()
+        soonest = self._next_expirations.first()
         return soonest and (soonest[0], soonest[1])
 
-    def due(self, time_ns: int, *, limit: int) -> int:
+    def count_expired(self, time_ns: int, *, limit: int) -> int:
         """Count the nodes that expire by ``time_ns``, stopping at ``limit``."""
         found = 0
-        for soonest, _, directory in self._soonest.iter_from((*_LEAST, "")):
+        for soonest, _, directory in self._next_expirations.iter_from((*_LEAST, "")):
             if soonest > time_ns or found >= limit:
                 break
             for expiration, _ in self._groups[directory].iter_from(_LEAST):
@@ -129,13 +129,13 @@ class ExpiryIndex:
         :returns: the removed per-directory maps, for the caller to free incrementally.
         """
         below = path + "/"
-        gone = [path] if path in self._groups else []
+        directories = [path] if path in self._groups else []
         for directory in self._paths.iter_from(below):
             if not directory.startswith(below):
                 break
-            gone.append(directory)
+            directories.append(directory)
         discarded = []
-        for directory in gone:
+        for directory in directories:
             group = self._groups.pop(directory)
             self._paths.pop(directory)
             self._update_next_expiration(directory, group.first(), None)
@@ -149,7 +149,7 @@ class ExpiryIndex:
         while self._groups:
             yield self._groups.popitem()[1]
         yield self._paths
-        yield self._soonest
+        yield self._next_expirations
 
     def _update_next_expiration(
         self,
@@ -162,9 +162,11 @@ class ExpiryIndex:
         """
         if before != after:
             if before is not None:
-                self._soonest.pop((*_expiration_and_path(directory, before), directory))
+                self._next_expirations.pop(
+                    (*_expiration_and_path(directory, before), directory)
+                )
             if after is not None:
-                self._soonest.put(
+                self._next_expirations.put(
                     (*_expiration_and_path(directory, after), directory), None
                 )
 

@@ -10,7 +10,7 @@ from typing import Final
 from kvd.base.value_class import ValueClass
 from kvd.errors import ErrorCode, RequestError
 from kvd.store.v2.events import Event, NodeView
-from kvd.store.v2.tree import File, decode_file
+from kvd.store.v2.tree import File, decode_file_node
 
 BYTES_MAX: Final = 32 << 20
 """
@@ -87,12 +87,12 @@ class HistoryEvent(ValueClass):
 
     def event(self) -> Event:
         """Rebuild the event that watchers received when the change was applied."""
-        value, created, index, expiration = decode_file(self.node)
+        value, created, index, expiration = decode_file_node(self.node)
         shown = value if self.has_value else None
         node = NodeView(self.key, shown, self.dir, expiration, None, index, created)
         prev = None
         if self.prev is not None:
-            value, created, modified, expiration = decode_file(self.prev)
+            value, created, modified, expiration = decode_file_node(self.prev)
             shown = None if self.prev_dir else value
             prev = NodeView(
                 self.key, shown, self.prev_dir, expiration, None, modified, created
@@ -137,9 +137,9 @@ class EventHistory:
         while len(events) > self.events_max or (
             self._bytes > self.bytes_max and len(events) > 1
         ):
-            gone = events.popleft()
-            if gone is not None:
-                self._bytes -= gone.weight
+            evicted = events.popleft()
+            if evicted is not None:
+                self._bytes -= evicted.weight
 
     def all(self) -> tuple[HistoryEvent | None, ...]:
         return tuple(self._events)

@@ -8,7 +8,7 @@ from functools import partial
 from kvd.errors import RequestError, StorageError
 from kvd.store.state_machine import (
     ChecksumSteps,
-    InternalWrite,
+    EmulatedV2Write,
     MissedChanges,
     RestoreSteps,
     SnapshotSection,
@@ -83,7 +83,7 @@ class V2:
 
     @property
     def revision(self) -> int:
-        """The etcd index, under the name that ``RevisionedMachine`` requires."""
+        """The etcd index, under the name that ``StateMachineWithRevisions`` requires."""
         return self._store.index
 
     @property
@@ -91,13 +91,13 @@ class V2:
         return self._store.stats
 
     @property
-    def history_first_index(self) -> int:
+    def oldest_watchable_index(self) -> int:
         """The oldest etcd index at which a watch can start."""
         return self._store.index + 1 - len(self._store.history)
 
     # -- Applying log entries ----------------------------------------------------------
 
-    def needs_feature_level(self, body: bytes) -> int:
+    def required_feature_level(self, body: bytes) -> int:
         """
         Return the feature level that a v2 command needs: 5 for an import, otherwise 1.
         """
@@ -142,7 +142,7 @@ class V2:
         yield
         self._store.skip_to_index(revision)
 
-    def internal_writes(self, writes: Sequence[InternalWrite]) -> None:
+    def emulate_v2_writes(self, writes: Sequence[EmulatedV2Write]) -> None:
         """
         Emulate the writes that etcd makes to its v2 store for member and auth data.
 
@@ -171,13 +171,13 @@ class V2:
         self._store.disposal.free(FREED_AT_PUBLISH)
         return self._store.hub.publish()
 
-    def due(self, *, time_ns: int) -> Sequence[bytes]:
+    def due_requests(self, *, time_ns: int) -> Sequence[bytes]:
         """
         Return the SYNC commands that the leader should propose to remove expired nodes.
 
         At most ``SYNCS_MAX`` are returned at a time.
         """
-        due = self._store.expiries.due(time_ns, limit=EXPIRE_MAX * SYNCS_MAX)
+        due = self._store.expiries.count_expired(time_ns, limit=EXPIRE_MAX * SYNCS_MAX)
         if not due:
             return ()
         sync = Command(Op.SYNC, "", expiration_ns=time_ns, limit=EXPIRE_MAX)
@@ -217,7 +217,7 @@ class V2:
         store = self._store
         seen = store.index
         replace_store()
-        first = self.history_first_index
+        first = self.oldest_watchable_index
         if seen + 1 < first:
             store.hub.drop_watchers_before(first)
         since = max(seen + 1, first)
@@ -230,18 +230,18 @@ class V2:
                     store.observer(recorded)
 
     def observe_changes(
-        self, note: Callable[[HistoryEvent | MissedChanges], object]
+        self, observer: Callable[[HistoryEvent | MissedChanges], object]
     ) -> None:
         """
         Register a callback for each new event, including those from a snapshot.
 
         The callback runs during apply, so it must be as cheap as ``list.append``.
         """
-        self._store.observer = note
+        self._store.observer = observer
 
-    def on_expired(self, note: Callable[[Event], object]) -> None:
+    def on_expired(self, observer: Callable[[Event], object]) -> None:
         """Register a callback for the event of each node that expires."""
-        self._store.on_expired = note
+        self._store.on_expired = observer
 
     # -- Local reads -------------------------------------------------------------------
 
@@ -292,12 +292,12 @@ class V2:
         since = since or index + 1
         event = store.history.search(path, recursive=recursive, since=since, last=index)
         if event is not None:
-            return WatchResult(index, event, _cancel_noop)
+            return WatchResult(index, event, _noop_cancel_watch)
         watcher = Watcher(
             path, recursive=recursive, stream=stream, since=since, callback=callback
         )
         return WatchResult(index, None, store.hub.add(watcher))
 
 
-def _cancel_noop() -> None:
+def _noop_cancel_watch() -> None:
     """Do nothing. A watch that was served from the history needs no cancellation."""

@@ -9,16 +9,16 @@ from kvd.store.v2.commands import Command
 from kvd.store.v2.events import Event, NodeView
 from kvd.store.v2.expiry import expiration_for_new_node
 from kvd.store.v2.history import HistoryEvent, event_size
-from kvd.store.v2.store import Store, expiration_of, file_view, view_of
+from kvd.store.v2.store import Store, expiration_of, key_node_view, node_view
 from kvd.store.v2.text import Value, as_bytes
 from kvd.store.v2.tree import (
     Directory,
     File,
     Node,
-    decode_file,
+    decode_file_node,
+    encode_file_node,
     has_value,
-    make_file,
-    share_long_value,
+    view_if_long_value,
 )
 
 MutationResult: TypeAlias = Event | RequestError
@@ -42,8 +42,8 @@ def set_(store: Store, command: Command, time_ns: int) -> MutationResult:
     try:
         if command.refresh:
             kept = store.find(path)
-            value = b"" if isinstance(kept, Directory) else decode_file(kept)[0]
-        parent, name = store.writable_parent(path)
+            value = b"" if isinstance(kept, Directory) else decode_file_node(kept)[0]
+        parent, name = store.get_parent_for_write(path)
     except RequestError as error:
         stats.sets_fail += 1
         return error
@@ -53,7 +53,7 @@ def set_(store: Store, command: Command, time_ns: int) -> MutationResult:
         return RequestError(ErrorCode.NOT_A_FILE, path, store.index)
     prev = None
     if old is not None:
-        prev = file_view(path, old)
+        prev = key_node_view(path, old)
     old_expiration = None if prev is None else prev.expiration_ns
     node, file = _insert_node(store, parent, name, command, value, old_expiration)
     stats.sets_success += 1
@@ -81,7 +81,7 @@ def _create_node(store: Store, command: Command, time_ns: int) -> MutationResult
     stats = store.stats
     path = command.path
     try:
-        parent, name = store.writable_parent(path)
+        parent, name = store.get_parent_for_write(path)
     except RequestError as error:
         stats.sets_fail += 1
         stats.creates_fail += 1
@@ -121,8 +121,10 @@ def _insert_node(
         )
         parent.put(name, directory)
     else:
-        file = make_file(value, created=index, modified=index, expiration_ns=expiration)
-        shown = share_long_value(file, value)
+        file = encode_file_node(
+            value, created=index, modified=index, expiration_ns=expiration
+        )
+        shown = view_if_long_value(file, value)
         parent.put(name, file)
     store.expiries.move(path, old_expiration, expiration)
     view = NodeView(path, shown, command.dir, expiration, None, index, index)
@@ -153,8 +155,8 @@ def update(store: Store, command: Command, time_ns: int) -> MutationResult:
         return RequestError(ErrorCode.NOT_A_FILE, path, store.index)
     index = store.index + 1
     expiration = command.expiration_ns
-    prev = view_of(path, old)
-    parent, name = store.writable_parent(path)
+    prev = node_view(path, old)
+    parent, name = store.get_parent_for_write(path)
     directory = old
     if directory.epoch != store.epoch:
         directory = directory.clone(store.epoch)
@@ -181,7 +183,7 @@ def compare_and_swap(store: Store, command: Command, time_ns: int) -> MutationRe
     if isinstance(old, Directory):
         stats.compare_and_swaps_fail += 1
         return RequestError(ErrorCode.NOT_A_FILE, path, store.index)
-    differs = _describe_mismatch(command, old)
+    differs = _compare_failure_cause(command, old)
     if differs:
         stats.compare_and_swaps_fail += 1
         return RequestError(ErrorCode.COMPARE_FAILED, differs, store.index)
@@ -224,7 +226,7 @@ def compare_and_delete(store: Store, command: Command, time_ns: int) -> Mutation
         return RequestError(
             ErrorCode.NOT_A_FILE, "" if path == "/" else path, store.index
         )
-    differs = _describe_mismatch(command, old)
+    differs = _compare_failure_cause(command, old)
     if differs:
         return RequestError(ErrorCode.COMPARE_FAILED, differs, store.index)
     return _remove_node(store, "compareAndDelete", path, old, time_ns)
@@ -265,7 +267,7 @@ def import_node(store: Store, command: Command, time_ns: int) -> MutationResult:
         cause = "expected 0 < createdIndex <= modifiedIndex <= 2^61"
         return RequestError(ErrorCode.INVALID_FIELD, cause, store.index)
     try:
-        parent, name = store.writable_parent(path, created)
+        parent, name = store.get_parent_for_write(path, created)
     except RequestError as error:
         return error
     old = parent.get(name)
@@ -281,7 +283,7 @@ def import_node(store: Store, command: Command, time_ns: int) -> MutationResult:
         node.created, node.modified, node.expiration_ns = created, modified, expiration
     else:
         value = as_bytes(command.value)
-        node = make_file(
+        node = encode_file_node(
             value, created=created, modified=modified, expiration_ns=expiration
         )
     parent.put(name, node)
@@ -296,17 +298,25 @@ def _update_file(
     """Replace a key's value and TTL, keeping its created index."""
     path = command.path
     index = store.index + 1
-    old_value, created, modified, old_expiration = decode_file(old)
+    old_value, created, modified, old_expiration = decode_file_node(old)
     value = old_value if command.refresh else as_bytes(command.value)
     expiration = command.expiration_ns
-    parent, name = store.writable_parent(path)
-    file = make_file(value, created=created, modified=index, expiration_ns=expiration)
+    parent, name = store.get_parent_for_write(path)
+    file = encode_file_node(
+        value, created=created, modified=index, expiration_ns=expiration
+    )
     parent.put(name, file)
     store.expiries.move(path, old_expiration, expiration)
     event = Event(
         action,
         NodeView(
-            path, share_long_value(file, value), False, expiration, None, index, created
+            path,
+            view_if_long_value(file, value),
+            False,
+            expiration,
+            None,
+            index,
+            created,
         ),
         NodeView(path, old_value, False, old_expiration, None, modified, created),
         index,
@@ -320,21 +330,21 @@ def _remove_node(
     store: Store, action: str, path: str, old: Node, time_ns: int
 ) -> Event:
     index = store.index + 1
-    prev = view_of(path, old)
+    prev = node_view(path, old)
     node = NodeView(path, None, prev.dir, None, None, index, prev.created_index)
     event = Event(action, node, prev, index, False, time_ns)
-    parent, name = store.writable_parent(path)
+    parent, name = store.get_parent_for_write(path)
     parent.remove(name)
     store.hub.notify_removal(event, old)
-    store.dispose_node(path, old)
+    store.dispose_removed_node(path, old)
     return _record_event(
         store, event, None, None if isinstance(old, Directory) else old
     )
 
 
-def _encode_valueless_node(view: NodeView) -> File:
+def _encode_node_without_value(view: NodeView) -> File:
     """Encode a directory or a deleted node for the event history."""
-    return make_file(
+    return encode_file_node(
         b"",
         created=view.created_index,
         modified=view.modified_index,
@@ -354,9 +364,9 @@ def _record_event(
     node, prev = event.node, event.prev
     store.index = event.etcd_index
     if file is None:
-        file = _encode_valueless_node(node)
+        file = _encode_node_without_value(node)
     if old is None and prev is not None:
-        old = _encode_valueless_node(prev)
+        old = _encode_node_without_value(prev)
     was_dir = prev is not None and prev.dir
     key = node.key
     weight = event_size(key, file, old)
@@ -379,11 +389,11 @@ def _record_event(
     return event
 
 
-def _describe_mismatch(command: Command, old: File) -> Cause:
+def _compare_failure_cause(command: Command, old: File) -> Cause:
     """
     Return the ``cause`` of etcd's "Compare failed" error, or empty if the key matches.
     """
-    value, _, modified, _ = decode_file(old)
+    value, _, modified, _ = decode_file_node(old)
     given = as_bytes(command.prev_value or b"")
     differs: Cause = ()
     if given and not has_value(old, given):

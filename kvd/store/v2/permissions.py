@@ -51,39 +51,42 @@ class DuplicatePermissionError(ValueError):
     """Raised when a role is granted a pattern that it already has."""
 
 
-def grant_permissions(have: Permissions, more: Permissions | None) -> Permissions:
+def grant_permissions(current: Permissions, granted: Permissions | None) -> Permissions:
     """
-    Return the sorted union of two permission sets, or ``have`` if ``more`` is None.
+    Return the sorted union of two permission sets, or ``current`` if ``granted`` is None.
 
-    :raises DuplicatePermissionError: if ``have`` already contains a pattern of
-        ``more``.
+    :raises DuplicatePermissionError: if ``current`` already contains a pattern of
+        ``granted``.
     """
-    if more is None:
-        return have
+    if granted is None:
+        return current
     return Permissions(
-        _add_patterns(have.read, more.read, "read"),
-        _add_patterns(have.write, more.write, "write"),
+        _add_patterns(current.read, granted.read, "read"),
+        _add_patterns(current.write, granted.write, "write"),
     )
 
 
-def revoke_permissions(have: Permissions, less: Permissions | None) -> Permissions:
+def revoke_permissions(
+    current: Permissions, revoked: Permissions | None
+) -> Permissions:
     """
-    Return the permissions ``have`` minus the key patterns in ``less``.
+    Return the permissions ``current`` minus the key patterns in ``revoked``.
 
-    Patterns that ``have`` does not contain are ignored.
+    Patterns that ``current`` does not contain are ignored.
     """
-    if less is None:
-        return have
+    if revoked is None:
+        return current
     return Permissions(
-        _remove_patterns(have.read, less.read), _remove_patterns(have.write, less.write)
+        _remove_patterns(current.read, revoked.read),
+        _remove_patterns(current.write, revoked.write),
     )
 
 
 def _add_patterns(
-    have: OptionalStrings, more: OptionalStrings, kind: str
+    current: OptionalStrings, granted: OptionalStrings, kind: str
 ) -> tuple[str, ...]:
-    patterns = set(have or ())
-    for pattern in more or ():
+    patterns = set(current or ())
+    for pattern in granted or ():
         if pattern in patterns:
             raise DuplicatePermissionError(
                 f"Granting duplicate {kind} permission {pattern}"
@@ -92,5 +95,7 @@ def _add_patterns(
     return tuple(sorted(patterns))
 
 
-def _remove_patterns(have: OptionalStrings, less: OptionalStrings) -> tuple[str, ...]:
-    return tuple(sorted(set(have or ()).difference(less or ())))
+def _remove_patterns(
+    current: OptionalStrings, revoked: OptionalStrings
+) -> tuple[str, ...]:
+    return tuple(sorted(set(current or ()).difference(revoked or ())))

@@ -30,14 +30,14 @@ from kvd.store.v2.expiry import ExpiryIndex
 from kvd.store.v2.history import EventHistory, HistoryEvent, event_size
 from kvd.store.v2.stats import REPLICATED
 from kvd.store.v2.store import Store
-from kvd.store.v2.text import text_bytes
+from kvd.store.v2.text import encode_text
 from kvd.store.v2.tree import (
     FILE_BYTES_MIN,
     Directory,
     File,
     Node,
     StoredNode,
-    expand_node,
+    expand_directory_chain,
     file_expiration,
     file_modified_index,
 )
@@ -46,7 +46,7 @@ VERSION = 1
 _HEADER = struct.Struct(f">{1 + len(REPLICATED)}QI")
 _EVENT = struct.Struct(">BBq")
 _NODE = struct.Struct(">BII")
-_STAMPS = struct.Struct(">QQq")
+_NODE_METADATA = struct.Struct(">QQq")
 _DIRECTORY = struct.Struct(">QQqI")
 _ACTIONS = (
     "set",
@@ -130,9 +130,9 @@ class _TreeWalker:
         # The traversal stack, with one item per directory from the root to the current
         # one. A directory's children are split across several dicts, so each item holds
         # the dicts not visited yet and the remaining children of the current dict.
-        self._open: list[
+        self._stack: list[
             tuple[list[dict[str, StoredNode]], list[tuple[str, StoredNode]]]
-        ] = [(list(root.parts()), [])]
+        ] = [(list(root.child_dicts()), [])]
 
     def encode_next(self, parts: list[bytes]) -> bool:
         """
@@ -140,32 +140,32 @@ class _TreeWalker:
         """
         budget = _NODES_MAX
         free_bytes = _CHUNK_BYTES
-        open_ = self._open
-        while open_:
-            dicts, children = open_[-1]
+        stack = self._stack
+        while stack:
+            dicts, children = stack[-1]
             while children:
                 if budget <= 0 or free_bytes <= 0:
                     return True
-                name, kept = children.pop()
-                node = expand_node(kept)
+                name, stored = children.pop()
+                node = expand_directory_chain(stored)
                 data = _encode_node(name, node)
                 parts.append(data)
                 budget -= 1
                 free_bytes -= len(data)
                 if isinstance(node, Directory):
-                    open_.append((list(node.parts()), []))
+                    stack.append((list(node.child_dicts()), []))
                     break
             else:
                 budget -= 1
                 if dicts:
                     children.extend(dicts.pop().items())
                 else:
-                    open_.pop()
+                    stack.pop()
         return False
 
 
 def _encode_node(name: str, node: Node) -> bytes:
-    name_bytes = text_bytes(name)
+    name_bytes = encode_text(name)
     if isinstance(node, Directory):
         expiration = node.expiration_ns
         flags = _DIR
@@ -183,7 +183,7 @@ def _encode_event(event: HistoryEvent | None) -> bytes:
     if event is None:
         return b"\0"
     node, prev = event.node, event.prev
-    name = text_bytes(event.key)
+    name = encode_text(event.key)
     flags = (_REFRESH if event.refresh else 0) | (0 if prev is None else _PREV)
     node_flags = (_DIR if event.dir else 0) | (_VALUE if event.has_value else 0)
     parts = [
@@ -237,7 +237,7 @@ def decode_snapshot(store: Store, chunks: Iterable[bytes]) -> RestoreSteps:
             "corrupt v2 snapshot: the end marker is missing or misplaced"
         )
 
-    def replace() -> None:
+    def install_state() -> None:
         """
         Install the decoded state, and queue the old tree to be freed incrementally.
         """
@@ -250,7 +250,7 @@ def decode_snapshot(store: Store, chunks: Iterable[bytes]) -> RestoreSteps:
         store.stats.restore_replicated_counters(tuple(counters))
         store.history = history
 
-    return replace
+    return install_state
 
 
 def _decoding_cost(size: int) -> int:
@@ -282,7 +282,7 @@ class _ValueDeduplicator:
 
     def deduplicate(self, file: File) -> File:
         """
-        Return the event history's copy of an encoded node if it has one, else ``file``.
+        Return the event history's copy of an encoded node if it has one, else ``read_event_node``.
         """
         if len(file) < _SHARED_BYTES_MIN:
             return file
@@ -300,7 +300,7 @@ class _ValueDeduplicator:
 class _NodeReader(ChunkReader):
     """Reads encoded nodes from a v2 snapshot section."""
 
-    def node(self) -> tuple[int, str, bytes]:
+    def read_node(self) -> tuple[int, str, bytes]:
         """Read the next node, and return its flags, name and body."""
         at = self.at + _NODE.size
         if at > len(self.data):
@@ -319,9 +319,9 @@ class _NodeReader(ChunkReader):
         name = data[at:body_at].decode("utf-8", "surrogateescape")
         return flags, name, data[body_at:end]
 
-    def file(self) -> tuple[int, str, File]:
+    def read_event_node(self) -> tuple[int, str, File]:
         """Read the node of a history event, and check its minimum size."""
-        found = self.node()
+        found = self.read_node()
         if len(found[2]) < FILE_BYTES_MIN:
             raise StorageError(
                 "corrupt v2 snapshot: the event history has an invalid event"
@@ -334,7 +334,7 @@ def _read_tree(
 ) -> Generator[None, None, tuple[Directory, ExpiryIndex]]:
     expiries = ExpiryIndex()
     budget = _NODES_MAX
-    flags, name, body = source.node()
+    flags, name, body = source.read_node()
     if name or not flags & _DIR:
         raise StorageError(
             "corrupt v2 snapshot: the first node is not the root directory"
@@ -343,7 +343,7 @@ def _read_tree(
     # The stack of the current node's ancestors. Each item holds the directory, its path
     # length, its unread and total child counts, and how many nested single-child
     # directories end at it (these may be merged into one DirectoryChain).
-    above: list[tuple[Directory, int, int, int, int]] = []
+    ancestors: list[tuple[Directory, int, int, int, int]] = []
     path = ""
     links = 0
     left = count = _DIRECTORY.unpack(body)[3]
@@ -353,29 +353,31 @@ def _read_tree(
                 raise StorageError(
                     "corrupt v2 snapshot: a directory contains a duplicate key"
                 )
-            if not above:
+            if not ancestors:
                 return root, expiries
             complete, chained = directory, links
-            directory, length, left, count, links = above.pop()
+            directory, length, left, count, links = ancestors.pop()
             if chained:
-                directory.fold_into_chain(path[length + 1 :], complete, path, chained)
+                directory.merge_into_directory_chain(
+                    path[length + 1 :], complete, path, chained
+                )
             path = path[:length]
         left -= 1
         if budget < 0:
             budget = _NODES_MAX
             yield
-        flags, name, body = source.node()
+        flags, name, body = source.read_node()
         budget -= _decoding_cost(len(body))
         if not name or "/" in name or len(body) < FILE_BYTES_MIN:
             raise StorageError(
                 "corrupt v2 snapshot: a node has an invalid name or size"
             )
         if flags & _EXPIRES:
-            expiries.add(_STAMPS.unpack_from(body)[2], f"{path}/{name}")
+            expiries.add(_NODE_METADATA.unpack_from(body)[2], f"{path}/{name}")
         if flags & _DIR:
             below = _decode_directory(body, epoch)
             directory.put(name, below)
-            above.append((directory, len(path), left, count, links))
+            ancestors.append((directory, len(path), left, count, links))
             left = count = _DIRECTORY.unpack(body)[3]
             if count != 1 or below.created != below.modified or flags & _EXPIRES:
                 links = 0
@@ -406,10 +408,10 @@ def _read_event(source: _NodeReader, shared: _ValueDeduplicator) -> HistoryEvent
     action, flags, time_ns = _EVENT.unpack(source.take(_EVENT.size))
     if action >= len(_ACTIONS):
         raise StorageError("corrupt v2 snapshot: an event has an unknown action")
-    node_flags, key, node = source.file()
+    node_flags, key, node = source.read_event_node()
     prev_flags, prev = 0, None
     if flags & _PREV:
-        prev_flags, _, prev = source.file()
+        prev_flags, _, prev = source.read_event_node()
         prev = shared.deduplicate(prev)
     shared.add(node)
     return HistoryEvent(

@@ -92,7 +92,7 @@ class StoreStats:
             self.from_snapshots[name] += count - getattr(self, name)
             setattr(self, name, count)
 
-    def local_count(self, name: str) -> int:
+    def count_since_startup(self, name: str) -> int:
         """
         Return how often this process itself incremented the counter ``name``.
 

@@ -15,15 +15,15 @@ from kvd.store.v2.events import Event, NodeView
 from kvd.store.v2.expiry import ExpiryIndex
 from kvd.store.v2.history import EventHistory, HistoryEvent
 from kvd.store.v2.stats import StoreStats
-from kvd.store.v2.text import text_bytes
+from kvd.store.v2.text import encode_text
 from kvd.store.v2.tree import (
     CHAIN_MIN,
     TRANSIENT_EPOCH,
     Directory,
     Node,
     StoredNode,
-    decode_file,
-    expand_node,
+    decode_file_node,
+    expand_directory_chain,
     file_expiration,
 )
 from kvd.store.v2.watchers import WatcherHub
@@ -78,11 +78,11 @@ class Store:
         key = "" if path == "/" else path
         if isinstance(node, Directory):
             nodes = children(
-                PathNode(None, key), node, recursive=recursive, ordered=ordered
+                LinkedPath(None, key), node, recursive=recursive, ordered=ordered
             )
-            view = view_of(key, node, nodes)
+            view = node_view(key, node, nodes)
         else:
-            view = file_view(key, node)
+            view = key_node_view(key, node)
         return Event("get", view, None, self.index, False)
 
     def skip_to_index(self, index: int) -> None:
@@ -136,7 +136,7 @@ class Store:
                 and child.epoch == TRANSIENT_EPOCH
                 and node.epoch != TRANSIENT_EPOCH
             ):
-                behind = node.chain_end(names[at:])
+                behind = node.skip_directory_chain(names[at:])
                 if behind is not None:
                     child, passed = behind
                     at += passed - 1
@@ -144,7 +144,7 @@ class Store:
             at += 1
         return node
 
-    def writable_parent(self, path: str, index: int = 0) -> tuple[Directory, str]:
+    def get_parent_for_write(self, path: str, index: int = 0) -> tuple[Directory, str]:
         """
         Return a writable parent directory and the last segment of a non-root path.
 
@@ -172,7 +172,7 @@ class Store:
                 cause = "/".join(names[: at + 1])
                 raise RequestError(ErrorCode.NOT_A_DIRECTORY, cause, self.index)
             elif child.epoch == TRANSIENT_EPOCH:
-                child, followed = directory.split_chain(names[at:last])
+                child, followed = directory.split_directory_chain(names[at:last])
                 at += followed - 1
             elif child.epoch != epoch:
                 child = child.clone(epoch)
@@ -181,7 +181,7 @@ class Store:
             at += 1
         return directory, names[last]
 
-    def dispose_node(self, path: str, node: Node) -> None:
+    def dispose_removed_node(self, path: str, node: Node) -> None:
         """Drop the TTLs of a removed subtree, and queue its memory to be freed."""
         expiration = expiration_of(node)
         if expiration is not None:
@@ -196,12 +196,12 @@ def expiration_of(node: Node) -> int | None:
     return node.expiration_ns if isinstance(node, Directory) else file_expiration(node)
 
 
-def file_view(key: str, node: bytes) -> NodeView:
-    value, created, modified, expiration = decode_file(node)
+def key_node_view(key: str, node: bytes) -> NodeView:
+    value, created, modified, expiration = decode_file_node(node)
     return NodeView(key, value, False, expiration, None, modified, created)
 
 
-def view_of(
+def node_view(
     key: str, node: Node, nodes: Iterator[NodeView | None] | None = None
 ) -> NodeView:
     """
@@ -213,39 +213,39 @@ def view_of(
         return NodeView(
             key, None, True, node.expiration_ns, nodes, node.modified, node.created
         )
-    return file_view(key, node)
+    return key_node_view(key, node)
 
 
-class PathNode:
+class LinkedPath:
     """
     A directory's path in a recursive listing, as a name and a link to the parent.
 
     Storing the full key of every ancestor would take hundreds of megabytes in a deep
     tree.
 
-    :ivar above: the parent, or None for the requested directory.
+    :ivar parent: the parent, or None for the requested directory.
     :ivar name: the last path segment, or the full key for the requested directory.
     """
 
-    __slots__ = ("above", "name")
+    __slots__ = ("parent", "name")
 
-    def __init__(self, above: PathNode | None, name: str) -> None:
-        self.above: Final = above
+    def __init__(self, parent: LinkedPath | None, name: str) -> None:
+        self.parent: Final = parent
         self.name: Final = name
 
     def key(self) -> str:
         """Return the directory's full key."""
         names = []
-        path: PathNode | None = self
+        path: LinkedPath | None = self
         while path is not None:
             names.append(path.name)
-            path = path.above
+            path = path.parent
         names.reverse()
         return "/".join(names)
 
 
 def children(
-    path: PathNode, directory: Directory, *, recursive: bool, ordered: bool
+    path: LinkedPath, directory: Directory, *, recursive: bool, ordered: bool
 ) -> Iterator[NodeView | None]:
     """
     Iterate over views of a directory's non-hidden children, recursively if asked.
@@ -256,13 +256,13 @@ def children(
     found = (
         _sorted_children(directory)
         if ordered
-        else _unsorted_children(deque(directory.parts()))
+        else _unsorted_children(deque(directory.child_dicts()))
     )
     return _visible_children(path, found, recursive=recursive, ordered=ordered)
 
 
 def _visible_children(
-    path: PathNode,
+    path: LinkedPath,
     found: Iterator[tuple[str, StoredNode]],
     *,
     recursive: bool,
@@ -270,8 +270,8 @@ def _visible_children(
 ) -> Iterator[NodeView | None]:
     hidden = 0
     prefix = ""
-    for name, kept in found:
-        node = expand_node(kept)
+    for name, stored in found:
+        node = expand_directory_chain(stored)
         if name[:1] == "_":
             hidden += 1
             if not hidden % STEP_NODES:
@@ -280,12 +280,12 @@ def _visible_children(
             # Drop the cached path prefix. Otherwise every level of a deep recursive
             # listing would keep its full path in memory.
             prefix = ""
-            below = PathNode(path, name)
+            below = LinkedPath(path, name)
             nodes = children(below, node, recursive=True, ordered=ordered)
-            yield view_of(below.key(), node, nodes)
+            yield node_view(below.key(), node, nodes)
         elif name:
             prefix = prefix or f"{path.key()}/"
-            yield view_of(prefix + name, node)
+            yield node_view(prefix + name, node)
         else:
             yield None
 
@@ -305,15 +305,15 @@ def _sorted_children(directory: Directory) -> Iterator[tuple[str, StoredNode]]:
     that the caller can yield to the reactor.
     """
     if len(directory) <= STEP_NODES:
-        few = [item for part in directory.parts() for item in part.items()]
-        few.sort(key=lambda item: text_bytes(item[0]))
+        few = [item for part in directory.child_dicts() for item in part.items()]
+        few.sort(key=lambda item: encode_text(item[0]))
         yield from few
         return
-    names = chain.from_iterable(directory.parts())
+    names = chain.from_iterable(directory.child_dicts())
     runs: list[list[str]] = []
-    while run := sorted(islice(names, STEP_NODES), key=text_bytes):
+    while run := sorted(islice(names, STEP_NODES), key=encode_text):
         if runs:
             yield "", b""
         runs.append(run)
-    for name in merge(*runs, key=text_bytes):
+    for name in merge(*runs, key=encode_text):
         yield name, cast(Node, directory.get(name))

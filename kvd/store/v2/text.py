@@ -22,10 +22,10 @@ def slice_value(data: bytes, first: int, last: int) -> Value:
 
 def as_bytes(value: str | Value) -> Value:
     """Return a value as bytes, encoding it if it is text."""
-    return text_bytes(value) if isinstance(value, str) else value
+    return encode_text(value) if isinstance(value, str) else value
 
 
-def text_bytes(text: str) -> bytes:
+def encode_text(text: str) -> bytes:
     """
     Encode text as UTF-8 with ``surrogateescape``, without ever failing.
 

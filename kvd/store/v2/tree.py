@@ -52,13 +52,13 @@ _FILE: Final = struct.Struct(">QQq")
 FILE_BYTES_MIN: Final = _FILE.size
 
 
-def make_file(
+def encode_file_node(
     value: Value, *, created: int, modified: int, expiration_ns: int | None
 ) -> File:
     return _FILE.pack(created, modified, expiration_ns or 0) + value
 
 
-def decode_file(node: File) -> tuple[Value, int, int, int | None]:
+def decode_file_node(node: File) -> tuple[Value, int, int, int | None]:
     """Decode a stored key into (value, created index, modified index, expiration)."""
     created, modified, expiration = _FILE.unpack_from(node)
     size = len(node)
@@ -72,13 +72,13 @@ def decode_file(node: File) -> tuple[Value, int, int, int | None]:
     )
 
 
-def share_long_value(node: File, value: Value) -> Value:
+def view_if_long_value(node: File, value: Value) -> Value:
     """
     Return a short value as is, or a long one as a memoryview into the stored node.
 
     The view avoids keeping a second copy of a long value in memory.
     """
-    return value if len(value) < LONG_BYTES else decode_file(node)[0]
+    return value if len(value) < LONG_BYTES else decode_file_node(node)[0]
 
 
 def has_value(node: File, value: Value) -> bool:
@@ -148,10 +148,10 @@ class Directory:
         return copy
 
     def get(self, name: str) -> Node | None:
-        child = self.get_stored(name)
-        return child.first() if isinstance(child, DirectoryChain) else child
+        child = self.get_unexpanded_child(name)
+        return child.first_directory() if isinstance(child, DirectoryChain) else child
 
-    def get_stored(self, name: str) -> StoredNode | None:
+    def get_unexpanded_child(self, name: str) -> StoredNode | None:
         """Return a child without expanding it if it is a compact ``DirectoryChain``."""
         items = self.items
         if items is not None:
@@ -180,7 +180,9 @@ class Directory:
         table.remove(name, self.epoch)
         if table.count < _SHRINK_BELOW:
             self.items = {
-                name: node for part in table.parts() for name, node in part.items()
+                name: node
+                for part in table.child_dicts()
+                for name, node in part.items()
             }
             self.table = None
 
@@ -188,14 +190,17 @@ class Directory:
         """
         Create a path of nested directories under this one, and return the innermost.
         """
-        first, *rest = names
+        first_directory, *nested_names = names
         last = Directory(created=index, modified=index, epoch=self.epoch)
         self.put(
-            first, DirectoryChain("/".join(rest), 0, index, last) if rest else last
+            first_directory,
+            DirectoryChain("/".join(nested_names), 0, index, last)
+            if nested_names
+            else last,
         )
         return last
 
-    def split_chain(self, names: list[str]) -> tuple[Directory, int]:
+    def split_directory_chain(self, names: list[str]) -> tuple[Directory, int]:
         """
         Follow the path ``names`` into a :class:`DirectoryChain`, for a write.
 
@@ -206,25 +211,30 @@ class Directory:
         """
         chain = self._require_directory_chain(names[0])
         path, at, made, last = chain
-        rest = chain.rest()
-        if names[1 : len(rest) + 1] == rest:
+        nested_names = chain.nested_names()
+        if names[1 : len(nested_names) + 1] == nested_names:
             if last.epoch != self.epoch:
                 last = last.clone(self.epoch)
                 self.put(names[0], chain._replace(last=last))
-            return last, len(rest) + 1
+            return last, len(nested_names) + 1
         common = 0
-        for ours, theirs in zip(names[1:], rest, strict=False):
+        for ours, theirs in zip(names[1:], nested_names, strict=False):
             if ours != theirs:
                 break
             at += len(theirs) + 1
             common += 1
         fork = Directory(created=made, modified=made, epoch=self.epoch)
-        fork.put(rest[common], _chain_child(path, at + len(rest[common]), made, last))
-        before = "/".join(rest[:common])
+        fork.put(
+            nested_names[common],
+            _remaining_directory_chain(
+                path, at + len(nested_names[common]), made, last
+            ),
+        )
+        before = "/".join(nested_names[:common])
         self.put(names[0], DirectoryChain(before, 0, made, fork) if common else fork)
         return fork, common + 1
 
-    def chain_end(self, names: list[str]) -> tuple[Directory, int] | None:
+    def skip_directory_chain(self, names: list[str]) -> tuple[Directory, int] | None:
         """
         Skip to the last directory of the :class:`DirectoryChain` named ``names[0]``.
 
@@ -232,20 +242,20 @@ class Directory:
             do not follow the whole chain.
         """
         chain = self._require_directory_chain(names[0])
-        rest = chain.rest()
-        if names[1 : len(rest) + 1] != rest:
+        nested_names = chain.nested_names()
+        if names[1 : len(nested_names) + 1] != nested_names:
             return None
-        return chain.last, len(rest) + 1
+        return chain.last, len(nested_names) + 1
 
     def _require_directory_chain(self, name: str) -> DirectoryChain:
-        chain = self.get_stored(name)
+        chain = self.get_unexpanded_child(name)
         if not isinstance(chain, DirectoryChain):
             raise InvariantViolated(
                 "expected a chain of nested v2 directories at this node"
             )
         return chain
 
-    def fold_into_chain(
+    def merge_into_directory_chain(
         self, name: str, child: Directory, path: str, links: int
     ) -> None:
         """
@@ -258,23 +268,25 @@ class Directory:
         :param links: the number of directories up to ``child`` that one write may have
             created.
         """
-        ((below, only),) = (item for part in child.parts() for item in part.items())
+        ((below, only),) = (
+            item for part in child.child_dicts() for item in part.items()
+        )
         made, at = child.created, len(path) + 1
         if isinstance(only, DirectoryChain) and only.made == made:
             self.put(name, DirectoryChain(only.path, at, made, only.last))
         elif isinstance(only, Directory) and links >= CHAIN_MIN:
             self.put(name, DirectoryChain(f"{path}/{below}", at, made, only))
 
-    def parts(self) -> Iterator[dict[str, StoredNode]]:
+    def child_dicts(self) -> Iterator[dict[str, StoredNode]]:
         """
         Yield the directory's children as dicts of bounded size, keyed by name.
 
-        A child may be a :class:`DirectoryChain`, which :func:`expand_node` converts.
+        A child may be a :class:`DirectoryChain`, which :func:`expand_directory_chain` converts.
         """
         if self.items is not None:
             yield self.items
         else:
-            yield from self._require_hash_table().parts()
+            yield from self._require_hash_table().child_dicts()
 
     def __len__(self) -> int:
         return (
@@ -315,19 +327,21 @@ class DirectoryChain(NamedTuple):
     made: int
     last: Directory
 
-    def rest(self) -> list[str]:
+    def nested_names(self) -> list[str]:
         """Return the names of all directories in the chain except the first."""
         return self.path[self.at :].split("/")
 
-    def first(self) -> Directory:
+    def first_directory(self) -> Directory:
         """Build a temporary copy of the chain's first directory, for a reader."""
         path, at, made, last = self
         end = path.find("/", at)
         if end < 0:
             end = len(path)
-        first = Directory(created=made, modified=made, epoch=TRANSIENT_EPOCH)
-        first.items = {path[at:end]: _chain_child(path, end, made, last)}
-        return first
+        first_directory = Directory(created=made, modified=made, epoch=TRANSIENT_EPOCH)
+        first_directory.items = {
+            path[at:end]: _remaining_directory_chain(path, end, made, last)
+        }
+        return first_directory
 
 
 StoredNode: TypeAlias = File | Directory | DirectoryChain
@@ -342,18 +356,18 @@ class PathLookup:
     """
 
     def __init__(self, path: str, node: Node) -> None:
-        self._before = path
+        self._previous_path = path
         # (path length, node) for each node on the previous path.
-        self._passed: list[tuple[int, File | Directory]] = [(len(path), node)]
+        self._visited: list[tuple[int, File | Directory]] = [(len(path), node)]
 
     def exists(self, path: str) -> bool:
         """True if a node exists at ``path``, which must be under the directory."""
-        before, passed = self._before, self._passed
-        end, node = passed[-1]
+        before, visited = self._previous_path, self._visited
+        end, node = visited[-1]
         while not (path.startswith("/", end) and path.startswith(before[:end])):
-            passed.pop()
-            end, node = passed[-1]
-        self._before = path
+            visited.pop()
+            end, node = visited[-1]
+        self._previous_path = path
         while end < len(path):
             if not isinstance(node, Directory):
                 return False
@@ -361,7 +375,7 @@ class PathLookup:
             end = path.find("/", begin)
             if end < 0:
                 end = len(path)
-            child = node.get_stored(path[begin:end])
+            child = node.get_unexpanded_child(path[begin:end])
             if child is None:
                 return False
             if isinstance(child, DirectoryChain):
@@ -371,22 +385,22 @@ class PathLookup:
                 end += len(links) - 1
                 child = child.last
             node = child
-            passed.append((end, node))
+            visited.append((end, node))
         return True
 
 
-def _chain_child(
+def _remaining_directory_chain(
     path: str, end: int, made: int, last: Directory
 ) -> Directory | DirectoryChain:
     """Return the part of a :class:`DirectoryChain` after offset ``end`` of its path."""
     return last if end == len(path) else DirectoryChain(path, end + 1, made, last)
 
 
-def expand_node(child: StoredNode) -> Node:
+def expand_directory_chain(child: StoredNode) -> Node:
     """
     Return a child as a node, converting a ``DirectoryChain`` to its top directory.
     """
-    return child.first() if isinstance(child, DirectoryChain) else child
+    return child.first_directory() if isinstance(child, DirectoryChain) else child
 
 
 class _Bucket:
@@ -422,7 +436,7 @@ class _BucketTable:
 
     def put(self, name: str, node: StoredNode, epoch: int) -> None:
         checksum = _name_crc32(name)
-        bucket = self._writable_bucket(checksum, epoch)
+        bucket = self._get_bucket_for_write(checksum, epoch)
         items = bucket.items
         before = len(items)
         items[name] = node
@@ -432,10 +446,10 @@ class _BucketTable:
                 self.split(checksum)
 
     def remove(self, name: str, epoch: int) -> None:
-        del self._writable_bucket(_name_crc32(name), epoch).items[name]
+        del self._get_bucket_for_write(_name_crc32(name), epoch).items[name]
         self.count -= 1
 
-    def parts(self) -> Iterator[dict[str, StoredNode]]:
+    def child_dicts(self) -> Iterator[dict[str, StoredNode]]:
         for at, bucket in enumerate(self.slots):
             # Several slots can point to the same bucket. Yield it only for the first
             # one.
@@ -455,20 +469,22 @@ class _BucketTable:
         for name, node in bucket.items.items():
             bucket_number = _name_crc32(name) >> shift & (1 << _SPLIT_BITS) - 1
             new_buckets[bucket_number][name] = node
-        first = checksum & ((1 << shift) - 1)
+        first_directory = checksum & ((1 << shift) - 1)
         for bucket_number, items in enumerate(new_buckets):
             divided = _Bucket(items, shift + _SPLIT_BITS, bucket.epoch)
-            self._assign_slots(divided, bucket_number << shift | first)
+            self._point_slots_at_bucket(
+                divided, bucket_number << shift | first_directory
+            )
 
-    def _writable_bucket(self, checksum: int, epoch: int) -> _Bucket:
+    def _get_bucket_for_write(self, checksum: int, epoch: int) -> _Bucket:
         bucket = self.slots[checksum & self.mask]
         if bucket.epoch != epoch:
             bucket = _Bucket(bucket.items.copy(), bucket.depth, epoch)
-            self._assign_slots(bucket, checksum & ((1 << bucket.depth) - 1))
+            self._point_slots_at_bucket(bucket, checksum & ((1 << bucket.depth) - 1))
         return bucket
 
-    def _assign_slots(self, bucket: _Bucket, first: int) -> None:
-        for at in range(first, len(self.slots), 1 << bucket.depth):
+    def _point_slots_at_bucket(self, bucket: _Bucket, first_directory: int) -> None:
+        for at in range(first_directory, len(self.slots), 1 << bucket.depth):
             self.slots[at] = bucket
 
 

@@ -86,12 +86,12 @@ class WatcherHub:
     def add(self, watcher: Watcher) -> Callable[[], None]:
         """Register a watcher, and return a function that cancels it."""
         path = watcher.path
-        here = self._by_path.get(path)
-        if here is None:
-            here = self._by_path[path] = {}
+        watchers = self._by_path.get(path)
+        if watchers is None:
+            watchers = self._by_path[path] = {}
             self._paths.put(path, None)
             self._lengths[len(path)] = self._lengths.get(len(path), 0) + 1
-        here[watcher] = None
+        watchers[watcher] = None
         self._stats.watchers += 1
 
         def cancel() -> None:
@@ -106,10 +106,10 @@ class WatcherHub:
             return
         key = event.node.key
         hidden_at = key.rfind("/_")
-        for at in self._ancestor_lengths(key):
+        for at in self._ancestor_path_lengths(key):
             if hidden_at < at:
-                self._queue_for_path(key[:at] or "/", event, recursive=True)
-        self._queue_for_path(key, event)
+                self._queue_for_path_watchers(key[:at] or "/", event, recursive=True)
+        self._queue_for_path_watchers(key, event)
 
     def notify_removal(self, event: Event, removed: Node) -> None:
         """
@@ -124,11 +124,11 @@ class WatcherHub:
             return
         key = event.node.key
         if event.node.dir:
-            descent = PathLookup(key, removed)
+            lookup = PathLookup(key, removed)
             for path in list(self._watched_paths_under(key + "/")):
-                if descent.exists(path):
-                    self._queue_for_path(path, event)
-        self._queue_for_path(key, event)
+                if lookup.exists(path):
+                    self._queue_for_path_watchers(path, event)
+        self._queue_for_path_watchers(key, event)
 
     def catch_up(self, events: Iterable[HistoryEvent | None]) -> None:
         """
@@ -139,28 +139,28 @@ class WatcherHub:
                 continue
             event = recorded.event()
             key = recorded.key
-            for at in self._ancestor_lengths(key):
-                self._queue_for_path(key[:at] or "/", event, recursive=True)
+            for at in self._ancestor_path_lengths(key):
+                self._queue_for_path_watchers(key[:at] or "/", event, recursive=True)
             if recorded.removes_directory:
                 # The paths under the removed key include that key, which sorts first.
                 for path in list(self._watched_paths_under(key)):
-                    self._queue_for_path(path, event)
+                    self._queue_for_path_watchers(path, event)
             else:
-                self._queue_for_path(key, event)
+                self._queue_for_path_watchers(key, event)
 
     def _is_watched(self, recorded: HistoryEvent) -> bool:
         """True if any watcher might match a history event."""
         key, at = recorded.key, self._by_path
         return (
             key in at
-            or any((key[:end] or "/") in at for end in self._ancestor_lengths(key))
+            or any((key[:end] or "/") in at for end in self._ancestor_path_lengths(key))
             or (recorded.removes_directory and any(self._watched_paths_under(key)))
         )
 
     def drop_watchers_before(self, index: int) -> None:
         """Drop the watchers that started before ``index``, since they missed events."""
-        for here in list(self._by_path.values()):
-            for watcher in list(here):
+        for watchers in list(self._by_path.values()):
+            for watcher in list(watchers):
                 if watcher.since < index:
                     self._drop_watcher(watcher)
 
@@ -182,7 +182,7 @@ class WatcherHub:
                 callback(event)
         return self.is_publishing
 
-    def _ancestor_lengths(self, key: str) -> Iterator[int]:
+    def _ancestor_path_lengths(self, key: str) -> Iterator[int]:
         """
         Yield the path length of each ancestor of a key that may have a watcher.
 
@@ -201,13 +201,13 @@ class WatcherHub:
                 return
             yield path
 
-    def _queue_for_path(
+    def _queue_for_path_watchers(
         self, path: str, event: Event, *, recursive: bool = False
     ) -> None:
         """Queue an event for a path's watchers, or only for its recursive ones."""
-        here = self._by_path.get(path)
-        if here is not None:
-            for watcher in list(here):
+        watchers = self._by_path.get(path)
+        if watchers is not None:
+            for watcher in list(watchers):
                 if watcher.recursive or not recursive:
                     self._queue_event(watcher, event)
 
@@ -231,12 +231,12 @@ class WatcherHub:
 
     def _unregister(self, watcher: Watcher) -> None:
         path = watcher.path
-        here = self._by_path.get(path)
-        if here is None or watcher not in here:
+        watchers = self._by_path.get(path)
+        if watchers is None or watcher not in watchers:
             return
-        del here[watcher]
+        del watchers[watcher]
         self._stats.watchers -= 1
-        if not here:
+        if not watchers:
             del self._by_path[path]
             self._paths.pop(path)
             left = self._lengths[len(path)] - 1

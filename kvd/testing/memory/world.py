@@ -99,7 +99,7 @@ class World:
                 return False
             late_ns = int((self.timeline.now - until) * 1_000_000_000)
             then_ns = leader.clock.wall_time_ns() - late_ns
-            return bool(leader.parts.v2.due(time_ns=then_ns))
+            return bool(leader.parts.v2.due_requests(time_ns=then_ns))
 
         return has_due_work
 

@@ -124,7 +124,7 @@ class World:
 
     def _expire(self):
         now_ns = self.inside.port.wall_time_ns()
-        for body in self.inside.port.v2.due(time_ns=now_ns):
+        for body in self.inside.port.v2.due_requests(time_ns=now_ns):
             if not self.cut:
                 self.inside.member.propose("v2", body)
                 self.inside.member.iterate(now_ns=now_ns)

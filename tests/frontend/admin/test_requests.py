@@ -81,7 +81,7 @@ def test_watch_is_counted_in_request_metrics_only_when_it_is_rejected(make_port)
     assert client.output
     port.request("GET", "/v2/keys/a?wait=true&waitIndex=3")
     assert counted(port) == before
-    port.v2.internal_writes([])
+    port.v2.emulate_v2_writes([])
     for _ in range(1100):
         port.request("PUT", "/v2/keys/b", "value=1")
     port.request("GET", "/v2/keys/a?wait=true&waitIndex=1")

@@ -16,7 +16,7 @@ from kvd.store.mvcc.machine import V3
 from kvd.store.mvcc.records import encode_record
 from kvd.store.v2.machine import V2
 from kvd.store.v2.permissions import Permissions
-from kvd.store.v2.tree import Directory, make_file
+from kvd.store.v2.tree import Directory, encode_file_node
 from tests.admission import admission_control, ticking_clock
 from tests.frontend.ui.page import UiPort
 from tests.reactor_timing import longest_iteration_ms
@@ -30,7 +30,7 @@ TURN_MAX_MS = 15
 def v2():
     store = V2()
     directory = Directory(created=1, modified=1, expiration_ns=None, epoch=0)
-    file = make_file(b"v", created=1, modified=1, expiration_ns=None)
+    file = encode_file_node(b"v", created=1, modified=1, expiration_ns=None)
     for name in NAMES:
         directory.put(name, file)
     store.find("/").put("big", directory)

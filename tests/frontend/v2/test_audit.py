@@ -150,7 +150,7 @@ def test_expired_keys_are_audited_only_by_the_member_that_proposed_the_expiry(
     for key in ("a", "b"):
         port.request("PUT", f"/v2/keys/{key}", "value=1&ttl=1")
         lines.take()
-        for body in port.v2.due(time_ns=NOW_NS + 2 * 10**9):
+        for body in port.v2.due_requests(time_ns=NOW_NS + 2 * 10**9):
             port.v2.apply(index=9, time_ns=NOW_NS, body=body)
         ours.append(key)
     assert lines.take() == [line("expired", deleted=["/b"], index=4)]

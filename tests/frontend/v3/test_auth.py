@@ -171,7 +171,7 @@ def test_password_changed_during_its_bcrypt_check_is_verified_again(cluster):
             request = pb.AuthUserChangePasswordRequest(
                 name=name, hashedPassword=hash_password(f"{name}'s".encode(), 4)
             )
-            cluster.v3.accounts.change("user_change_password", request)
+            cluster.v3.accounts.apply_change("user_change_password", request)
 
     cluster.threads.before = change
     assert cluster.sign_in("ann").token
@@ -315,7 +315,7 @@ def test_password_is_checked_against_auth_state_from_a_linearizable_read(cluster
     request = pb.AuthenticateRequest(name="ann", password="ann's")
     outcome = cluster.start("Authenticate", request)
     delete = pb.AuthUserDeleteRequest(name="ann")
-    cluster.v3.accounts.change("user_delete", delete)
+    cluster.v3.accounts.apply_change("user_delete", delete)
     cluster.member.iterate()
     assert outcome == [rpc_errors.AUTH_FAILED]
 
@@ -324,7 +324,7 @@ def test_user_list_rechecks_credentials_after_the_read_index(cluster):
     cluster.become("root")
     outcome = cluster.start("UserList", pb.AuthUserListRequest())
     change = pb.AuthUserChangePasswordRequest(name="root", hashedPassword="new")
-    cluster.v3.accounts.change("user_change_password", change)
+    cluster.v3.accounts.apply_change("user_change_password", change)
     cluster.member.iterate()
     assert outcome == [rpc_errors.AUTH_OLD_REVISION]
 
@@ -346,7 +346,8 @@ def test_lagging_member_catches_up_before_denying_a_request(cluster):
     assert not outcome
     grant = pb.AuthUserGrantRoleRequest(user="ann", role="root")
     body = (
-        pb.Request(user_grant_role=grant).SerializeToString() + root.encode_requester()
+        pb.Request(user_grant_role=grant).SerializeToString()
+        + root.encode_requester_field()
     )
     cluster.v3.apply(index=50, time_ns=0, body=body)
     cluster.member.iterate()
@@ -356,7 +357,7 @@ def test_lagging_member_catches_up_before_denying_a_request(cluster):
     cluster.caller = Caller(metadata={"token": b"abc.51"})
     outcome = cluster.start("Put", pb.PutRequest(key=b"/w/1"))
     issue = pb.IssueTokenRequest(user="ann", secret="abc")
-    by = Principal("ann", 99).encode_requester()
+    by = Principal("ann", 99).encode_requester_field()
     body = pb.Request(issue_token=issue).SerializeToString() + by
     cluster.v3.apply(index=51, time_ns=cluster.wall_time_ns(), body=body)
     cluster.member.iterate()
@@ -368,7 +369,7 @@ def test_range_is_denied_if_permission_is_revoked_before_the_read(cluster):
     cluster.become("ann")
     outcome = cluster.start("Range", pb.RangeRequest(key=b"/w/1"))
     revoke = pb.AuthUserRevokeRoleRequest(name="ann", role="web")
-    cluster.v3.accounts.change("user_revoke_role", revoke)
+    cluster.v3.accounts.apply_change("user_revoke_role", revoke)
     cluster.member.iterate()
     assert outcome == [rpc_errors.PERMISSION_DENIED]
 
@@ -456,13 +457,13 @@ def test_watcher_is_canceled_when_its_user_loses_permission(cluster):
     stream.received(watch(cluster, b"/w/1"))
     stream.received(watch(cluster, b"/w/2"))
     change = pb.AuthUserChangePasswordRequest(name="ann", hashedPassword="new")
-    cluster.v3.accounts.change("user_change_password", change)
+    cluster.v3.accounts.apply_change("user_change_password", change)
     cluster.become("root")
     cluster.put(b"/w/1")
     cluster.v3.publish()
     assert len(outlet.responses[2].events) == 1, "a new password keeps the watch open"
     revoke = pb.AuthUserRevokeRoleRequest(name="ann", role="web")
-    cluster.v3.accounts.change("user_revoke_role", revoke)
+    cluster.v3.accounts.apply_change("user_revoke_role", revoke)
     cluster.put(b"/w/1")
     cluster.v3.publish()
     (ended,) = outlet.responses[3:]
@@ -480,7 +481,7 @@ def test_watcher_is_canceled_when_its_user_is_deleted(cluster):
         ("user_add", pb.AuthUserAddRequest(name="ann", hashedPassword="new")),
         ("user_grant_role", pb.AuthUserGrantRoleRequest(user="ann", role="web")),
     ):
-        assert cluster.v3.accounts.change(change, request) is None
+        assert cluster.v3.accounts.apply_change(change, request) is None
     cluster.become("root")
     cluster.put(b"/w/1")
     cluster.v3.publish()
@@ -504,7 +505,7 @@ def test_certificate_stays_valid_after_a_password_change(cluster):
     outlet, stream = open_watch(cluster)
     stream.received(watch(cluster, b"/w/1"))
     change = pb.AuthUserChangePasswordRequest(name="ann", hashedPassword="new")
-    cluster.v3.accounts.change("user_change_password", change)
+    cluster.v3.accounts.apply_change("user_change_password", change)
     assert stream.received(watch(cluster, b"/w/2")) is None
     assert not outlet.responses[1].canceled
 
@@ -525,7 +526,7 @@ def test_range_stream_is_denied_if_permission_is_revoked_before_the_read(cluster
     stream = cluster.rpcs["/etcdserverpb.KV/RangeStream"].open(cluster.caller, outlet)
     stream.received(pb.RangeRequest(key=b"/w/1"))
     revoke = pb.AuthUserRevokeRoleRequest(name="ann", role="web")
-    cluster.v3.accounts.change("user_revoke_role", revoke)
+    cluster.v3.accounts.apply_change("user_revoke_role", revoke)
     cluster.member.iterate()
     assert outlet.ended == [rpc_errors.PERMISSION_DENIED]
 
@@ -581,7 +582,7 @@ def apply_token_entry(cluster, *, seconds_ago):
     issue = pb.IssueTokenRequest(user="ann", secret="abc")
     body = pb.Request(issue_token=issue).SerializeToString()
     time_ns = cluster.wall_time_ns() - seconds_ago * 10**9
-    by = Principal("ann", 99).encode_requester()
+    by = Principal("ann", 99).encode_requester_field()
     return cluster.v3.apply(index=51, time_ns=time_ns, body=body + by).value
 
 
@@ -631,7 +632,7 @@ def test_tokens_remain_valid_without_a_quorum(cluster):
 def test_password_change_invalidates_the_users_tokens(cluster):
     cluster.become("ann")
     change = pb.AuthUserChangePasswordRequest(name="ann", hashedPassword="new")
-    cluster.v3.accounts.change("user_change_password", change)
+    cluster.v3.accounts.apply_change("user_change_password", change)
     assert cluster.get(b"/w/1") == rpc_errors.INVALID_AUTH_TOKEN
 
 

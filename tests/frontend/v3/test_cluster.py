@@ -9,7 +9,7 @@ from kvd.frontend.v3.cluster import Cluster
 from kvd.frontend.v3.coroutine_calls import coroutine_rpcs
 from kvd.raft.messages import ChangeKind, ChangeRejection, ConfigChange
 from kvd.store.membership.codec import (
-    encode_feature_level,
+    encode_feature_level_request,
     encode_publish_request,
     encode_record,
 )
@@ -124,7 +124,7 @@ def test_membership_change_rejected_by_the_leader_returns_etcds_error(harness):
 def test_a_member_may_stay_a_learner_until_it_is_promoted(harness):
     publish(harness, 1, STAYING_LEARNERS)
     harness.member.cluster.apply(
-        index=0, time_ns=0, body=encode_feature_level(STAYING_LEARNERS)
+        index=0, time_ns=0, body=encode_feature_level_request(STAYING_LEARNERS)
     )
     request = pb.MemberAddRequest(peerURLs=["http://b:1"], isLearner=True)
     with capturedLogs() as events:
@@ -169,7 +169,9 @@ def test_max_learners_option_limits_the_number_of_permanent_learners(
         return harness.call("MemberAdd", request)
 
     publish(harness, 1, level)
-    harness.member.cluster.apply(index=0, time_ns=0, body=encode_feature_level(level))
+    harness.member.cluster.apply(
+        index=0, time_ns=0, body=encode_feature_level_request(level)
+    )
     learners = [add(number).member.ID for number in range(allowed)]
     assert add(allowed) == rpc_errors.TOO_MANY_LEARNERS
     assert add(allowed, is_learner=False).member.ID

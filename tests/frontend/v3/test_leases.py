@@ -394,7 +394,7 @@ def test_listing_leases_requires_read_permission_for_all_their_keys(service):
         raise RequestRejected(rpc_errors.PERMISSION_DENIED)
 
     service.caller.principal = ANN
-    service.machine.check_leases = check_leases
+    service.machine.check_lease_list_permission = check_leases
     request = LeaseLeasesRequest()
     assert service.call("LeaseLeases", request) is rpc_errors.PERMISSION_DENIED
 

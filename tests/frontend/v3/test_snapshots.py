@@ -39,7 +39,7 @@ def batched_items(items, size=7):
 
 def write_bolt_file(buckets):
     file = BoltFile({name: batched_items(items) for name, items in buckets.items()})
-    for _ in file.measure():
+    for _ in file.compute_layout():
         pass
     data = b"".join(file.pages())
     assert len(data) == file.size
@@ -233,7 +233,7 @@ def test_slow_snapshot_times_out(harness):
     put(harness, b"a")
     apply(harness, compaction=pb.CompactionRequest(revision=3))
     harness.v3.collect_garbage(100)
-    assert harness.v3.first_watched_revision == 3
+    assert harness.v3.oldest_watchable_revision == 3
 
 
 @pytest.mark.parametrize("responses", [0, 1, 5])
@@ -252,7 +252,7 @@ def test_canceled_snapshot_sends_nothing_more(harness, responses):
 
 def test_internal_error_ends_the_snapshot_call(harness, monkeypatch, logged_failures):
     put(harness, b"a")
-    for method in ("measure", "pages"):
+    for method in ("compute_layout", "pages"):
         with monkeypatch.context() as patch:
             patch.setattr(BoltFile, method, lambda _self: (1 / 0 for _ in "a"))
             outlet, _ = start_snapshot(harness)

@@ -10,10 +10,10 @@ from kvd.replica.apply.request import Request, RequestId, encode_request
 from kvd.store.membership.codec import (
     encode_publish_request,
     encode_record,
-    encode_version,
+    encode_version_request,
 )
 from kvd.store.membership.machine import ClusterMachine
-from kvd.store.membership.members import MemberRecord, member_id_of
+from kvd.store.membership.members import MemberRecord, derive_member_id
 from kvd.store.state_machine import run_to_completion
 from kvd.store.v2.auth import Auth
 from kvd.store.v2.auth_codec import AuthRequest, Change, encode_auth_request
@@ -78,12 +78,12 @@ class Machines:
             self.request(
                 "cluster", encode_publish_request(record.member_id, f"m{n}", urls)
             )
-        self.request("cluster", encode_version("3.4.0"))
+        self.request("cluster", encode_version_request("3.4.0"))
 
     @staticmethod
     def record(n: int, **fields: object) -> MemberRecord:
         url = f"http://h{n}:2380"
-        return MemberRecord(member_id_of([url], "token"), "", (url,), (), **fields)
+        return MemberRecord(derive_member_id([url], "token"), "", (url,), (), **fields)
 
     def restarted(self) -> Machines:
         other = Machines(self.make)

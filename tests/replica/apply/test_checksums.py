@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kvd.replica.apply.checksums import CHECK_REQUEST, NAME, encode_checksum_report
-from kvd.store.membership.codec import encode_version
+from kvd.store.membership.codec import encode_version_request
 from kvd.store.state_machine import run_to_completion
 from kvd.store.v2 import checksum
 from kvd.store.v2.accounts import PutUser
@@ -100,7 +100,7 @@ def test_checksum_excludes_event_history_and_statistics_counters():
         lambda m: m.set("/a/3", "x"),
         lambda m: m.request("v2", encode_command(Command(Op.DELETE, "/a/3"))),
         lambda m: m.apply_auth_change(PutUser("x", "hash")),
-        lambda m: m.request("cluster", encode_version("3.5.0")),
+        lambda m: m.request("cluster", encode_version_request("3.5.0")),
         lambda m: setattr(m.v2._store, "index", 1),
         lambda m: setattr(m.v2._store.root, "created", 1),
         lambda m: setattr(m.v2._store.root.get("a"), "expiration_ns", 1),

@@ -9,7 +9,10 @@ from kvd.raft.messages import Entry, EntryKind
 from kvd.replica.apply.applier import Applier
 from kvd.replica.apply.checksums import CHECK_REQUEST, NAME
 from kvd.replica.apply.request import Request, RequestId, encode_request
-from kvd.store.membership.codec import encode_feature_level, encode_publish_request
+from kvd.store.membership.codec import (
+    encode_feature_level_request,
+    encode_publish_request,
+)
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.state_machine import SnapshotSection, run_to_completion
 
@@ -28,7 +31,7 @@ class NewerMachine:
         self.writes = 0
         self.level = 0
 
-    def needs_feature_level(self, body):
+    def required_feature_level(self, body):
         return 3 if len(body) > 1 else 2
 
     def set_feature_level(self, feature_level):
@@ -38,13 +41,13 @@ class NewerMachine:
         self.lines.append(body.decode())
         return len(self.lines)
 
-    def internal_writes(self, writes):
+    def emulate_v2_writes(self, writes):
         self.writes += len(writes)
 
     def publish(self):
         return False
 
-    def due(self, *, time_ns):
+    def due_requests(self, *, time_ns):
         return [b"d"]
 
     def snapshot(self):
@@ -118,7 +121,7 @@ def level(machines, known, to):
     for record in machines.cluster.members():
         body = encode_publish_request(record.member_id, "", (), feature_level=known)
         machines.request("cluster", body)
-    return machines.request("cluster", encode_feature_level(to)).value
+    return machines.request("cluster", encode_feature_level_request(to)).value
 
 
 def test_state_machine_is_inactive_until_the_cluster_reaches_its_feature_level(
@@ -181,7 +184,7 @@ def test_old_release_stops_when_the_feature_level_rises_and_resumes_after_upgrad
         assert apply_on_both(old, new, "cluster", body)
         index += 1
     before = old.digest()
-    body = encode_feature_level(2)
+    body = encode_feature_level_request(2)
     entry = Entry(
         index + 1,
         1,

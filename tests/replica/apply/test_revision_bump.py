@@ -5,7 +5,10 @@ import pytest
 from kvd.errors import RequestError
 from kvd.replica.apply.applier import Applier
 from kvd.replica.apply.revision_bump import NAME, encode_bump
-from kvd.store.membership.codec import encode_feature_level, encode_publish_request
+from kvd.store.membership.codec import (
+    encode_feature_level_request,
+    encode_publish_request,
+)
 from kvd.store.membership.feature_level import REVISION_BUMP
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.machine import V3
@@ -22,7 +25,7 @@ def member(level=REVISION_BUMP):
     machines.request(
         "cluster", encode_publish_request(member_id, "m", (), feature_level=level)
     )
-    machines.request("cluster", encode_feature_level(level))
+    machines.request("cluster", encode_feature_level_request(level))
     machines.set("/a")
     machines.request("v3", pb.Request(put=pb.PutRequest(key=b"a")).SerializeToString())
     return machines, v3

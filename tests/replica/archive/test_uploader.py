@@ -13,7 +13,7 @@ from kvd.replica.archive.timelines import read_timelines
 from kvd.replica.node import driver
 from kvd.store.mvcc.intervals import EVERYTHING
 from kvd.store.mvcc.messages import KeyValue
-from kvd.store.mvcc.ranges import record_batches
+from kvd.store.mvcc.ranges import iter_record_batches
 from kvd.testing.memory import host
 from tests.replica.archive.conftest import checksum
 
@@ -347,6 +347,6 @@ def test_random_faults_never_restore_a_state_that_the_cluster_did_not_have(
 
 
 def keys_of(state):
-    batches = record_batches(state.v3._store, state.v3.revision, EVERYTHING)
+    batches = iter_record_batches(state.v3._store, state.v3.revision, EVERYTHING)
     kvs = [KeyValue.FromString(record) for batch in batches for record in batch]
     return [(kv.key, kv.value) for kv in kvs]

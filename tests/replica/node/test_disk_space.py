@@ -62,8 +62,8 @@ def auth(change: Change) -> bytes:
 
 SAMPLES = [
     ("cluster", "publish", codec.encode_publish_request(1, "m1", (), 1, 1)),
-    ("cluster", "version", codec.encode_version("3.4.0")),
-    ("cluster", "level", codec.encode_feature_level(2)),
+    ("cluster", "version", codec.encode_version_request("3.4.0")),
+    ("cluster", "level", codec.encode_feature_level_request(2)),
     (MEMBERSHIP, "", b""),
     (checksums.NAME, "", checksums.CHECK_REQUEST),
     *(
@@ -108,7 +108,10 @@ def test_every_proposal_type_has_a_defined_free_disk_space_requirement():
         MEMBERSHIP,
         checksums.NAME,
     }
-    wire_names = {"encode_publish_request": "publish", "encode_feature_level": "level"}
+    wire_names = {
+        "encode_publish_request": "publish",
+        "encode_feature_level_request": "level",
+    }
     assert {kind for name, kind in REQUIRED_SPACE_BY_PROPOSAL if name == "cluster"} == {
         wire_names.get(name, name.removeprefix("encode_"))
         for name in vars(codec)

@@ -23,7 +23,7 @@ from kvd.server.discovery.failures import (
     DiscoveryFailed,
     DuplicateName,
 )
-from kvd.store.membership.members import member_id_of
+from kvd.store.membership.members import derive_member_id
 from tests.server.discovery.service import URL, FakeDiscoveryService
 from tests.server.discovery.test_srv import FakeDns
 
@@ -71,7 +71,7 @@ def service():
 
 def test_discovery_url_is_used_as_the_cluster_token(service):
     config = discover_config(ME, fetch=service)
-    own = member_id_of(["http://10.0.0.2:2380"], URL)
+    own = derive_member_id(["http://10.0.0.2:2380"], URL)
     assert service.keys[f"{own:x}"][0] == B
     assert config == attrs.evolve(
         ME,
@@ -102,7 +102,7 @@ def test_interrupted_registration_can_be_resumed(service):
 def test_member_may_repeat_a_discovery_registration_that_it_recorded_on_disk(service):
     disk = FakeRegistrationStore()
     discover_config(ME, registrations=disk, fetch=service)
-    own = member_id_of(["http://10.0.0.2:2380"], URL)
+    own = derive_member_id(["http://10.0.0.2:2380"], URL)
     assert disk.place == f"{own:x} at {URL}"
     assert (
         len(discover_config(ME, registrations=disk, fetch=service).initial_cluster) == 2
@@ -113,7 +113,7 @@ def test_member_may_repeat_a_discovery_registration_that_it_recorded_on_disk(ser
         attrs.evolve(ME, discovery=URL.replace("2379/", "2379//")),
     ):
         service.put("_config/size", "9")
-        own = member_id_of(other.initial_advertise_peer_urls, other.discovery)
+        own = derive_member_id(other.initial_advertise_peer_urls, other.discovery)
         service.put(f"{own:x}", "x=http://10.0.0.8:1")
         error = discover_config(other, registrations=disk, fetch=service)
         assert isinstance(error, AlreadyRegistered)
@@ -147,7 +147,7 @@ def test_srv_discovery_gives_every_member_the_same_initial_membership():
     assert {one.member_id, two.member_id} == {
         record.member_id for record in initial_member_records(config)
     }
-    assert one.member_id == member_id_of(
+    assert one.member_id == derive_member_id(
         ["http://infra1.example.com:2380"], "etcd-cluster"
     )
 

@@ -41,13 +41,13 @@ from kvd.server.bootstrap.forced_log import replay_membership
 from kvd.server.bootstrap.identity import bootstrap_log
 from kvd.store.membership.cluster_info import decode_cluster_info
 from kvd.store.membership.codec import (
-    encode_feature_level,
+    encode_feature_level_request,
     encode_publish_request,
     encode_record,
 )
 from kvd.store.membership.feature_level import NEWEST
 from kvd.store.membership.machine import ClusterMachine
-from kvd.store.membership.members import MemberRecord, member_id_of
+from kvd.store.membership.members import MemberRecord, derive_member_id
 from tests.replica.apply.conftest import NOW, Machines
 from tests.replica.storage.fakes import (
     IDENTITY,
@@ -124,7 +124,7 @@ def test_force_new_cluster_turns_a_lone_survivor_into_a_single_member_cluster(
     service = harness.start(forced)
     harness.run()
     for _, urls in THREE.initial_cluster[1:]:  # they never published their names
-        gone = member_id_of(urls, THREE.initial_cluster_token)
+        gone = derive_member_id(urls, THREE.initial_cluster_token)
         harness.line(level="warn", text=f"force-new-cluster: removed member {gone:x};")
     harness.line(level="warn", text="the only member is now default (ID ")
     harness.line(level="warn", text="omit force-new-cluster from future starts")
@@ -527,7 +527,9 @@ def test_force_new_cluster_writes_nothing_if_the_feature_level_is_too_high(snaps
     ]
     entries = [
         Entry(index, 2, EntryKind.NORMAL, encode_request(_cluster_request(body)))
-        for index, body in enumerate([*reported, encode_feature_level(NEWER)], 8)
+        for index, body in enumerate(
+            [*reported, encode_feature_level_request(NEWER)], 8
+        )
     ]
     machine.save(HardState(term=2, vote=2, commit=11), entries)
     machine.reopen()

@@ -13,7 +13,7 @@ from kvd.store.membership.codec import (
     decode_record,
     encode_publish_request,
     encode_record,
-    encode_version,
+    encode_version_request,
     load_json,
 )
 from kvd.store.membership.machine import FORMER_MAX, ClusterMachine
@@ -21,8 +21,8 @@ from kvd.store.membership.members import (
     MemberRecord,
     RejectedChange,
     RejectionReason,
-    cluster_id_of,
-    member_id_of,
+    derive_cluster_id,
+    derive_member_id,
 )
 from kvd.store.state_machine import run_to_completion
 
@@ -40,7 +40,7 @@ def cluster() -> ClusterMachine:
     machine = ClusterMachine()
     for n in (3, 1, 2):
         add(machine, record(n))
-    machine.take_writes()
+    machine.take_v2_writes()
     return machine
 
 
@@ -52,7 +52,7 @@ def test_membership_changes_increment_the_v2_read_statistics_as_in_etcd(cluster)
     """etcd does these reads too, which shows in its store statistics."""
 
     def looks():
-        writes = cluster.take_writes()
+        writes = cluster.take_v2_writes()
         return [(write.key, write.ok) for write in writes if write.action == "get"]
 
     here, gone = "/0/members", "/0/removed_members"
@@ -66,7 +66,7 @@ def test_membership_changes_increment_the_v2_read_statistics_as_in_etcd(cluster)
 
 def only_writes(cluster):
     """Return the pending internal writes, excluding gets."""
-    return [write for write in cluster.take_writes() if write.action != "get"]
+    return [write for write in cluster.take_v2_writes() if write.action != "get"]
 
 
 def rejection_reason(value: object) -> RejectionReason:
@@ -80,12 +80,12 @@ def apply_request(cluster, body: bytes) -> object:
 
 def test_member_and_cluster_ids_match_etcd():
     """The expected IDs are those that etcd 3.4.23 prints with its default settings."""
-    first = member_id_of(["http://localhost:2380"], "etcd-cluster")
+    first = derive_member_id(["http://localhost:2380"], "etcd-cluster")
     assert f"{first:x}" == "8e9e05c52164694d"
-    assert f"{cluster_id_of([first]):x}" == "cdf818194e3a8c32"
+    assert f"{derive_cluster_id([first]):x}" == "cdf818194e3a8c32"
     urls = ["http://b:1", "http://a:1"]
-    assert member_id_of(urls, "t") == member_id_of(sorted(urls), "t")
-    assert cluster_id_of([2, 1]) == cluster_id_of([1, 2])
+    assert derive_member_id(urls, "t") == derive_member_id(sorted(urls), "t")
+    assert derive_cluster_id([2, 1]) == derive_cluster_id([1, 2])
 
 
 def test_members_are_listed_by_id(cluster):
@@ -152,7 +152,7 @@ def test_last_voter_cannot_be_removed(cluster):
 
 def test_member_update_changes_only_the_peer_urls(cluster):
     apply_request(cluster, encode_publish_request(1, "one", ("http://c:1",)))
-    cluster.take_writes()
+    cluster.take_v2_writes()
     given = record(1, peer_urls=("http://new:1",), name="ignored")
     updated = add(cluster, given, ChangeKind.UPDATE)
     assert updated == record(
@@ -254,15 +254,17 @@ def test_unknown_member_cannot_publish_attributes(cluster):
 
 def test_cluster_version_only_increases_and_each_increase_counts_as_a_v2_write(cluster):
     assert cluster.version == ""
-    assert apply_request(cluster, encode_version("3.4.0")) == "3.4.0"
+    assert apply_request(cluster, encode_version_request("3.4.0")) == "3.4.0"
     assert writes(cluster) == [("set", "/0/version")]
-    assert apply_request(cluster, encode_version("3.4.0")) == "3.4.0"
-    assert apply_request(cluster, encode_version("3.3.9")) == "3.4.0"
+    assert apply_request(cluster, encode_version_request("3.4.0")) == "3.4.0"
+    assert apply_request(cluster, encode_version_request("3.3.9")) == "3.4.0"
     assert writes(cluster) == []
-    assert apply_request(cluster, encode_version("3.10.0")) == "3.10.0"
+    assert apply_request(cluster, encode_version_request("3.10.0")) == "3.10.0"
     assert cluster.version == "3.10.0"
     for bad in ("", "3.4", "3.4.x", "3.4.٣", "3.4.9999999999"):
-        assert isinstance(apply_request(cluster, encode_version(bad)), RequestError)
+        assert isinstance(
+            apply_request(cluster, encode_version_request(bad)), RequestError
+        )
 
 
 urls = st.lists(st.text(max_size=10), max_size=3).map(tuple)
@@ -288,7 +290,7 @@ def test_snapshot_preserves_members_removed_member_ids_and_the_cluster_version(c
     cluster.change(ConfigChange(ChangeKind.REMOVE, 3))
     add(cluster, record(2**64 - 1), ChangeKind.ADD_LEARNER)
     apply_request(cluster, encode_publish_request(1, "one", ("http://c:1",)))
-    apply_request(cluster, encode_version("3.4.0"))
+    apply_request(cluster, encode_version_request("3.4.0"))
     section = cluster.snapshot()
     again = ClusterMachine()
     add(again, record(8))
@@ -327,8 +329,8 @@ def test_snapshot_with_an_unknown_version_is_rejected(cluster):
 
 def test_membership_state_machine_has_no_watchers_or_expiring_keys(cluster):
     cluster.publish()
-    cluster.internal_writes([])
-    assert cluster.due(time_ns=2**62) == ()
+    cluster.emulate_v2_writes([])
+    assert cluster.due_requests(time_ns=2**62) == ()
 
 
 def test_invalid_json_raises_request_error():

@@ -43,11 +43,11 @@ def test_data_directory_id_is_learned_at_bootstrap_or_when_its_member_publishes_
         UNKNOWN,
         UNKNOWN,
     ]
-    assert known.published_id_of(1) == UNKNOWN
+    assert known.published_directory_id(1) == UNKNOWN
     apply_request(
         cluster, encode_publish_request(3, "three", ("http://c3:2379",), 0xF3)
     )
-    assert known.id_of(3) == known.published_id_of(3) == 0xF3
+    assert known.id_of(3) == known.published_directory_id(3) == 0xF3
 
 
 def test_data_directory_ids_logged_before_the_local_member_joined_are_ignored(cluster):
@@ -84,13 +84,13 @@ def test_only_initial_members_with_their_original_data_directory_may_bootstrap(
     known = directory_ids(
         cluster, initial_members=initial_members, has_started=has_started
     )
-    assert known.may_bootstrap(member_id, directory_id) is may
+    assert known.may_peer_bootstrap(member_id, directory_id) is may
 
 
 def test_member_that_has_published_its_attributes_may_not_bootstrap_again(cluster):
     known = directory_ids(cluster)
     apply_request(cluster, encode_publish_request(1, "one", ("http://c1:2379",), 0xF1))
-    assert not known.may_bootstrap(1, 0xF1)
+    assert not known.may_peer_bootstrap(1, 0xF1)
 
 
 def test_data_directory_ids_are_in_snapshots_but_not_in_the_cluster_info(cluster):

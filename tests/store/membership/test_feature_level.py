@@ -10,7 +10,7 @@ from kvd.store.membership.cluster_info import (
     encode_cluster_info,
 )
 from kvd.store.membership.codec import (
-    encode_feature_level,
+    encode_feature_level_request,
     encode_publish_request,
     encode_record,
     feature_level_from_json,
@@ -31,7 +31,7 @@ def publish(cluster, member_id, level):
 
 
 def raise_level(cluster, level):
-    return cluster.apply(index=1, time_ns=0, body=encode_feature_level(level))
+    return cluster.apply(index=1, time_ns=0, body=encode_feature_level_request(level))
 
 
 def cluster_of(*levels, known=9):
@@ -40,7 +40,7 @@ def cluster_of(*levels, known=9):
         add(cluster, member_id)
         if level:
             publish(cluster, member_id, level)
-    cluster.take_writes()
+    cluster.take_v2_writes()
     return cluster
 
 
@@ -91,7 +91,7 @@ def test_removed_member_does_not_limit_the_feature_level():
 def test_raising_the_feature_level_does_not_advance_the_v2_index():
     cluster = cluster_of(2)
     raise_level(cluster, 2)
-    assert cluster.take_writes() == []
+    assert cluster.take_v2_writes() == []
 
 
 def test_unsupported_feature_level_stops_the_member_and_leaves_its_state_unchanged():

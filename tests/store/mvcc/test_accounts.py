@@ -31,7 +31,9 @@ class Guarded(Subject):
         self.by = None
 
     def apply(self, body):
-        return super().apply(body + (self.by.encode_requester() if self.by else b""))
+        return super().apply(
+            body + (self.by.encode_requester_field() if self.by else b"")
+        )
 
     def become(self, user):
         self.by = Principal(user, self.v3.accounts.revision) if user else None
@@ -99,7 +101,7 @@ def test_key_range_is_permitted_if_the_union_of_the_granted_ranges_covers_it(
     given_, least, end
 ):
     end_of_all = coverage_end(given_, least)
-    assert KeyRanges(given_).contain((least, end)) == (
+    assert KeyRanges(given_).contains_range((least, end)) == (
         end_of_all is None
         or (end is not None and least < end_of_all and end <= end_of_all)
     )
@@ -248,7 +250,7 @@ def test_role_held_by_many_users_is_deleted_incrementally(guarded):
     for number in range(300):
         guarded.add_user(f"u{number}")
     body = pb.Request(role_delete=pb.AuthRoleDeleteRequest(role="web"))
-    data = body.SerializeToString() + guarded.by.encode_requester()
+    data = body.SerializeToString() + guarded.by.encode_requester_field()
     value = guarded.v3.apply(index=9, time_ns=0, body=data)
     assert isinstance(value, IncrementalApply)
     assert finished(value.steps).revision
@@ -426,7 +428,7 @@ def test_lease_permissions_are_checked_once_per_request(guarded, monkeypatch):
 
 
 def test_lease_permission_checks_have_a_work_limit(guarded, monkeypatch):
-    monkeypatch.setattr(permissions, "WALKS_MAX", 5)
+    monkeypatch.setattr(permissions, "RANGE_LOOKUPS_MAX", 5)
     for lease in (7, 8):
         guarded.grant(lease)
         for key in (b"/w/1", b"/w/2", b"/w/3"):
@@ -489,12 +491,12 @@ def test_permission_to_list_all_leases_is_checked_incrementally(guarded):
         guarded.grant(lease)
     guarded.put(b"/x", lease=599)
     guarded.become("ann")
-    steps = guarded.v3.check_leases(guarded.by)
+    steps = guarded.v3.check_lease_list_permission(guarded.by)
     next(steps)
     finished(steps)
     guarded.become("bob")
     with pytest.raises(RequestRejected):
-        finished(guarded.v3.check_leases(guarded.by))
+        finished(guarded.v3.check_lease_list_permission(guarded.by))
 
 
 def test_issued_auth_tokens_are_passed_to_the_registered_callback(guarded):
@@ -555,7 +557,7 @@ def test_only_auth_and_import_requests_need_a_higher_feature_level(subject):
             continue
         request = pb.Request()
         getattr(request, kind.name).SetInParent()
-        level = subject.v3.needs_feature_level(encode_internal_request(request))
+        level = subject.v3.required_feature_level(encode_internal_request(request))
         expected = V3_USERS if kind.number > 8 else 2
         assert level == (IMPORTS if kind.name == "import_keys" else expected), kind.name
 
@@ -580,7 +582,7 @@ def test_recreating_a_user_invalidates_the_identity_authenticated_as_the_old_use
 
 def test_permissions_are_listed_in_key_order(guarded):
     guarded.add_role("list", (b"b", b"c", WRITE), (b"a", b"", READ))
-    assert accounts.permissions_of(guarded.v3.accounts.roles["list"]) == [
+    assert accounts.permission_messages(guarded.v3.accounts.roles["list"]) == [
         pb.Permission(key=b"a", permType=READ),
         pb.Permission(key=b"b", range_end=b"c", permType=WRITE),
     ]

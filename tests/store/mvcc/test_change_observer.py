@@ -132,4 +132,4 @@ def test_the_changes_of_a_revision_stay_intact_after_its_compaction(subject):
     subject.collect_all_garbage()
     assert not subject.v3.changes_at(4)
     assert [key for key, _ in changes.items()] == [b"a", b"bc"]
-    assert changes.key_bytes() == 3
+    assert changes.total_key_bytes() == 3

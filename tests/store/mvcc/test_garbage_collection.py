@@ -277,7 +277,7 @@ class SlowWatchClient:
 
 def test_compaction_retains_changes_for_slow_watchers():
     reader = SlowWatchClient()
-    reader.v3.release_stalled_history()
+    reader.v3.release_stalled_watcher_history()
     assert reader.take_the_rest() == [2, 3, 4, 5, 6]
     reader.subject.collect_all_garbage()
     assert reader.v3.size == reader.v3.live_size
@@ -296,7 +296,7 @@ def test_compaction_retains_previous_key_values_for_slow_watchers(compacted):
 def test_history_for_slow_watchers_is_released_after_two_cleanup_intervals():
     reader = SlowWatchClient()
     for _ in range(2):
-        reader.v3.release_stalled_history()
+        reader.v3.release_stalled_watcher_history()
     assert reader.take_the_rest() == [2, "compacted"]
 
 
@@ -320,7 +320,7 @@ def test_previous_key_value_still_in_use_survives_compaction_until_it_is_release
     for value in (b"1", b"2", b"3"):
         subject.put(b"a", value)
     change = subject.v3._store.log.at(3)
-    hold = subject.v3.pin_previous_records(change)
+    hold = subject.v3.pin_prev_kv_records(change)
     subject.compact(4)
     subject.v3.publish()
     subject.collect_all_garbage()

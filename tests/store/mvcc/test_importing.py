@@ -83,7 +83,7 @@ def test_import_compacts_all_older_revisions(subject):
     with pytest.raises(rpc_errors.RequestRejected) as raised:
         everything(subject, revision=6)
     assert raised.value.rejection == rpc_errors.COMPACTED
-    assert subject.v3.first_watched_revision == 8
+    assert subject.v3.oldest_watchable_revision == 8
 
 
 @pytest.mark.parametrize("position", range(2, 9))
@@ -142,10 +142,10 @@ def test_readers_that_started_before_an_import_do_not_see_it(subject):
         subject.put(b"%04d" % number)
     request = pb.RangeRequest(key=b"\0", range_end=b"\0")
     expected = (
-        finished(subject.v3.find(request)),
+        finished(subject.v3.evaluate_range(request)),
         finished(subject.v3.compute_checksum()),
     )
-    readers = subject.v3.find(request), subject.v3.compute_checksum()
+    readers = subject.v3.evaluate_range(request), subject.v3.compute_checksum()
     chunks, saved = subject.v3.snapshot().chunks, list(subject.v3.snapshot().chunks)
     next(readers[0])
     import_keys(subject, kv(b"1400"), kv(b"new"))
@@ -165,7 +165,7 @@ def test_a_transaction_in_the_same_batch_reads_the_state_before_an_import(subjec
     for value in (b"1", b"2"):
         selections += subject.txn(success=[read]).value.results
         import_keys(subject, kv(b"a", 2, 2, value=value))
-    found = [finished(subject.v3.find(s.request, s.view)) for s in selections]
+    found = [finished(subject.v3.evaluate_range(s.request, s.view)) for s in selections]
     values = [pb.KeyValue.FromString(result.records[0]).value for result in found]
     assert values == [b"0", b"1"]
 
@@ -173,7 +173,7 @@ def test_a_transaction_in_the_same_batch_reads_the_state_before_an_import(subjec
 def test_imported_keys_of_one_revision_get_distinct_backend_keys(subject):
     import_keys(subject, kv(b"a"), kv(b"c"))
     import_keys(subject, kv(b"b"), kv(b"d", modified=8))
-    names = [name for items in subject.v3.backend_items()() for name, _ in items]
+    names = [name for items in subject.v3.export_key_bucket()() for name, _ in items]
     assert len(names) == 4
     assert names == sorted(set(names))
 
@@ -242,7 +242,7 @@ def test_a_watch_can_start_at_the_bumped_revision(subject, from_snapshot, writes
     assert finished(subject.v3.compute_checksum()) == finished(
         original.v3.compute_checksum()
     )
-    assert subject.v3.first_watched_revision == subject.v3.compacted_revision == 900
+    assert subject.v3.oldest_watchable_revision == subject.v3.compacted_revision == 900
     received = watch(subject, 900)
     subject.put(b"b")
     publish(subject)

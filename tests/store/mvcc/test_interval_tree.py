@@ -25,7 +25,7 @@ def test_tree_finds_exactly_the_intervals_that_contain_a_key(given_, asked):
             subject.add(within)
             model.add(within)
         for key in asked:
-            found = subject.containing(key)
+            found = subject.intervals_containing(key)
             assert len(found) == len(set(found))
             assert set(found) == {item for item in model if contains(item, key)}
 
@@ -39,7 +39,7 @@ def test_many_intervals_are_removed_one_by_one():
         subject.remove(left.pop(len(left) // 2))
         for key in (b"100", b"150", b"200"):
             found = [item for item in left if contains(item, key)]
-            assert sorted(subject.containing(key)) == found
+            assert sorted(subject.intervals_containing(key)) == found
 
 
 def test_lookup_skips_subtrees_that_cannot_match(monkeypatch):
@@ -47,15 +47,17 @@ def test_lookup_skips_subtrees_that_cannot_match(monkeypatch):
     for number in range(5000):
         subject.add((b"a%05d" % number, b"b%05d" % number))
     looks = []
-    find = interval_tree._collect_containing
+    find = interval_tree._collect_intervals_containing
 
     def count(*arguments):
         looks.append(1)
         find(*arguments)
 
-    monkeypatch.setattr(interval_tree, "_collect_containing", count)
-    assert subject.containing(b"0") == subject.containing(b"c") == []
-    assert len(subject.containing(b"a00003")) == 4
+    monkeypatch.setattr(interval_tree, "_collect_intervals_containing", count)
+    assert (
+        subject.intervals_containing(b"0") == subject.intervals_containing(b"c") == []
+    )
+    assert len(subject.intervals_containing(b"a00003")) == 4
     assert len(looks) < 200
 
 
@@ -63,4 +65,4 @@ def test_removing_an_absent_interval_does_nothing():
     subject = IntervalTree()
     subject.add((b"a", b"b"))
     subject.remove((b"a", b"c"))
-    assert subject.containing(b"a") == [(b"a", b"b")]
+    assert subject.intervals_containing(b"a") == [(b"a", b"b")]

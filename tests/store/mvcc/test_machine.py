@@ -259,8 +259,8 @@ def test_reads_stay_correct_after_garbage_collecting_a_long_history():
 def test_v3_store_has_no_time_triggered_proposals_and_ignores_internal_v2_writes(
     subject,
 ):
-    assert subject.v3.due(time_ns=1) == ()
-    subject.v3.internal_writes([])
+    assert subject.v3.due_requests(time_ns=1) == ()
+    subject.v3.emulate_v2_writes([])
     assert subject.v3.revision == 1
 
 
@@ -272,13 +272,15 @@ def test_cheap_read_only_transaction_runs_locally_without_going_through_raft(
     read = pb.RequestOp(request_range=pb.RangeRequest(key=b"a", revision=5))
     compare = pb.Compare(**EVERYTHING, target="VERSION", version=1)
     txn = pb.TxnRequest(compare=[compare], failure=[read])
-    done = finished(subject.v3.read_txn(txn))
+    done = finished(subject.v3.evaluate_read_only_txn(txn))
     assert (done.revision, done.value.succeeded) == (3, True)
     with pytest.raises(RequestRejected, match="future revision"):
-        finished(subject.v3.read_txn(pb.TxnRequest(success=[read])))
-    monkeypatch.setattr(machine, "_WEIGHT_FREE", 0)
+        finished(subject.v3.evaluate_read_only_txn(pb.TxnRequest(success=[read])))
+    monkeypatch.setattr(machine, "_TXN_COST_BASE", 0)
     with pytest.raises(RequestRejected, match="too many operations"):
-        finished(subject.v3.read_txn(pb.TxnRequest(compare=[compare] * 100)))
+        finished(
+            subject.v3.evaluate_read_only_txn(pb.TxnRequest(compare=[compare] * 100))
+        )
 
 
 def test_store_can_be_restored_from_an_encoded_history(subject):
@@ -307,12 +309,12 @@ def test_store_can_be_restored_from_an_encoded_history(subject):
 
 
 def test_oldest_watchable_revision_advances_with_compaction(subject):
-    assert subject.v3.first_watched_revision == 0
+    assert subject.v3.oldest_watchable_revision == 0
     for _ in range(3):
         subject.put(b"a")
     subject.compact(3)
     subject.collect_all_garbage()
-    assert subject.v3.first_watched_revision == 3
+    assert subject.v3.oldest_watchable_revision == 3
 
 
 def test_counting_and_scanning_keys_skips_deleted_keys(subject):
@@ -327,7 +329,7 @@ def test_counting_and_scanning_keys_skips_deleted_keys(subject):
 def test_items_exported_in_etcds_backend_format_are_keyed_by_revision(subject):
     subject.put(b"a")
     subject.delete(b"a")
-    items = [item for step in subject.v3.backend_items()() for item in step]
+    items = [item for step in subject.v3.export_key_bucket()() for item in step]
     names = [
         (2).to_bytes(8) + b"_" + bytes(8),
         (3).to_bytes(8) + b"_" + bytes(8) + b"t",
@@ -346,7 +348,7 @@ def test_snapshot_preserves_sub_revisions(subject, monkeypatch):
     """The test also checks that dropping the sub-revisions would be detected."""
 
     def names(v3):
-        return [item for items in v3.backend_items()() for item in items]
+        return [item for items in v3.export_key_bucket()() for item in items]
 
     puts = [pb.PutRequest(key=key) for key in (b"b", b"a", b"c")]
     subject.txn(success=[pb.RequestOp(request_put=put) for put in puts])

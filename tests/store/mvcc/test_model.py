@@ -237,8 +237,8 @@ def test_reader_continues_while_a_snapshot_replaces_the_store():
     for number in range(1100):
         subject.put(b"%d" % number)
     everything = pb.RangeRequest(key=b"\0", range_end=b"\0")
-    expected = finished(subject.v3.find(everything))
-    reading = subject.v3.find(everything)
+    expected = finished(subject.v3.evaluate_range(everything))
+    reading = subject.v3.evaluate_range(everything)
     next(reading)
     run_to_completion(subject.v3.prepare_restore(version=0, chunks=()))()
     for _ in range(1000):

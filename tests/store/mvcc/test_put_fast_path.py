@@ -15,7 +15,7 @@ from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.put_fast_path import (
     PUTS_MAX,
     Comparison,
-    PlainPuts,
+    FastPathPuts,
     parse_put_entry,
     parse_put_txn,
 )
@@ -211,7 +211,7 @@ def test_fast_path_accepts_only_a_limited_number_of_puts_per_transaction():
     for count in (0, 1, PUTS_MAX, PUTS_MAX + 1):
         txn = pb.TxnRequest(success=[operation] * count)
         is_plain = 0 < count <= PUTS_MAX
-        found = PlainPuts([(b"a", b"b", 3)] * count, None) if is_plain else None
+        found = FastPathPuts([(b"a", b"b", 3)] * count, None) if is_plain else None
         assert parse_put_txn(txn.SerializeToString()) == found
         assert parse_put_entry(body_of(txn)) == found
         assert parse_put_entry(body_of(txn) + UNKNOWN) is None
@@ -219,7 +219,7 @@ def test_fast_path_accepts_only_a_limited_number_of_puts_per_transaction():
 
 def test_requests_that_the_fast_path_does_not_support_use_the_protobuf_parser():
     put = pb.PutRequest(key=b"a", value=b"b")
-    assert parse_put_entry(body_of(put)) == PlainPuts([(b"a", b"b", 0)], None)
+    assert parse_put_entry(body_of(put)) == FastPathPuts([(b"a", b"b", 0)], None)
     deletion = pb.Request(delete_range=pb.DeleteRangeRequest(key=b"a"))
     for body in (
         b"",

@@ -39,7 +39,7 @@ def test_sorted_range_yields_to_the_reactor_even_when_its_filter_matches_nothing
     for number in range(40):
         subject.put(b"%02d" % number)
     request = pb.RangeRequest(**EVERYTHING, sort_target="MOD", min_mod_revision=1000)
-    assert sum(1 for _ in subject.v3.find(request)) >= 20
+    assert sum(1 for _ in subject.v3.evaluate_range(request)) >= 20
 
 
 def test_range_memory_estimate_includes_the_copies_made_to_sort_by_value(subject):
@@ -131,11 +131,11 @@ def test_range_over_many_keys_is_evaluated_incrementally(subject, monkeypatch):
     for key in (b"a", b"b", b"c", b"d"):
         subject.put(key)
     request = pb.RangeRequest(**EVERYTHING)
-    assert subject.v3.evaluate_short_range(request) is None
+    assert subject.v3.evaluate_small_range(request) is None
     request.limit = 3
-    assert subject.v3.evaluate_short_range(request).more
+    assert subject.v3.evaluate_small_range(request).more
     request.count_only = True
-    assert subject.v3.evaluate_short_range(request).count == 4
+    assert subject.v3.evaluate_small_range(request).count == 4
 
 
 def test_range_rejects_compacted_and_future_revisions(subject):
@@ -157,7 +157,7 @@ def test_incrementally_evaluated_range_sees_a_consistent_view_of_the_store(subje
         pb.RangeRequest(**EVERYTHING),
         pb.RangeRequest(**EVERYTHING, sort_order="DESCEND"),
     ):
-        finding = subject.v3.find(request)
+        finding = subject.v3.evaluate_range(request)
         expected = subject.range(**EVERYTHING)[0]
         for number in itertools.count():
             subject.put(b"%d" % (number % 9), b"new")
@@ -192,7 +192,7 @@ def test_range_in_a_transaction_sees_only_the_writes_that_precede_it(
     subject.delete(**EVERYTHING)  # The ranges are evaluated after this later write.
     seen = []
     for item in ranges_:
-        found = finished(subject.v3.find(item.request, item.view))
+        found = finished(subject.v3.evaluate_range(item.request, item.view))
         kvs = [pb.KeyValue.FromString(record) for record in found.records]
         assert found.count == len(kvs)
         seen.append(b" ".join(kv.key + kv.value for kv in kvs))
@@ -201,7 +201,7 @@ def test_range_in_a_transaction_sees_only_the_writes_that_precede_it(
 
 def test_range_in_progress_protects_its_revision_from_garbage_collection(subject):
     subject.put(b"a", b"1")
-    finding = subject.v3.find(pb.RangeRequest(key=b"a"), ReadView(2))
+    finding = subject.v3.evaluate_range(pb.RangeRequest(key=b"a"), ReadView(2))
     subject.put(b"a", b"2")
     subject.put(b"a", b"3")
     subject.compact(4)

@@ -98,8 +98,10 @@ def test_range_after_a_large_deletion_in_a_transaction_runs_incrementally(full, 
         ]
     )
     selected = result.value.results[1]
-    assert steps_of(full.v3.find(selected.request, selected.view)) > 1.2 * KEYS
-    found = finished(full.v3.find(selected.request, selected.view))
+    assert (
+        steps_of(full.v3.evaluate_range(selected.request, selected.view)) > 1.2 * KEYS
+    )
+    found = finished(full.v3.evaluate_range(selected.request, selected.view))
     assert (found.count, len(found.records)) == (1, 1)
 
 
@@ -150,7 +152,7 @@ def test_copy_of_a_sorted_map_minus_some_keys_is_built_incrementally():
 
 
 def test_transaction_that_scans_the_store_too_often_is_rejected(subject, monkeypatch):
-    monkeypatch.setattr(machine, "_WEIGHT_FREE", 0)
+    monkeypatch.setattr(machine, "_TXN_COST_BASE", 0)
     fill(subject)
     compare = pb.Compare(**EVERYTHING, target=pb.Compare.VERSION, version=1)
     assert subject.txn(compare=[compare] * 7).value.succeeded
@@ -164,7 +166,7 @@ def test_many_readers_do_not_slow_down_garbage_collection(subject):
         subject.put(b"a")
     subject.v3.publish()
     reading = pb.RangeRequest(**EVERYTHING, revision=2000)
-    readers = [subject.v3.find(reading) for _ in range(60_000)]
+    readers = [subject.v3.evaluate_range(reading) for _ in range(60_000)]
     subject.compact(2000)
 
     def run(iteration):
@@ -181,7 +183,10 @@ def test_large_values_are_sorted_incrementally(subject, limit):
     request = pb.RangeRequest(
         **EVERYTHING, sort_target=pb.RangeRequest.VALUE, limit=limit
     )
-    assert steps_of(subject.v3.find(request, ReadView(subject.v3.revision))) >= 10
+    assert (
+        steps_of(subject.v3.evaluate_range(request, ReadView(subject.v3.revision)))
+        >= 10
+    )
 
 
 def test_large_values_are_compared_incrementally(subject):
@@ -191,7 +196,7 @@ def test_large_values_are_compared_incrementally(subject):
     request = pb.Request(txn=pb.TxnRequest(compare=[compare]))
     body = request.SerializeToString()
     assert steps_of(subject.v3.apply(index=1, time_ns=0, body=body).steps) >= 10
-    assert steps_of(subject.v3.read_txn(request.txn)) >= 10
+    assert steps_of(subject.v3.evaluate_read_only_txn(request.txn)) >= 10
 
 
 def nested(txn, times):

@@ -213,7 +213,7 @@ def test_readable_revisions_do_not_depend_on_garbage_collection():  # T08
                 assert response is expected
                 continue
             selected = response.value.results[1]
-            found = finished(member.v3.find(selected.request, selected.view))
+            found = finished(member.v3.evaluate_range(selected.request, selected.view))
             (record,) = found.records
             assert pb.KeyValue.FromString(record).mod_revision == revision
     assert len({finished(item.v3.compute_checksum()) for item in members}) == 1
@@ -286,7 +286,10 @@ def test_only_a_transaction_with_changes_is_reported_as_applied(subject):
     subject.put(b"a")
     assert subject.txn(success=[delete]).value.has_changes
     assert not subject.txn(success=[delete]).value.has_changes
-    assert rpc_errors.error_after_write(0, rpc_errors.COMPACTED) is rpc_errors.COMPACTED
-    error = rpc_errors.error_after_write(3, rpc_errors.COMPACTED)
+    assert (
+        rpc_errors.unsendable_response_error(0, rpc_errors.COMPACTED)
+        is rpc_errors.COMPACTED
+    )
+    error = rpc_errors.unsendable_response_error(3, rpc_errors.COMPACTED)
     assert error.status == rpc_errors.Status.UNKNOWN
     assert "applied at revision 3" in error.text

@@ -254,7 +254,7 @@ def test_each_delivery_batch_iterates_over_the_pending_watchers_only_once(subjec
             searches.append(len(self))
             return super().__iter__()
 
-    subject.v3._live._gathered = Gathered()
+    subject.v3._live._queued = Gathered()
     recorders = [
         RecordingWatcher(subject, b"a") for _ in range(watchers.CALLBACKS_MAX + 1)
     ]

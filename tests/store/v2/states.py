@@ -3,8 +3,8 @@
 import hashlib
 
 from kvd.store.v2.auth import Auth
-from kvd.store.v2.text import text_bytes
-from kvd.store.v2.tree import Directory, expand_node
+from kvd.store.v2.text import encode_text
+from kvd.store.v2.tree import Directory, expand_directory_chain
 
 
 def state_of(machine):
@@ -22,11 +22,11 @@ def state_of(machine):
     waiting = [("", store.root)]
     while waiting:
         path, kept = waiting.pop()
-        node = shown = expand_node(kept)
+        node = shown = expand_directory_chain(kept)
         if isinstance(node, Directory):
             shown = (node.created, node.modified, node.expiration_ns, len(node))
-            children = [item for part in node.parts() for item in part.items()]
-            children.sort(key=lambda item: text_bytes(item[0]))
+            children = [item for part in node.child_dicts() for item in part.items()]
+            children.sort(key=lambda item: encode_text(item[0]))
             waiting += [(f"{path}/{name}", child) for name, child in children]
         total.update(ascii((path, shown)).encode())
     return total.digest()

@@ -459,7 +459,7 @@ def same_log_same_users(requests: list[AuthRequest], make) -> None:
         second.check_access(request.by, "/a", write=True, recursive=True)
         second.user_names()
         list(second.snapshot().chunks)
-        second.take_writes()
+        second.take_v2_writes()
     assert state_of(first) == state_of(second)
 
 
@@ -504,6 +504,6 @@ def test_repr_omits_password_hashes(subject):
 
 
 def test_auth_state_machine_has_no_watchers_or_expiring_keys(subject):
-    subject.auth.internal_writes([])
+    subject.auth.emulate_v2_writes([])
     subject.auth.publish()
-    assert subject.auth.due(time_ns=1) == ()
+    assert subject.auth.due_requests(time_ns=1) == ()

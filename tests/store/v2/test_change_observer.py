@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from kvd.store.state_machine import InternalWrite, MissedChanges
+from kvd.store.state_machine import EmulatedV2Write, MissedChanges
 from kvd.store.v2.machine import V2
 
 from .conftest import Subject, restore
@@ -50,7 +50,7 @@ def test_snapshot_restore_tells_the_observer_of_events_missing_from_the_history(
     behind.observe_changes(noted.append)
     for value in "12345":
         subject.set("/a", value)
-    subject.v2.internal_writes([InternalWrite("set", "/0/version", "3.4")])
+    subject.v2.emulate_v2_writes([EmulatedV2Write("set", "/0/version", "3.4")])
     restore(behind, subject.v2)
     assert noted[0] == MissedChanges("v2", 1, 4)
     assert steps(noted[1:]) == [("set", "/a", 5)]

@@ -124,7 +124,7 @@ def overwritten(make_subject, times, make=V2, size=MIB):
 
 def test_large_events_evict_older_events_from_the_history(make_subject):
     subject = overwritten(make_subject, 40)
-    first = subject.v2.history_first_index
+    first = subject.v2.oldest_watchable_index
     # Each event's size includes both the new and the previous value.
     assert 40 - BYTES_MAX // (2 * MIB) < first <= 42 - BYTES_MAX // (2 * MIB)
     with pytest.raises(RequestError, match=rf"401: .* cleared \[{first}/{first - 1}\]"):
@@ -133,10 +133,10 @@ def test_large_events_evict_older_events_from_the_history(make_subject):
     assert (event.node.value, event.prev.value) == (large(first), large(first - 1))
     for number in range(900):
         subject.set("/small", str(number))
-    assert subject.v2.history_first_index == first
+    assert subject.v2.oldest_watchable_index == first
     for number in range(200):
         subject.set("/small", str(number))
-    assert subject.v2.history_first_index == 141
+    assert subject.v2.oldest_watchable_index == 141
 
 
 def test_removed_values_count_toward_the_history_size(make_subject):
@@ -146,7 +146,7 @@ def test_removed_values_count_toward_the_history_size(make_subject):
     for number in range(20):
         subject.delete(f"/{number}")
     subject.sync(subject.now + 1)
-    kept = subject.v2.index + 1 - subject.v2.history_first_index
+    kept = subject.v2.index + 1 - subject.v2.oldest_watchable_index
     assert BYTES_MAX // MIB - 2 < kept <= BYTES_MAX // MIB
 
 
@@ -161,7 +161,7 @@ def test_newest_event_is_kept_regardless_of_its_size(make_subject):
     subject = overwritten(make_subject, 2, size=BYTES_MAX * 3 // 4)
     (event,) = subject.watch("/k", since=2)
     assert event.node.value == large(2, BYTES_MAX * 3 // 4)
-    assert subject.v2.history_first_index == 2
+    assert subject.v2.oldest_watchable_index == 2
 
 
 def files(v2):
@@ -184,7 +184,7 @@ def test_event_history_and_key_tree_share_value_objects_even_after_a_restart(
 def test_oversized_history_in_a_snapshot_is_truncated_while_loading(make_subject):
     # A very long history allows 1 KiB per event, which is effectively no limit here.
     before = overwritten(make_subject, 100, of_size(300_000))
-    assert before.v2.history_first_index == 1
+    assert before.v2.oldest_watchable_index == 1
     after = make_subject()
     section = before.v2.snapshot()
     tracemalloc.start()

@@ -114,10 +114,10 @@ def test_only_root_may_import():
 @pytest.mark.parametrize("op", Op)
 def test_only_import_commands_need_a_higher_feature_level(subject, op, by):
     subject.v2.set_feature_level(IMPORTS)
-    level = subject.v2.needs_feature_level(encode_command(Command(op, "/a", by=by)))
+    level = subject.v2.required_feature_level(encode_command(Command(op, "/a", by=by)))
     assert level == (IMPORTS if op is Op.IMPORT else 1)
 
 
 @pytest.mark.parametrize("body", [b"", b"\1", b"\2", b"\2" + b"\xff" * 13])
 def test_truncated_command_is_not_recognized_as_an_import_command(subject, body):
-    assert subject.v2.needs_feature_level(body) == 1
+    assert subject.v2.required_feature_level(body) == 1

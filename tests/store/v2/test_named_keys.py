@@ -30,7 +30,7 @@ def ttl_needs_the_log(make_subject, make) -> None:
     subject.set("/other", "1")
     subject.v2.publish()
     assert subject.keys() == ["/k", "/other"]
-    bodies = subject.v2.due(time_ns=subject.now)
+    bodies = subject.v2.due_requests(time_ns=subject.now)
     assert subject.keys() == ["/k", "/other"]  # Calling due() expires nothing.
     (body,) = bodies
     (event,) = subject.apply(body)
@@ -59,12 +59,12 @@ def test_keys_expire_only_through_raft_entries_proposed_by_the_leader(make_subje
 def ttl_once(make_subject, make) -> None:
     subject = make_subject(make)
     subject.set("/k", "1", expiration_ns=NOW + 10 * SECOND)
-    assert subject.v2.due(time_ns=NOW + 10 * SECOND - 1) == ()
+    assert subject.v2.due_requests(time_ns=NOW + 10 * SECOND - 1) == ()
     assert subject.sync(NOW + 10 * SECOND - 1) == ()  # It does not expire early.
     subject = subject.restarted()
     assert subject.sync(NOW - 3600 * SECOND) == ()  # a new leader's clock is behind
     assert subject.get("/k").node.expiration_ns == NOW + 10 * SECOND
-    assert len(subject.v2.due(time_ns=NOW + 10 * SECOND)) == 1
+    assert len(subject.v2.due_requests(time_ns=NOW + 10 * SECOND)) == 1
     events = subject.sync(NOW + 10 * SECOND)
     assert [event.node.key for event in events] == ["/k"]  # It does expire.
     assert subject.sync(NOW + 20 * SECOND) == ()  # It expires only once.
@@ -113,12 +113,12 @@ def test_mass_key_expiration_is_split_into_sync_commands_of_bounded_size(subject
     keys = EXPIRE_MAX * SYNCS_MAX + 3
     for number in range(keys):
         subject.set(f"/k{number}", expiration_ns=NOW)
-    bodies = subject.v2.due(time_ns=NOW)
+    bodies = subject.v2.due_requests(time_ns=NOW)
     assert len(bodies) == SYNCS_MAX
     assert [len(subject.apply(body)) for body in bodies] == [EXPIRE_MAX] * SYNCS_MAX
-    (rest,) = subject.v2.due(time_ns=NOW)
+    (rest,) = subject.v2.due_requests(time_ns=NOW)
     assert len(subject.apply(rest)) == 3
-    assert subject.v2.due(time_ns=NOW) == ()
+    assert subject.v2.due_requests(time_ns=NOW) == ()
 
 
 # -- K03 --
@@ -151,7 +151,7 @@ def same_log_same_state(make_subject, make) -> None:
         second.apply(body)
         second.get("/", recursive=True)
         second.v2.snapshot()
-        second.v2.due(time_ns=NOW + 99 * SECOND)
+        second.v2.due_requests(time_ns=NOW + 99 * SECOND)
     assert watched
     assert state_of(second.v2) == state_of(first.v2)
     responses = [make_subject(make), make_subject(make)]
@@ -329,10 +329,10 @@ def compare_is_atomic(make_subject, make) -> None:
 
 def test_compare_and_swap_and_compare_and_delete_are_atomic(make_subject, monkeypatch):
     compare_is_atomic(make_subject, V2)
-    right = mutations._describe_mismatch
+    right = mutations._compare_failure_cause
     monkeypatch.setattr(
         mutations,
-        "_describe_mismatch",
+        "_compare_failure_cause",
         lambda command, old: right(command._replace(prev_index=0), old),
     )
     with pytest.raises(AssertionError):

@@ -445,27 +445,27 @@ def test_per_process_operation_counts_exclude_counts_restored_from_a_snapshot(su
     other = subject.restarted()
     other.set("/f", "3")
     assert other.v2.stats.sets_success == 3
-    assert other.v2.stats.local_count("sets_success") == 1
-    assert subject.v2.stats.local_count("sets_success") == 2
+    assert other.v2.stats.count_since_startup("sets_success") == 1
+    assert subject.v2.stats.count_since_startup("sets_success") == 2
 
 
 def test_oldest_index_in_the_event_history_advances_as_events_are_evicted(make_subject):
     subject = make_subject(lambda: V2(history_max=2))
-    assert subject.v2.history_first_index == 1
+    assert subject.v2.oldest_watchable_index == 1
     for _ in range(3):
         subject.set("/f")
-    assert subject.v2.history_first_index == 2
+    assert subject.v2.oldest_watchable_index == 2
     subject.watch("/f", since=2)
     with pytest.raises(RequestError):
         subject.watch("/f", since=1)
 
 
 def test_internal_writes_advance_the_v2_index_but_are_invisible_to_clients(subject):
-    from kvd.store.state_machine import InternalWrite
+    from kvd.store.state_machine import EmulatedV2Write
 
     actions = ("create", "set", "update", "delete")
-    subject.v2.internal_writes(
-        [InternalWrite(action, "/0/x", "1") for action in actions]
+    subject.v2.emulate_v2_writes(
+        [EmulatedV2Write(action, "/0/x", "1") for action in actions]
     )
     assert subject.v2.index == 4
     assert subject.keys() == []
@@ -477,11 +477,11 @@ def test_internal_writes_advance_the_v2_index_but_are_invisible_to_clients(subje
 
 
 def test_internal_reads_update_the_statistics_without_advancing_the_index(subject):
-    from kvd.store.state_machine import InternalWrite
+    from kvd.store.state_machine import EmulatedV2Write
 
     before = subject.v2.stats.values()[:2]
-    subject.v2.internal_writes(
-        [InternalWrite("get", "/0/x", "", ok=found) for found in (True, False, False)]
+    subject.v2.emulate_v2_writes(
+        [EmulatedV2Write("get", "/0/x", "", ok=found) for found in (True, False, False)]
     )
     assert subject.v2.index == 0
     after = subject.v2.stats.values()[:2]

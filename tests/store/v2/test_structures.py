@@ -16,7 +16,7 @@ from kvd.store.state_machine import run_to_completion
 from kvd.store.v2 import tree
 from kvd.store.v2.expiry import ExpiryIndex
 from kvd.store.v2.machine import V2
-from kvd.store.v2.tree import Directory, make_file
+from kvd.store.v2.tree import Directory, encode_file_node
 from tests.store.v2.states import state_of
 
 from .conftest import NOW, Subject, restore
@@ -29,11 +29,11 @@ def directory(epoch: int = 0) -> Directory:
 
 
 def file(value: str = "v") -> bytes:
-    return make_file(value.encode(), created=1, modified=1, expiration_ns=None)
+    return encode_file_node(value.encode(), created=1, modified=1, expiration_ns=None)
 
 
 def everything(d: Directory) -> dict[str, object]:
-    return {name: node for part in d.parts() for name, node in part.items()}
+    return {name: node for part in d.child_dicts() for name, node in part.items()}
 
 
 def test_large_directory_is_split_into_dicts_of_bounded_size():
@@ -42,7 +42,7 @@ def test_large_directory_is_split_into_dicts_of_bounded_size():
     for name in names:
         d.put(name, file(name))
     assert len(d) == 10_000
-    assert max(len(part) for part in d.parts()) <= tree.BUCKET_MAX
+    assert max(len(part) for part in d.child_dicts()) <= tree.BUCKET_MAX
     assert all(d.get(name) == file(name) for name in names)
     assert d.get("other") is None
     assert set(everything(d)) == set(names)
@@ -67,7 +67,7 @@ def test_cloned_directory_shares_hash_buckets_with_the_original_until_written():
     assert old.get("new") is None
     assert (len(old), len(new)) == (5_000, 5_000)
     assert new.get("7") == file("again")
-    before, after = ({id(part): part for part in d.parts()} for d in (old, new))
+    before, after = ({id(part): part for part in d.child_dicts()} for d in (old, new))
     assert len(before.keys() - after.keys()) <= 3  # only what was touched is copied
 
 
@@ -154,10 +154,10 @@ def test_restored_store_behaves_like_the_original():
 
 
 def test_indexes_used_by_internal_writes_stay_in_the_history_after_a_snapshot():
-    from kvd.store.state_machine import InternalWrite
+    from kvd.store.state_machine import EmulatedV2Write
 
     subject = Subject()
-    subject.v2.internal_writes([InternalWrite("create", "/0/x", "")] * 3)
+    subject.v2.emulate_v2_writes([EmulatedV2Write("create", "/0/x", "")] * 3)
     subject.set("/k", "1")
     again = subject.restarted()
     assert state_of(again.v2) == state_of(subject.v2)
@@ -476,7 +476,7 @@ def test_splitting_a_directory_without_path_compression_violates_an_invariant():
     d = directory()
     d.put("a", directory())
     with pytest.raises(InvariantViolated):
-        d.split_chain(["a", "b"])
+        d.split_directory_chain(["a", "b"])
 
 
 def test_a_deep_path_needs_no_recursion():
@@ -493,7 +493,7 @@ def test_a_deep_path_needs_no_recursion():
     subject.set(path[:-2] + "/t", expiration_ns=NOW)
     event = subject.delete("/d", recursive=True)
     assert list(seen) == [event]
-    assert subject.v2.due(time_ns=NOW) == ()
+    assert subject.v2.due_requests(time_ns=NOW) == ()
 
 
 def test_snapshot_that_does_not_start_with_the_root_is_rejected():
@@ -567,8 +567,8 @@ def check_expiries(subject, model):
     assert len(subject) == len(model)
     for time_ns in range(6):
         due = sum(1 for instant, _ in ordered_model if instant <= time_ns)
-        assert subject.due(time_ns, limit=99) == due
-        assert subject.due(time_ns, limit=2) == min(due, 2)
+        assert subject.count_expired(time_ns, limit=99) == due
+        assert subject.count_expired(time_ns, limit=2) == min(due, 2)
 
 
 def test_a_removed_directory_is_freed_in_small_steps(monkeypatch):
@@ -585,7 +585,7 @@ def test_a_removed_directory_is_freed_in_small_steps(monkeypatch):
     monkeypatch.setattr("kvd.store.v2.machine.FREED_AT_PUBLISH", 0)
     below = Noted(created=1, modified=1, expiration_ns=None, epoch=0)
     seen = weakref.ref(below)
-    subject.v2._store.writable_parent("/d/sub/below")[0].put("below", below)
+    subject.v2._store.get_parent_for_write("/d/sub/below")[0].put("below", below)
     del below
     subject.delete("/d", recursive=True)
     assert len(disposal) > 0

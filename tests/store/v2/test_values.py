@@ -11,7 +11,7 @@ from kvd.frontend.v2.key_json import ttl_seconds
 from kvd.store.v2.commands import Command, Op, Principal, decode_command, encode_command
 from kvd.store.v2.expiry import expiration_for_new_node, expiration_from_ttl
 from kvd.store.v2.machine import V2
-from kvd.store.v2.text import text_bytes
+from kvd.store.v2.text import encode_text
 
 SECOND = 1_000_000_000
 NOW = 1_700_000_000 * SECOND
@@ -101,9 +101,9 @@ def test_commands_with_unknown_versions_operations_or_flags_are_rejected():
 
 
 def test_strings_with_lone_unicode_surrogates_can_be_encoded():
-    assert text_bytes("\udc80") == b"\x80"
-    assert text_bytes("\ud800") == b"\xed\xa0\x80"
-    assert text_bytes("\udc80é\ud800") == b"\x80\xc3\xa9\xed\xa0\x80"
+    assert encode_text("\udc80") == b"\x80"
+    assert encode_text("\ud800") == b"\xed\xa0\x80"
+    assert encode_text("\udc80é\ud800") == b"\x80\xc3\xa9\xed\xa0\x80"
 
 
 @pytest.mark.parametrize(
@@ -155,7 +155,7 @@ def test_expiration_before_the_year_2000_makes_a_set_or_created_key_permanent(su
     assert subject.post("/q", expiration_ns=wrapped).node.expiration_ns is None
     # Update takes it literally, and the next Sync removes the node.
     assert subject.update("/k", expiration_ns=wrapped).node.expiration_ns == wrapped
-    assert len(subject.v2.due(time_ns=NOW)) == 1
+    assert len(subject.v2.due_requests(time_ns=NOW)) == 1
     assert len(subject.sync(NOW)) == 1
 
 
