@@ -204,7 +204,8 @@ class V3:
         # The two sets of lagging watchers take turns at catching up.
         self._backlogs = [self._slightly_behind, self._far_behind]
         # The oldest revision that a slow watcher still needs, for two periods: since
-        # the last call to release_stalled_watcher_history, and between the last two calls.
+        # the last call to release_stalled_watcher_history, and between the last two
+        # calls.
         self._undelivered = self._undelivered_before = NEVER
         # Stores that a snapshot or key import replaced, which are freed incrementally.
         self._replaced_stores: list[Store] = []
@@ -775,7 +776,8 @@ class V3:
         """
         Evaluate a small, unsorted range request at the current revision immediately.
 
-        :returns: None if the request needs the incremental :meth:`evaluate_range` instead.
+        :returns: None if the request needs the incremental :meth:`evaluate_range`
+            instead.
         """
         # Count the Range RPC in the metrics here, because every Range RPC calls this
         # method first.

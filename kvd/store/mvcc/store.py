@@ -70,7 +70,8 @@ class WatcherRetention(ValueClass):
     """
     The revisions that watchers still need, which garbage collection must retain.
 
-    :ivar first_unsent_revision: the oldest revision not yet offered to all active watchers.
+    :ivar first_unsent_revision: the oldest revision not yet offered to all active
+        watchers.
     :ivar first_undelivered: the oldest revision that a slow client has not accepted. It
         is retained only while the history is smaller than ``undelivered_bytes_max``.
     """

@@ -83,7 +83,9 @@ class V2:
 
     @property
     def revision(self) -> int:
-        """The etcd index, under the name that ``StateMachineWithRevisions`` requires."""
+        """
+        The etcd index, under the name that ``StateMachineWithRevisions`` requires.
+        """
         return self._store.index
 
     @property

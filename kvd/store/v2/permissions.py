@@ -53,7 +53,8 @@ class DuplicatePermissionError(ValueError):
 
 def grant_permissions(current: Permissions, granted: Permissions | None) -> Permissions:
     """
-    Return the sorted union of two permission sets, or ``current`` if ``granted`` is None.
+    Return the sorted union of two permission sets, or ``current`` if ``granted`` is
+    None.
 
     :raises DuplicatePermissionError: if ``current`` already contains a pattern of
         ``granted``.

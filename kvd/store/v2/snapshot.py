@@ -282,7 +282,8 @@ class _ValueDeduplicator:
 
     def deduplicate(self, file: File) -> File:
         """
-        Return the event history's copy of an encoded node if it has one, else ``read_event_node``.
+        Return the event history's copy of an encoded node if it has one, else
+        ``read_event_node``.
         """
         if len(file) < _SHARED_BYTES_MIN:
             return file

@@ -281,7 +281,8 @@ class Directory:
         """
         Yield the directory's children as dicts of bounded size, keyed by name.
 
-        A child may be a :class:`DirectoryChain`, which :func:`expand_directory_chain` converts.
+        A child may be a :class:`DirectoryChain`, which :func:`expand_directory_chain`
+        converts.
         """
         if self.items is not None:
             yield self.items
