@@ -39,12 +39,12 @@ def test_simulator_finds_compaction_that_checks_only_first_undelivered_revision(
     """
 
     class Hasty(V3):
-        def _watcher_backlog(self):
-            backlog = super()._watcher_backlog()
-            if self._store.log.first >= backlog.first_unsent_revision:
-                return backlog
+        def _watcher_retention(self):
+            retention = super()._watcher_retention()
+            if self._store.log.first >= retention.first_unsent_revision:
+                return retention
             return WatcherRetention(
-                NEVER, backlog.first_undelivered, backlog.undelivered_bytes_max
+                NEVER, retention.first_undelivered, retention.undelivered_bytes_max
             )
 
     expect(
@@ -57,10 +57,10 @@ def test_simulator_finds_compaction_that_checks_only_first_undelivered_revision(
 
 def test_simulator_finds_compaction_that_cancels_briefly_stalled_watchers():
     class Impatient(V3):
-        def _watcher_backlog(self):
-            backlog = super()._watcher_backlog()
+        def _watcher_retention(self):
+            retention = super()._watcher_retention()
             return WatcherRetention(
-                backlog.first_unsent_revision, NEVER, backlog.undelivered_bytes_max
+                retention.first_unsent_revision, NEVER, retention.undelivered_bytes_max
             )
 
     # A single member loses no messages, so its watchers receive many events.

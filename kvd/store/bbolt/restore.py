@@ -95,7 +95,8 @@ def _scan_revisions(
         expected = max(revision, compacted) + 1
         if changed > expected:
             raise StorageError(
-                f"corrupt etcd database: revisions {expected} to {changed - 1} are missing"
+                "corrupt etcd database: "
+                f"revisions {expected} to {changed - 1} are missing"
             )
         if changed != revision:
             keys.clear()

@@ -110,6 +110,7 @@ def test_every_proposal_type_has_a_defined_free_disk_space_requirement():
     }
     wire_names = {
         "encode_publish_request": "publish",
+        "encode_version_request": "version",
         "encode_feature_level_request": "level",
     }
     assert {kind for name, kind in REQUIRED_SPACE_BY_PROPOSAL if name == "cluster"} == {

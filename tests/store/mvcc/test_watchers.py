@@ -406,7 +406,9 @@ def test_watcher_added_after_a_delivery_failure_is_unaffected(subject):
     first = subject.v3.watch((b"a", b"b"), position=2, callback=on_changes)
     subject.put(b"a")
     changes = {b"a": b""}
-    subject.v3._live._left = iter(changes)  # This iterator raises on every use.
+    subject.v3._live._unmatched_changes = iter(
+        changes
+    )  # This iterator raises on every use.
     changes[b"b"] = b""
     with pytest.raises(WatchersFailed):
         subject.v3.publish()

@@ -464,9 +464,11 @@ def test_lookup_inside_a_compressed_path_compares_the_path_only_once(monkeypatch
     subject = Subject()
     subject.set("/a" * 100 + "/x", "1")
     compared = []
-    rest = tree.DirectoryChain.rest
+    rest = tree.DirectoryChain.nested_names
     monkeypatch.setattr(
-        tree.DirectoryChain, "rest", lambda chain: compared.append(chain) or rest(chain)
+        tree.DirectoryChain,
+        "nested_names",
+        lambda chain: compared.append(chain) or rest(chain),
     )
     assert subject.get("/a" * 90).node.key == "/a" * 90
     assert len(compared) == 1
