@@ -1144,7 +1144,9 @@ def test_rejected_learner_promotion_is_retried():
         raft=SimpleNamespace(
             commit=1, promotable_learner=lambda among: min(among, default=0)
         ),
-        cluster=SimpleNamespace(members=lambda: [learner], can_vote=lambda _: True),
+        cluster=SimpleNamespace(
+            members=lambda: [learner], is_promotable=lambda _: True
+        ),
         clock=world.clock,
         settings=SimpleNamespace(election_timeout_seconds=1.0),
     )
