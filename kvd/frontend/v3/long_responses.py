@@ -79,9 +79,7 @@ class LongResponses:
         """
         if size <= SMALL_BYTES:
             return self._run_steps(begin, track)
-        return self.evaluate(size, begin, track, written).addCallback(
-            _attach_memory_to_response
-        )
+        return self.evaluate(size, begin, track, written).addCallback(attach_memory)
 
     def evaluate(
         self,
@@ -174,7 +172,8 @@ def _release_memory(memory: Reservation, outcome: T) -> T:
     return outcome
 
 
-def _attach_memory_to_response(result: tuple[Encoded, RetainedMemory]) -> Encoded:
+def attach_memory(result: tuple[Encoded, RetainedMemory]) -> Encoded:
+    """Make a chunked response keep a memory reservation until it has been sent."""
     response, memory = result
     if isinstance(response, bytes):
         return response

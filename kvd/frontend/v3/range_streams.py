@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from functools import partial
 from typing import Final
 
 import attrs
 from twisted.internet.defer import Deferred
 
-from kvd.frontend.v3.key_responses import field, short_range_response
+from kvd.frontend.v3.calls import encoded_size
+from kvd.frontend.v3.key_responses import (
+    SCARCE_SHORT_BYTES,
+    nested_field,
+    range_response,
+)
 from kvd.frontend.v3.key_validation import check_range
-from kvd.frontend.v3.long_responses import RetainedMemory
+from kvd.frontend.v3.long_responses import RetainedMemory, attach_memory
 from kvd.frontend.v3.step_stream import StepStream
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.messages import RangeRequest
@@ -65,26 +70,41 @@ class RangeStream(StepStream):
         result: tuple[tuple[bytes, RangeResult], RetainedMemory],
     ) -> Iterator[None]:
         """
-        Send one chunk of records per step. Their memory reservation ends with this
-        generator.
+        Send the records in chunks. Their memory is released once all are sent.
         """
-        (header, found), _memory = result
+        (header, found), memory = result
         at, count = 0, FIRST_RECORDS
         while True:
             batch = self._next_chunk_records(found.records, at, count)
             at += len(batch)
             if at == len(found.records):
                 break
-            response = short_range_response(b"", request, RangeResult(batch, 0, False))
-            self._outlet.send(field(b"\x0a", response))
-            if len(batch) == count and 2 * len(response) <= self._chunk_bytes:
+            size = yield from self._send(
+                b"", request, RangeResult(batch, 0, False), memory
+            )
+            if len(batch) == count and 2 * size <= self._chunk_bytes:
                 count *= 2
-            elif len(response) > self._chunk_bytes:
+            elif size > self._chunk_bytes:
                 count = max(count // 2, 1)
             yield
         last = RangeResult(batch, found.count, found.more)
-        response = short_range_response(header, request, last)
-        self._outlet.send(field(b"\x0a", response))
+        yield from self._send(header, request, last, memory)
+
+    def _send(
+        self,
+        header: bytes,
+        request: RangeRequest,
+        chunk: RangeResult,
+        memory: RetainedMemory,
+    ) -> Generator[None, None, int]:
+        """
+        Send one response, and return its size.
+
+        A large response copies its records from the store only as the client reads it.
+        """
+        response = yield from range_response(header, request, chunk, SCARCE_SHORT_BYTES)
+        self._outlet.send(nested_field(b"\x0a", attach_memory((response, memory))))
+        return encoded_size(response)
 
     def _next_chunk_records(
         self, records: list[bytes], at: int, count: int

@@ -85,7 +85,8 @@ class StepStream:
 
     def _run_step(self) -> None:
         self._is_scheduled = False
-        if self._steps is None:
+        # Other streams may have filled the connection since this step was queued.
+        if self._steps is None or self._outlet.blocked:
             return
         try:
             next(self._steps)

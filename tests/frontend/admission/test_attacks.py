@@ -1,5 +1,7 @@
 """One client cannot take a member's memory or its Raft log away from the others."""
 
+import tracemalloc
+
 import pytest
 
 from kvd.net.admission.ledger import BACKLOG_BYTES_MAX, SCARCE_PROGRESS_SECONDS
@@ -167,3 +169,42 @@ def test_all_reserved_memory_is_released_no_matter_how_requests_end(
         client.client.protocol.drain()
     member.wait(0.1 if ending in {"lost", "canceled"} else 9)
     assert member.ledger.used_bytes == 0
+
+
+@pytest.mark.parametrize("connections", [1, 40])
+def test_concurrent_range_streams_do_not_each_copy_a_large_chunk(
+    start_member, connections
+):
+    """A6: a paused stream kept its last chunk, which the ledger did not know of."""
+    member = start_member(client_memory_bytes=16 * MIB)
+    for number in range(16):
+        member.call("Put", pb.PutRequest(key=b"%d" % number, value=bytes(200 * KIB)))
+    clients = [member.connect("client", window=0) for _ in range(connections)]
+    request = pb.RangeRequest(**EVERYTHING)
+    tracemalloc.start()
+    try:
+        calls = [
+            clients[n % connections].start("RangeStream", request) for n in range(40)
+        ]
+        member.settle()
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak_bytes < 4 * MIB
+    for number, call in enumerate(calls):
+        clients[number % connections].grant(call, 4 * MIB)
+    member.settle()
+    assert {(call.status, call.size > 3 * MIB) for call in calls} == {(0, True)}
+
+
+def test_burst_of_range_streams_cannot_exceed_the_backlog_of_its_connection(
+    start_member,
+):
+    """A6: the backlog is checked when a step runs, not only when it is queued."""
+    member = start_member()
+    member.call("Put", pb.PutRequest(key=b"a", value=bytes(200 * KIB)))
+    attacker = member.connect("attacker", window=0)
+    for _ in range(500):
+        attacker.start("RangeStream", pb.RangeRequest(key=b"a"))
+    member.settle()
+    assert BACKLOG_BYTES_MAX < member.peak_bytes < BACKLOG_BYTES_MAX + 4 * MIB
