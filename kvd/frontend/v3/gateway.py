@@ -328,20 +328,26 @@ class Gateway:
         request.body = b""
         request.is_open_ended = True
         start = partial(self._start_stream, rpc, caller, seconds, len(data))
-        if method.client_streams:
-            body = JsonBody(data)
-            return start(more, body, _read_first_request(body, method))
-        start_single = partial(start, None, JsonBody(b""))
         checked = rpc.check_credentials(caller, len(data))
-        if checked is None and len(data) <= STEP_BYTES:
-            return start_single(JsonBody(data).next(method.request) or method.request())
-        steps = _parse_in_steps(method.request, data)
-        reading = (checked or succeed(b"")).addCallback(
-            lambda _: scheduler.run_later(steps)
+
+        def parse_and_start(_: object = None) -> Deferred[AnyResponse]:
+            if method.client_streams:
+                body = JsonBody(data)
+                return start(more, body, _read_first_request(body, method))
+            start_single = partial(start, None, JsonBody(b""))
+            kind = method.request
+            if len(data) <= STEP_BYTES:
+                return start_single(JsonBody(data).next(kind) or kind())
+            parsed = scheduler.run_later(_parse_in_steps(kind, data))
+            return parsed.addCallback(start_single)
+
+        started = (
+            parse_and_start()
+            if checked is None
+            else checked.addCallback(parse_and_start)
         )
-        return reading.addCallbacks(
-            start_single,
-            lambda error: error_response(translate_gateway_failure(error, method.path)),
+        return started.addErrback(
+            lambda error: error_response(translate_gateway_failure(error, method.path))
         )
 
     def _start_stream(

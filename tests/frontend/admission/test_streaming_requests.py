@@ -38,12 +38,13 @@ def test_large_watch_request_is_served_after_the_token_of_its_stream_expired(
     assert (call.response.created, call.response.canceled) == (True, False)
 
 
+@pytest.mark.parametrize("path", ["election/observe", "watch", "lease/keepalive"])
 def test_large_gateway_stream_request_of_an_anonymous_client_is_not_parsed(
-    start_member,
+    start_member, path
 ):
     member = start_member()
     member.enable_auth()
-    client = member.post("attacker", "election/observe", ["not a request"] * 500)
+    client = member.post("attacker", path, ["not a request"] * 500)
     member.settle()
     assert rpc_errors.USER_EMPTY.text.encode() in response_of(client).body
 
