@@ -15,8 +15,9 @@ from weakref import WeakSet
 
 from kvd.errors import Unavailable
 from kvd.frontend.client_port import ClientPort
+from kvd.frontend.v3.pinned_reads import PinnedReads
 from kvd.net.http.common_responses import plain_error
-from kvd.net.http.exchange import AnyResponse, Request, StreamedResponse
+from kvd.net.http.exchange import AnyResponse, BodySink, Request, StreamedResponse
 from kvd.net.http.long_responses import BodyWriter
 from kvd.replica.archive.uploader import BackupSource
 from kvd.store.state_machine import ChecksumSteps
@@ -57,8 +58,16 @@ class BackupApi:
             _checksum_chunks(applier.checksum()) if is_checksum else applier.snapshot(),
         )
         self._streams.add(lines)
-        writer = partial(BodyWriter, self._port.scheduler, lines, _HELD_BYTES)
+        writer = partial(self._start_writing, lines)
         return StreamedResponse(200, _HEADERS, writer, cors=False)
+
+    def _start_writing(self, lines: Iterator[bytes], outlet: BodySink) -> BodyWriter:
+        """Send a backup, unless the history that it retains threatens the quota."""
+        port, source = self._port, self._source
+        writer = BodyWriter(port.scheduler, lines, _HELD_BYTES, outlet)
+        pinned = PinnedReads(source.v3, source.clock, port.settings)
+        pinned.track_export(writer.stopped).addErrback(lambda _: outlet.abort())
+        return writer
 
     def _response_lines(
         self, header: object, chunks: Iterator[bytes]

@@ -128,7 +128,7 @@ class Keys:
         self._scheduler = context.scheduler
         self._ledger = context.admission.ledger
         self._log_budget = context.admission.log_budget
-        self._pinned = PinnedReads(context)
+        self._pinned = PinnedReads(context.store, context.clock, context.config)
         self._operations_max = context.config.max_txn_ops
         self._request_bytes_max = context.config.max_request_bytes
         self._quota = quota

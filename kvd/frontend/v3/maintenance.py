@@ -4,12 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator
 from functools import partial
-from math import inf
 from typing import Final, cast
 from weakref import WeakValueDictionary
 
 import attrs
-from twisted.internet.defer import Deferred, DeferredLock
+from twisted.internet.defer import DeferredLock
 
 from kvd.frontend.admin.status import ALARMS
 from kvd.frontend.admin.versions import minor_version
@@ -29,11 +28,6 @@ from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected, Status
 SNAPSHOTS_MAX: Final = 4
 """Maximum number of concurrent snapshots. Each one pins history against compaction."""
 
-_SNAPSHOT_ABORTED: Final = Rejection(
-    Status.RESOURCE_EXHAUSTED,
-    "etcdserver: the snapshot was aborted because it kept a compaction from freeing "
-    "space below quota-backend-bytes; request it again",
-)
 _UNKNOWN_ALARM: Final = Rejection(
     Status.INVALID_ARGUMENT, "etcdserver: unknown alarm type"
 )
@@ -61,7 +55,8 @@ class Maintenance:
             WeakValueDictionary()
         )
         self._snapshots = SharedLimit(SNAPSHOTS_MAX)
-        self._pinned = PinnedReads(self._context)
+        context = self._context
+        self._pinned = PinnedReads(context.store, context.clock, context.config)
 
     async def alarm(self, caller: Caller, request: pb.AlarmRequest) -> Encoded:
         if request.action == request.GET:
@@ -179,13 +174,5 @@ class Maintenance:
             scheduler=self._context.scheduler,
             clock=self._context.clock,
             ended=partial(self._snapshots.release, address, 1),
-            track=self._track_snapshot,
+            track=self._pinned.track_export,
         )
-
-    def _track_snapshot(self, finished: Deferred[None]) -> Deferred[None]:
-        """
-        Abort a snapshot only if the old revisions that it keeps in memory risk
-        exceeding the storage quota.
-        """
-        oldest = self._context.store.compacted_revision
-        return self._pinned.track(finished, oldest, _SNAPSHOT_ABORTED, inf)

@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from math import inf
 from typing import Any, Final, TypeVar
 
 import attrs
 from twisted.internet.defer import Deferred
-from twisted.internet.interfaces import IDelayedCall
+from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.python.failure import Failure
 
-from kvd.frontend.v3.context import ServiceContext
+from kvd.config import Config
 from kvd.frontend.v3.long_responses import make_abortable
 from kvd.frontend.v3.quota import DEFAULT_BYTES
-from kvd.store.mvcc.rpc_errors import Rejection
+from kvd.store.mvcc.machine import V3
+from kvd.store.mvcc.rpc_errors import Rejection, Status
 
 T = TypeVar("T")
 
@@ -23,6 +25,12 @@ GRACE_SECONDS: Final = 10.0
 """Time that a read may continue after its revision was compacted."""
 
 _ABORTS_MAX: Final = 200  # maximum number of reads aborted per check
+
+_SNAPSHOT_ABORTED: Final = Rejection(
+    Status.RESOURCE_EXHAUSTED,
+    "etcdserver: the snapshot was aborted because it kept a compaction from freeing "
+    "space below quota-backend-bytes; request it again",
+)
 
 
 @attrs.define
@@ -49,11 +57,11 @@ class PinnedReads:
     larger than the unused part of the quota.
     """
 
-    def __init__(self, context: ServiceContext) -> None:
-        self._store = context.store
-        self._clock = context.clock
+    def __init__(self, store: V3, clock: IReactorTime, config: Config) -> None:
+        self._store = store
+        self._clock = clock
         # The storage quota in bytes, or a negative number if there is no quota.
-        self._quota_bytes = context.config.quota_backend_bytes or DEFAULT_BYTES
+        self._quota_bytes = config.quota_backend_bytes or DEFAULT_BYTES
         # The reads in flight. Their results are typed as Any because they are not used
         # here.
         self._reads: dict[Deferred[Any], _PinnedRead] = {}
@@ -87,6 +95,16 @@ class PinnedReads:
         result.addBoth(finished)
         self._schedule_check()
         return result
+
+    def track_export(self, finished: Deferred[None]) -> Deferred[None]:
+        """
+        Track a copy of the whole store, which may take long, until ``finished`` fires.
+
+        It is aborted only if the history that it retains threatens the quota.
+        """
+        return self.track(
+            finished, self._store.compacted_revision, _SNAPSHOT_ABORTED, inf
+        )
 
     def _schedule_check(self) -> None:
         if self._reads and self._timer is None:

@@ -96,6 +96,7 @@ class BodyWriter:
     Writes a large response body one chunk at a time, while the client keeps reading.
 
     :ivar held_bytes: the memory that stays in use until the last chunk is written.
+    :ivar stopped: fires when the body is complete or has been abandoned.
     """
 
     is_idle = False
@@ -108,6 +109,7 @@ class BodyWriter:
         outlet: BodySink,
     ) -> None:
         self.held_bytes = held_bytes
+        self.stopped: Deferred[None] = Deferred()
         self._scheduler = scheduler
         self._chunks: Iterator[bytes] | None = chunks
         self._outlet = outlet
@@ -122,8 +124,10 @@ class BodyWriter:
         self._scheduler.later(self._write_next_chunk)
 
     def stop(self) -> None:
-        """Drop the remaining chunks, because the client has disconnected."""
+        """Drop the remaining chunks, for example after a disconnect."""
         self._chunks = None
+        if not self.stopped.called:
+            self.stopped.callback(None)
 
     def finish(self) -> None:
         """Do nothing: the body is finite, so it may complete during shutdown."""
@@ -135,12 +139,12 @@ class BodyWriter:
         try:
             chunk = next(self._chunks, None)
             if chunk is None:
-                self._chunks = None
+                self.stop()
                 self._outlet.end()
             elif chunk:
                 self._outlet.send(chunk)
         except Exception:  # noqa: BLE001 -- abort, do not truncate silently
             _log.failure("internal error while writing a response")
-            self._chunks = None
+            self.stop()
             self._outlet.abort()
         self.resume()

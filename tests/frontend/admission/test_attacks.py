@@ -8,6 +8,7 @@ from kvd.net.admission.ledger import BACKLOG_BYTES_MAX, SCARCE_PROGRESS_SECONDS
 from kvd.net.http2 import frames
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.rpc_errors import Status
+from tests.client_port import Client
 from tests.frontend.admission.member import EVERYTHING, KIB, MIB
 
 HOLDS = pb.Compare(**EVERYTHING, target="VERSION", result="GREATER")
@@ -208,3 +209,30 @@ def test_burst_of_range_streams_cannot_exceed_the_backlog_of_its_connection(
         attacker.start("RangeStream", pb.RangeRequest(key=b"a"))
     member.settle()
     assert BACKLOG_BYTES_MAX < member.peak_bytes < BACKLOG_BYTES_MAX + 4 * MIB
+
+
+def test_unread_backup_download_is_aborted_before_its_history_fills_the_quota(
+    start_member,
+):
+    """A4."""
+    member = start_member(quota_backend_bytes=10 * MIB)
+    put = pb.PutRequest(key=b"a", value=bytes(MIB))
+
+    def overwrite_and_compact():
+        revision = member.call("Put", put).header.revision
+        member.call("Compact", pb.CompactionRequest(revision=revision))
+        member.wait(0.3)
+
+    overwrite_and_compact()
+    attacker = Client(member, "attacker")
+    attacker.send("GET /backup/snapshot HTTP/1.1\r\nHost: k\r\n\r\n")
+    member.settle(until=lambda: attacker.output)
+    attacker.protocol.pauseProducing()
+    overwrite_and_compact()
+    assert attacker.end == "open"
+    for _ in range(5):
+        overwrite_and_compact()
+    assert attacker.end != "open"
+    attacker.lose()
+    member.wait(1)
+    assert member.v3.size < 2 * MIB
