@@ -132,7 +132,7 @@ class MountedCall:
     # -- IPushProducer -----------------------------------------------------------------
 
     def pauseProducing(self) -> None:
-        self.call.blocked = True
+        self.call.pause()
 
     def resumeProducing(self) -> None:
         self.call.resume()

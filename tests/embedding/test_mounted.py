@@ -442,3 +442,33 @@ def test_request_body_above_the_size_limit_is_not_read():
     )
     assert b"too large" in output
     assert not outer.member.proposals
+
+
+def test_unread_watch_on_an_embedding_site_counts_against_the_budget_until_aborted():
+    outer = MountedMember(body_timeout=5000)
+    ledger = outer.site.admission.ledger
+    _, transport = watch(outer, stream=True)
+    transport.producer.pauseProducing()
+    outer.put("w", "v" * 100_000)
+    outer.site.clock.pump([1, 1])
+    assert ledger.used_bytes > 100_000
+    transport.producer.resumeProducing()
+    assert ledger.used_bytes == 0
+    outer.site.clock.pump([1] * 6)
+    assert not transport.disconnecting
+    transport.producer.pauseProducing()
+    outer.site.clock.pump([1] * 6)
+    assert transport.disconnecting
+    assert (ledger.used_bytes, outer.site.watches.watcher_count) == (0, 0)
+
+
+def test_large_body_on_an_embedding_site_counts_against_the_budget_until_its_response():
+    outer = MountedMember()
+    ledger = outer.site.admission.ledger
+    channel, transport = outer.connect()
+    body = "value=" + "v" * 50_000
+    channel.dataReceived(_request("/kvd", "PUT", "/v2/keys/a", FORM, body))
+    assert ledger.used_bytes >= len(body)
+    outer.port.settle()
+    assert transport.value().startswith(b"HTTP/1.1 201 Created")
+    assert ledger.used_bytes == 0

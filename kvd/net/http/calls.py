@@ -13,15 +13,17 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Protocol, cast
 
 import attrs
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from kvd.net.admission.ledger import SMALL_BYTES, Reservation
 from kvd.net.admission.principals import Flow, Task
 from kvd.net.http import common_responses
+from kvd.net.http.channel import BLOCKED_SECONDS
 from kvd.net.http.chunked_body import TOO_LARGE
 from kvd.net.http.common_responses import INTERNAL_ERROR, PLAIN_TEXT
 from kvd.net.http.exchange import (
@@ -126,6 +128,8 @@ class Call:
         self._parsed_request: Request | None = None
         self._pending_response: Deferred[AnyResponse] | None = None
         self._stream: BodyProducer | None = None
+        # For a request from an embedding site: its body, and later its paused response.
+        self._memory: Reservation | None = None
         self._finished = False
         self.blocked = False
 
@@ -158,9 +162,46 @@ class Call:
         """The memory that the producer of a streamed body holds."""
         return 0 if self._stream is None else self._stream.held_bytes
 
+    def pause(self) -> None:
+        """
+        Pause the streamed body, because the client of an embedding site is not reading.
+
+        As on kvd's own port, the response is aborted if that lasts too long.
+        """
+        self.blocked = True
+        if self._server is not None and not self._finished:
+            self._reserve_memory(self._server, SMALL_BYTES).await_client()
+            self._server.client_blocked(self)
+
+    def track_unsent_bytes(self, now: float) -> bool:
+        """
+        Count a paused response against its client's memory budget.
+
+        Return False if the client is reading again.
+        """
+        memory = self._memory
+        if memory is None or memory.progress_at is None:
+            return False
+        if now - memory.progress_at >= BLOCKED_SECONDS:
+            memory.resize(SMALL_BYTES + self.held_bytes)
+        return True
+
+    def _reserve_memory(self, server: HttpPort, size: int) -> Reservation:
+        if self._memory is None:
+            flow = cast(Flow, self._flow)
+            self._memory = server.admission.ledger.reserve(flow, lambda _: self.abort())
+        self._memory.resize(size)
+        return self._memory
+
+    def _release_memory(self) -> None:
+        memory, self._memory = self._memory, None
+        if memory is not None:
+            memory.close()
+
     def resume(self) -> None:
         """Resume the streamed body, because the sink accepts chunks again."""
         self.blocked = False
+        self._release_memory()
         if self._server is not None and self._flow is not None:
             self._server.scheduler.start(self._flow, self._resume_stream)
 
@@ -289,10 +330,13 @@ class Call:
                 request.form_problem = TOO_LARGE
             else:
                 request.body = body
+                if call.web_request is not None and len(body) > SMALL_BYTES:
+                    self._reserve_memory(server, len(body))
         return handler, request
 
     def _write_response(self, response: AnyResponse) -> None:
         self._pending_response = None
+        self._release_memory()
         server = self._server
         if self._finished or server is None:
             return
@@ -338,6 +382,7 @@ class Call:
 
     def _mark_finished(self) -> None:
         self._finished = True
+        self._release_memory()
         stream, self._stream = self._stream, None
         response, self._pending_response = self._pending_response, None
         if stream is not None:

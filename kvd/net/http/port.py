@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 
 class BlockedClient(Protocol):
-    """An HTTP/1 connection or an HTTP/2 stream whose client is not reading."""
+    """A connection, HTTP/2 stream or embedded request whose client is not reading."""
 
     def track_unsent_bytes(self, now: float) -> bool:
         """
