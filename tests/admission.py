@@ -30,7 +30,7 @@ def assert_nothing_is_charged(admission: AdmissionControl) -> None:
     assert ledger.used_bytes == 0
     assert not (ledger._by_flow or ledger._waiting or ledger._watched)
     assert not (ledger._requesters or ledger._granted_counts)
-    assert not (admission.log_budget._admitted or admission.log_budget._waiting)
+    assert not (admission.apply_budget._admitted or admission.apply_budget._waiting)
     assert not admission.scheduler.root.queue
     assert admission.scheduler.current is None
     for principal in admission.principals:

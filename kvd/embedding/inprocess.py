@@ -115,7 +115,7 @@ class InProcessResponse:
         self._protocol: IProtocol | None = None
         self.call = Call(request, self)
         # Pause the member's writes until the client calls deliverBody().
-        self.call.blocked = True
+        self.call.is_blocked = True
         self.outcome: Deferred[IResponse] = Deferred(self._on_cancel)
         self.code = 0
         self.phrase = b""
@@ -184,7 +184,7 @@ class InProcessResponse:
     # -- the transport of the response body --------------------------------------------
 
     def pauseProducing(self) -> None:
-        self.call.blocked = True
+        self.call.is_blocked = True
 
     def resumeProducing(self) -> None:
         self.call.resume()

@@ -15,7 +15,7 @@ from weakref import WeakSet
 
 from kvd.errors import Unavailable
 from kvd.frontend.client_port import ClientPort
-from kvd.frontend.v3.pinned_reads import PinnedReads
+from kvd.frontend.v3.pinned_reads import RevisionPinningReads
 from kvd.net.http.common_responses import plain_error
 from kvd.net.http.exchange import AnyResponse, BodySink, Request, StreamedResponse
 from kvd.net.http.long_responses import BodyWriter
@@ -65,7 +65,7 @@ class BackupApi:
         """Send a backup, unless the history that it retains threatens the quota."""
         port, source = self._port, self._source
         writer = BodyWriter(port.scheduler, lines, _HELD_BYTES, outlet)
-        pinned = PinnedReads(source.v3, source.clock, port.settings)
+        pinned = RevisionPinningReads(source.v3, source.clock, port.settings)
         pinned.track_export(writer.stopped).addErrback(lambda _: outlet.abort())
         return writer
 

@@ -262,8 +262,8 @@ class ClientPort(HttpPort):
             return NOT_FOUND
         await self.member.late_imports.wait()
         size = len(request.path) + len(request.body)
-        if not self.scheduler.has_time(size):
-            await self.scheduler.wait()
+        if not self.scheduler.has_time_left(size):
+            await self.scheduler.wait_to_start_request()
         return await self._klein_bridge.render(request, web_request)
 
     @cached_property

@@ -200,7 +200,7 @@ class HttpApi:
                 return plain_error(401, "only a user with the root role sees clients")
         except Unavailable as error:
             return plain_error(503, str(error))
-        report = await port.scheduler.run_later(port.top_clients.report())
+        report = await port.scheduler.queue_generator(port.top_clients.report())
         return Response(200, JSON, json.dumps(report).encode() + b"\n", cors=False)
 
     @app.route("/config/local/log", methods=["PUT"])

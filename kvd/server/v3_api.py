@@ -14,7 +14,7 @@ from kvd.frontend.v3.auth import Auth
 from kvd.frontend.v3.authorization import Authorization, Tokens
 from kvd.frontend.v3.auto_compaction import AutoCompaction
 from kvd.frontend.v3.availability import Availability
-from kvd.frontend.v3.calls import Rpcs, service_rpcs
+from kvd.frontend.v3.calls import Rpcs, build_rpc_table
 from kvd.frontend.v3.cluster import Cluster
 from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.coroutine_calls import coroutine_rpcs
@@ -95,8 +95,8 @@ class V3Api:
         """
         keys = Keys(self.context, self.quota, self.authorization)
         return {
-            **service_rpcs("etcdserverpb.KV", keys),
-            **service_rpcs("etcdserverpb.Watch", self.watches),
+            **build_rpc_table("etcdserverpb.KV", keys),
+            **build_rpc_table("etcdserverpb.Watch", self.watches),
         }
 
     @cached_property
@@ -133,7 +133,7 @@ class V3Api:
             context=self.context,
             tokens=self.tokens,
             checks=self.checks,
-            known=PasswordCache(self.secret, config.auth_cache_max),
+            password_cache=PasswordCache(self.secret, config.auth_cache_max),
             authorize=self.authorization.check,
             v2=self.users if config.enable_v2 else None,
         )
@@ -144,7 +144,7 @@ class V3Api:
         leases = coroutine_rpcs("etcdserverpb.Lease", self.leases)
         stored = {**self.kv_and_watch_rpcs(), **leases}
         # The Lock and Election services access keys with their caller's permissions.
-        internal_rpcs = self._with_audit(self.authorization.protect(stored))
+        internal_rpcs = self._with_audit(self.authorization.wrap_rpcs(stored))
         client = ServiceClient(internal_rpcs, self.context.clock)
         maintenance = Maintenance(self.context, self._export_database)
         services: Rpcs = {
@@ -155,18 +155,18 @@ class V3Api:
             **coroutine_rpcs("v3lockpb.Lock", Locks(client)),
             **coroutine_rpcs("v3electionpb.Election", Elections(client)),
             **coroutine_rpcs("kvdpb.Migration", Migration(self.context, self.quota)),
-            **service_rpcs("grpc.health.v1.Health", Health()),
+            **build_rpc_table("grpc.health.v1.Health", Health()),
         }
         if self.context.config.enable_v2:
             guard = V2AuthGuard(self.context, self.users, self.authenticate_root)
-            services = guard.protect(services)
+            services = guard.wrap_rpcs(services)
         # The order of these wrappers decides which error a client sees if several
         # checks fail. The outermost check, added last, runs first.
-        services = self.authorization.protect(services)
-        return self._with_audit(self._availability.protect(services))
+        services = self.authorization.wrap_rpcs(services)
+        return self._with_audit(self._availability.wrap_rpcs(services))
 
     def _with_audit(self, rpcs: Rpcs) -> Rpcs:
-        return rpcs if self.audit is None else self.audit.wrap(rpcs)
+        return rpcs if self.audit is None else self.audit.wrap_rpcs(rpcs)
 
     def start(self) -> None:
         """Start the background tasks, such as lease expiry and automatic compaction."""

@@ -250,7 +250,7 @@ class Http2Client(_Client):
     def _reset(self, step: dict) -> Iterator[bytes]:
         for stream in self._selected(step):
             self.streams.pop(stream.id, None)
-            yield frames.reset(stream.id, frames.CANCEL)
+            yield frames.rst_stream(stream.id, frames.CANCEL)
 
     def _window(self, step: dict) -> Iterator[bytes]:
         if step["of"] == "settings":

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from kvd.frontend.grpc.requests import RequestParser
 from kvd.frontend.v3.watches import _OpenWatcher
-from kvd.net.admission.ledger import Ledger
+from kvd.net.admission.memory_ledger import MemoryLedger
 from kvd.net.admission.scheduler import Scheduler
 from kvd.net.http2 import frames
 from kvd.net.http2.frame_layer import FrameLayer
@@ -26,13 +26,15 @@ def _after(owner: type, name: str, action) -> None:
 
 def _free_end_stream() -> None:
     """The frame loop does not check the quantum after an empty END_STREAM frame."""
-    has_time, skipped = Scheduler.has_time, []
+    has_time_left, skipped = Scheduler.has_time_left, []
 
     def skip_check(layer, _stream_id, flags, content) -> None:
         skipped[:] = [True] if flags & frames.END_STREAM and not content else []
 
     _after(FrameLayer, "_read_data", skip_check)
-    Scheduler.has_time = lambda *args: skipped.pop() if skipped else has_time(*args)
+    Scheduler.has_time_left = lambda *args: (
+        skipped.pop() if skipped else has_time_left(*args)
+    )
 
 
 def _watcher_keeps_request() -> None:
@@ -57,8 +59,8 @@ def _limit_only_at_headers() -> None:
         reservation.flow.is_full = False
 
     _after(FrameLayer, "_read_header_block", reject_if_over_budget)
-    _after(Ledger, "resize", never_full)
-    Ledger._shed_top_consumers = lambda _ledger: None
+    _after(MemoryLedger, "resize", never_full)
+    MemoryLedger._cancel_largest_memory_users = lambda _ledger: None
 
 
 BUGS = {

@@ -60,11 +60,11 @@ class Watch:
         header = pb.ResponseHeader(revision=time.monotonic_ns())
         self._outlet.send(pb.WatchResponse(header=header).SerializeToString())
 
-    def received(self, _request: pb.WatchRequest) -> None:
+    def on_request(self, _request: pb.WatchRequest) -> None:
         if not self._ticks.running:
             self._ticks.start(0.01)
 
-    def half_closed(self) -> None: ...
+    def on_half_close(self) -> None: ...
 
     def resume(self) -> None: ...
 

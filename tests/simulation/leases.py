@@ -82,7 +82,7 @@ class LeaseChecker:
 
 
 class Outlet:
-    blocked = False
+    is_blocked = False
 
     def __init__(self, ended):
         self.responses, self._ended = [], ended
@@ -204,8 +204,8 @@ class LeaseWorld(World):
                 SERVICE + "LeaseKeepAlive"
             ]
             stream = rpc.open(Caller(), Outlet(ended))
-            stream.received(LeaseKeepAliveRequest(ID=lease_id))
-            stream.half_closed()
+            stream.on_request(LeaseKeepAliveRequest(ID=lease_id))
+            stream.on_half_close()
 
         run.process.after(0, begin)
         return results

@@ -153,14 +153,14 @@ class UnconfirmedLeaderClock(LeaseClock):
     """A buggy lease clock that never confirms its leadership with a quorum."""
 
     async def _confirm_leadership(self):
-        self._sync_lease_changes()
+        self._apply_grants_and_revocations()
         return self._member.commit_index
 
 
 class IgnoresOldLeasesClock(LeaseClock):
     """A buggy lease clock that never expires leases from before its election."""
 
-    def _compute_deadline_batch(self):
+    def _initialize_next_deadlines(self):
         self._unscheduled = None
 
 

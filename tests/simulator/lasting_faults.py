@@ -325,7 +325,7 @@ class AvailabilityChecker:
             )
             renewals = LeaseRequestBatcher(context, "renew")
             clock = LeaseClock(context)
-            renewals.serve_as_leader(clock.renew)
+            renewals.register_leader_handler(clock.renew)
             run.process.after(0, clock.start)
             counting.append((run, renewals))
         return counting

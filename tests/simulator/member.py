@@ -281,7 +281,7 @@ class CheckedRun(Run):
         )
         self.tokens = api.tokens
         GarbageCollector(context, stalled_watcher_polls=STALLED_WATCHER_POLLS).start()
-        return api.authorization.protect(api.kv_and_watch_rpcs())
+        return api.authorization.wrap_rpcs(api.kv_and_watch_rpcs())
 
     def _start_listener(
         self, log: InitialLog, persistence: Persistence

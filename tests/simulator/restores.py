@@ -89,7 +89,7 @@ class ReconnectingClient(WanderingClient):
         create = WatchCreateRequest(
             key=PREFIX, range_end=PREFIX_END, start_revision=start
         )
-        call.received(WatchRequest(create_request=create))
+        call.on_request(WatchRequest(create_request=create))
         call.stop()
         if not responses or responses[-1].canceled:
             return

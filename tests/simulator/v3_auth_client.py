@@ -108,7 +108,7 @@ class V3AuthClient(RandomClient):
             issuing = run.tokens.issue(Principal(ROOT, run.v3.accounts.revision))
             issued = Deferred.fromCoroutine(issuing).addCallback(self._issued)
             issued.addErrback(self._ignore_unavailable)
-        elif age > TOKEN_SECONDS and run.tokens.find(self._token) is not None:
+        elif age > TOKEN_SECONDS and run.tokens.verify(self._token) is not None:
             clocks_are_right = not any(cluster.counts[item] for item in _CLOCK_FAULTS)
             if clocks_are_right:
                 cluster.report_problem(Violated("a token that has ended is known"))

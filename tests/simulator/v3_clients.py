@@ -335,7 +335,7 @@ class SimulatedOutlet:
     ) -> None:
         self._on_response = on_response
         self._failed = failed
-        self.blocked = False
+        self.is_blocked = False
 
     def send(self, response: Encoded) -> None:
         self._on_response(WatchResponse.FromString(join_chunks(response)))
@@ -382,22 +382,22 @@ class V3WatchingClient(WanderingClient):
         create = WatchCreateRequest(
             key=PREFIX, range_end=PREFIX_END, start_revision=start, prev_kv=True
         )
-        call.received(WatchRequest(create_request=create))
+        call.on_request(WatchRequest(create_request=create))
         self._stop_call = call.stop
         if self._random.random() < 0.5:
             run.process.after(0.1, self._pause, outlet, call.resume, run)
         if self._random.random() < 0.5:
             progress = WatchRequest(progress_request=WatchProgressRequest())
-            run.process.after(0.15, call.received, progress)
+            run.process.after(0.15, call.on_request, progress)
 
     def _pause(
         self, outlet: SimulatedOutlet, resume: Callable[[], None], run: CheckedRun
     ) -> None:
-        outlet.blocked = True
+        outlet.is_blocked = True
         self._cluster.counts["v3_watch_paused"] += 1
 
         def unblock() -> None:
-            outlet.blocked = False
+            outlet.is_blocked = False
             resume()
 
         run.process.after(self._random.random() * 0.3, unblock)

@@ -24,7 +24,7 @@ _TICKS_MAX: Final = 36_000
 class ExpiringCall(Protocol):
     """A call with a deadline."""
 
-    def expire(self) -> None:
+    def on_deadline_exceeded(self) -> None:
         """End the call because its deadline has passed."""
 
 
@@ -115,6 +115,6 @@ class Deadlines:
             if deadline > now:
                 self._add_deadline(call, now, deadline)
             else:
-                call.expire()
+                call.on_deadline_exceeded()
         if self._overdue:
             self._clock.callLater(0, self._expire_batch)

@@ -32,45 +32,45 @@ class MessageReader:
     Splits a request body into gRPC messages, independently of HTTP/2 frame boundaries.
 
     :param bytes_max: maximum size of a message, both before and after decompression.
-    :param head: the request headers, which name the compression algorithm.
+    :param headers: the request headers, which name the compression algorithm.
     """
 
-    def __init__(self, bytes_max: int, head: RequestHeaders) -> None:
-        self._head = head
+    def __init__(self, bytes_max: int, headers: RequestHeaders) -> None:
+        self._headers = headers
         self._bytes_max = bytes_max
         self._data = bytearray()
         self._at = 0  # bytes consumed so far
 
     def feed(self, data: bytes) -> None:
         """Append received body data to the buffer."""
-        self.release()
+        self.discard_consumed()
         self._data += data
 
-    def release(self) -> None:
+    def discard_consumed(self) -> None:
         """Free the buffer space of the messages that were already consumed."""
         if self._at:
             del self._data[: self._at]
             self._at = 0
 
     @property
-    def unread(self) -> int:
+    def unread_bytes(self) -> int:
         """Number of buffered bytes that have not been returned as a message yet."""
         return len(self._data) - self._at
 
     @property
-    def missing(self) -> int:
+    def missing_bytes(self) -> int:
         """Minimum number of bytes still needed to complete the next message."""
-        if self.unread < PREFIX_BYTES:
-            return PREFIX_BYTES - self.unread
-        return max(self._next_message_size() + PREFIX_BYTES - self.unread, 0)
+        if self.unread_bytes < PREFIX_BYTES:
+            return PREFIX_BYTES - self.unread_bytes
+        return max(self._next_message_size() + PREFIX_BYTES - self.unread_bytes, 0)
 
-    def next(self) -> bytes | None:
+    def next_message(self) -> bytes | None:
         """
         Return the next message, or None if it is still incomplete.
 
         :raises RequestRejected: the message is too large, or cannot be decompressed.
         """
-        if self.unread < PREFIX_BYTES:
+        if self.unread_bytes < PREFIX_BYTES:
             return None
         size = self._next_message_size()
         if size > self._bytes_max:
@@ -78,7 +78,9 @@ class MessageReader:
             text = f"grpc: received message {more}"
             raise RequestRejected(Rejection(Status.RESOURCE_EXHAUSTED, text))
         flag = self._data[self._at]
-        if flag and (flag > 1 or (b"grpc-encoding", b"gzip") not in self._head.fields):
+        if flag and (
+            flag > 1 or (b"grpc-encoding", b"gzip") not in self._headers.fields
+        ):
             raise RequestRejected(COMPRESSED)
         begin = self._at + PREFIX_BYTES
         if len(self._data) < begin + size:

@@ -8,7 +8,7 @@ from typing import Final
 
 from kvd.net.http2.frames import HeaderFrame
 from kvd.net.http2.header_decoder import Field
-from kvd.net.http2.header_encoder import block, field
+from kvd.net.http2.header_encoder import encode_field, encode_header_block
 from kvd.store.mvcc.rpc_errors import Rejection
 
 CONTENT_TYPE: Final = b"application/grpc"
@@ -20,10 +20,12 @@ _RESERVED_HEADERS: Final = frozenset(
 )
 _ESCAPED: Final = re.compile(rb"[^ -$&-~]")
 
-RESPONSE_HEADERS: Final = HeaderFrame(block(200, [_TYPE_FIELD]), ends_stream=False)
+RESPONSE_HEADERS: Final = HeaderFrame(
+    encode_header_block(200, [_TYPE_FIELD]), ends_stream=False
+)
 """The HEADERS frame that starts a gRPC response."""
 
-OK_TRAILERS: Final = HeaderFrame(field(STATUS, b"0"), ends_stream=True)
+OK_TRAILERS: Final = HeaderFrame(encode_field(STATUS, b"0"), ends_stream=True)
 """The trailers of a successful call."""
 
 
@@ -35,14 +37,14 @@ def error_fields(rejection: Rejection) -> list[Field]:
 
 def error_trailers(rejection: Rejection) -> HeaderFrame:
     """Encode the error trailers of a call whose response headers were already sent."""
-    fields = [field(name, value) for name, value in error_fields(rejection)]
+    fields = [encode_field(name, value) for name, value in error_fields(rejection)]
     return HeaderFrame(b"".join(fields), ends_stream=True)
 
 
 def trailers_only_error(rejection: Rejection) -> HeaderFrame:
     """Encode a Trailers-Only response, which consists of just an error status."""
     fields = [_TYPE_FIELD, *error_fields(rejection)]
-    return HeaderFrame(block(200, fields), ends_stream=True)
+    return HeaderFrame(encode_header_block(200, fields), ends_stream=True)
 
 
 def read_metadata(fields: list[Field]) -> dict[str, bytes]:

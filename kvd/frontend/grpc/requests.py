@@ -23,7 +23,7 @@ _TRANSACTION: Final = "TxnRequest"
 _PADDING_BYTES_MAX: Final = 512
 
 
-class MessageShape:
+class MessageSchema:
     """
     Lists the submessage fields and packed fields of a protobuf message type.
 
@@ -34,44 +34,44 @@ class MessageShape:
     """
 
     def __init__(self) -> None:
-        self.messages: dict[int, MessageShape] = {}
+        self.messages: dict[int, MessageSchema] = {}
         self.packed: set[int] = set()
 
 
-def build_message_shape(
+def build_message_schema(
     descriptor: Any,  # noqa: ANN401 -- protobuf has no type for descriptors
-    known: dict[str, MessageShape] | None = None,
-) -> MessageShape:
-    """Build the :class:`MessageShape` of a possibly recursive protobuf type."""
-    shapes = {} if known is None else known
-    shape = shapes.get(descriptor.full_name)
-    if shape is None:
-        shape = shapes[descriptor.full_name] = MessageShape()
+    known: dict[str, MessageSchema] | None = None,
+) -> MessageSchema:
+    """Build the :class:`MessageSchema` of a possibly recursive protobuf type."""
+    schemas = {} if known is None else known
+    schema = schemas.get(descriptor.full_name)
+    if schema is None:
+        schema = schemas[descriptor.full_name] = MessageSchema()
         for field in descriptor.fields:
             if field.message_type is not None:
-                shape.messages[field.number] = build_message_shape(
-                    field.message_type, shapes
+                schema.messages[field.number] = build_message_schema(
+                    field.message_type, schemas
                 )
             elif field.is_packed:
-                shape.packed.add(field.number)
-    return shape
+                schema.packed.add(field.number)
+    return schema
 
 
-def exceeds_field_limit(shape: MessageShape, body: bytes, fields_max: int) -> bool:
+def exceeds_field_limit(schema: MessageSchema, body: bytes, fields_max: int) -> bool:
     """
     Return whether an encoded message has more than ``fields_max`` fields.
 
     Scanning stops at the limit. Malformed input returns False, since the parser rejects
     it just as quickly.
     """
-    outer: list[tuple[MessageShape, int]] = []
+    outer: list[tuple[MessageSchema, int]] = []
     at, end, left = 0, len(body), fields_max
     try:
         while True:
             while at >= end:
                 if not outer:
                     return left < 0
-                shape, end = outer.pop()
+                schema, end = outer.pop()
             left -= 1
             if left < 0:
                 return True
@@ -85,12 +85,12 @@ def exceeds_field_limit(shape: MessageShape, body: bytes, fields_max: int) -> bo
                 at += 1
                 if size >= 0x80:
                     size, at = _decode_varint(body, at - 1)
-                inner = shape.messages.get(tag >> 3)
+                inner = schema.messages.get(tag >> 3)
                 if inner is not None:
-                    outer.append((shape, end))
-                    shape, end = inner, at + size
+                    outer.append((schema, end))
+                    schema, end = inner, at + size
                     continue
-                if tag >> 3 in shape.packed:
+                if tag >> 3 in schema.packed:
                     left -= size
                 at += size
             elif kind == 0:
@@ -120,7 +120,7 @@ class RequestParser:
 
     def __init__(self, method: Method) -> None:
         self._read = method.request.FromString
-        self._shape = build_message_shape(method.request.DESCRIPTOR)
+        self._schema = build_message_schema(method.request.DESCRIPTOR)
         self._is_long_lived = method.server_streams or "patient" in method.traits
         self._too_many = (
             TOO_MANY_OPS
@@ -139,7 +139,7 @@ class RequestParser:
         :raises RequestRejected: the request is malformed or has too many fields.
         """
         if len(body) > _SMALL_BYTES and exceeds_field_limit(
-            self._shape, body, FIELDS_MAX
+            self._schema, body, FIELDS_MAX
         ):
             raise RequestRejected(self._too_many)
         try:

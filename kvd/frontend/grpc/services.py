@@ -52,11 +52,11 @@ class Services:
         self.counts = [CallCounts(rpc.method, slow_requests) for rpc in rpcs.values()]
         self._names = {path.split("/")[1] for path in rpcs}
         self._methods = {
-            path.encode("ascii"): self._build_method_receiver(rpc, counts)
+            path.encode("ascii"): self._build_stream_handler(rpc, counts)
             for (path, rpc), counts in zip(rpcs.items(), self.counts, strict=True)
         }
 
-    def _build_method_receiver(self, rpc: Rpc, counts: CallCounts) -> StreamReceiver:
+    def _build_stream_handler(self, rpc: Rpc, counts: CallCounts) -> StreamReceiver:
         if rpc.unary is not None:
             return UnaryMethod(rpc, self, counts)
         if rpc.open is None:
@@ -64,46 +64,44 @@ class Services:
         return StreamingMethod(rpc, self, counts)
 
     def receiver_for(
-        self, head: RequestHeaders, client: Client
+        self, headers: RequestHeaders, client: Client
     ) -> StreamReceiver | None:
         """
         Return the receiver for an HTTP/2 request, or None if it is not a gRPC call.
         """
-        fields = dict(head.fields)
+        fields = dict(headers.fields)
         kind = fields.get(b"content-type", b"")
         is_call = kind.startswith(CONTENT_TYPE)
         if not is_call or kind[len(CONTENT_TYPE) :][:1] not in {b"", b"+", b";"}:
             return None
-        if head.method != b"POST":
+        if headers.method != b"POST":
             return None
-        method = self._methods.get(head.path)
+        method = self._methods.get(headers.path)
         if method is None:
-            return _RejectingReceiver(self._unknown_method_error(head.path))
-        traits = METHODS[head.path.decode("ascii")].traits
-        head.is_read_only = bool(traits & READ_ONLY_TRAITS)
+            return _CallRejecter(self._unknown_method_error(headers.path))
+        traits = METHODS[headers.path.decode("ascii")].traits
+        headers.is_read_only = bool(traits & READ_ONLY_TRAITS)
         if (
             (origin := fields.get(b"origin"))
-            and self._origins.is_cross_origin(origin, head.authority, head.fields)
-            and not head.is_read_only
+            and self._origins.is_cross_origin(origin, headers.authority, headers.fields)
+            and not headers.is_read_only
         ):
-            return _RejectingReceiver(_CROSS_ORIGIN)
+            return _CallRejecter(_CROSS_ORIGIN)
         encoding = fields.get(b"grpc-encoding")
         if encoding and encoding not in ENCODINGS:
             shown = encoding[:_SHOWN_BYTES].decode("latin-1")
             text = f'grpc: Decompressor is not installed for grpc-encoding "{shown}"'
-            return _RejectingReceiver(Rejection(Status.UNIMPLEMENTED, text))
+            return _CallRejecter(Rejection(Status.UNIMPLEMENTED, text))
         timeout = fields.get(TIMEOUT)
         if timeout and parse_grpc_timeout(timeout) is None:
-            return _RejectingReceiver(
-                Rejection(Status.INTERNAL, "malformed grpc-timeout")
-            )
+            return _CallRejecter(Rejection(Status.INTERNAL, "malformed grpc-timeout"))
         try:
-            metadata = read_metadata(head.fields)
+            metadata = read_metadata(headers.fields)
         except ValueError as error:
             text = f"malformed binary metadata: {error}"
-            return _RejectingReceiver(Rejection(Status.INTERNAL, text))
-        head.context = Caller(client, metadata)
-        head.is_frequent = True
+            return _CallRejecter(Rejection(Status.INTERNAL, text))
+        headers.context = Caller(client, metadata)
+        headers.is_frequent = True
         return method
 
     def _unknown_method_error(self, path: bytes) -> Rejection:
@@ -121,12 +119,12 @@ class Services:
         return Rejection(Status.UNIMPLEMENTED, why)
 
 
-class _RejectingReceiver(StreamReceiver):
+class _CallRejecter(StreamReceiver):
     """Rejects a gRPC call because of its request headers."""
 
     def __init__(self, rejection: Rejection) -> None:
-        self._head = trailers_only_error(rejection)
+        self._error_frame = trailers_only_error(rejection)
 
     def on_open(self, stream: Stream) -> None:
         """Send the error as soon as the request headers arrive."""
-        stream.layer.send_headers(stream, self._head)
+        stream.layer.send_headers(stream, self._error_frame)

@@ -36,7 +36,7 @@ from kvd.frontend.v3.calls import (
 )
 from kvd.frontend.v3.failures import translate_failure
 from kvd.frontend.v3.long_responses import SHED_ERROR
-from kvd.net.admission.ledger import Reservation
+from kvd.net.admission.memory_ledger import MemoryReservation
 from kvd.net.http2.frames import WINDOW_BYTES
 from kvd.net.http2.request_headers import STREAM_BYTES
 from kvd.net.http2.stream import Stream, StreamReceiver
@@ -69,7 +69,7 @@ class StreamingMethod(StreamReceiver):
         """Start a new streaming call, which receives the stream's further events."""
         call = StreamingCall(self, stream)
         stream.receiver = call
-        call.begin()
+        call.start()
 
 
 class StreamingCall(StreamReceiver):
@@ -90,11 +90,11 @@ class StreamingCall(StreamReceiver):
     def __init__(self, method: StreamingMethod, stream: Stream) -> None:
         self._method = method
         self._stream = stream
-        self._reader = MessageReader(method.bytes_max, stream.head)
+        self._reader = MessageReader(method.bytes_max, stream.headers)
         self._requests: RequestStream | None = None
         # The memory reserved for a large request that the service is still using. If
         # the call has only one request, it stays reserved until the call ends.
-        self._request_memory: Reservation | None = None
+        self._request_memory: MemoryReservation | None = None
         self._headers_sent = False
         self._has_ended = False
         self._is_waiting = False  # the service is not ready for another request
@@ -109,15 +109,15 @@ class StreamingCall(StreamReceiver):
         """Whether the call has no unsent responses and no request in progress."""
         return not (self._stream.unsent_bytes or self._is_waiting)
 
-    def begin(self) -> None:
+    def start(self) -> None:
         """Open the call by invoking the service's stream handler."""
         self._method.counts.started += 1
-        head = self._stream.head
+        headers = self._stream.headers
         seconds = parse_grpc_timeout(self._stream.timeout)
         if seconds is not None:
             self._method.deadlines.add(self, seconds)
         try:
-            requests = self._method.open(cast(Caller, head.context), self)
+            requests = self._method.open(cast(Caller, headers.context), self)
         except Exception:  # noqa: BLE001 -- a bug must not stop the member
             self._fail(Failure())
         else:
@@ -133,10 +133,13 @@ class StreamingCall(StreamReceiver):
         self._reader.feed(data)
         self._input_ended = ended
         self._read_requests()
-        if self._reader.unread and not self._has_ended:
-            missing = 0 if self._is_waiting else self._reader.missing
+        if self._reader.unread_bytes and not self._has_ended:
+            missing = 0 if self._is_waiting else self._reader.missing_bytes
             stream.layer.bodies.on_data(
-                stream, size=len(data), buffered=self._reader.unread, missing=missing
+                stream,
+                size=len(data),
+                buffered=self._reader.unread_bytes,
+                missing=missing,
             )
 
     def time_out(self, stream: Stream) -> None:  # noqa: ARG002
@@ -144,9 +147,9 @@ class StreamingCall(StreamReceiver):
         Abort the call if the client has stalled, but not if the service is slow.
         """
         if not self._is_waiting:
-            self.expire()
+            self.on_deadline_exceeded()
 
-    def shed(self, stream: Stream) -> None:  # noqa: ARG002
+    def cancel_to_free_memory(self, stream: Stream) -> None:  # noqa: ARG002
         """Abort the call to free its memory."""
         self._abort(SHED_ERROR)
 
@@ -168,10 +171,10 @@ class StreamingCall(StreamReceiver):
             self._has_ended = True
             self._method.counts.count_failed(Status.CANCELLED)
             self._method.deadlines.remove(self)
-            self._release_request()
-            self._stop_service()
+            self._release_request_memory()
+            self._stop_rpc_handler()
 
-    def expire(self) -> None:
+    def on_deadline_exceeded(self) -> None:
         """Abort the call with ``DEADLINE_EXCEEDED``."""
         self._abort(rpc_errors.DEADLINE_EXCEEDED)
 
@@ -181,68 +184,71 @@ class StreamingCall(StreamReceiver):
             return
         self._is_reading = True
         try:
-            self._deliver_buffered()
+            self._deliver_buffered_requests()
         except Exception:  # noqa: BLE001 -- any error fails the call
             self._fail(Failure())
         finally:
             self._is_reading = False
             # Free the read buffer, so that an idle stream does not keep its last
             # request in memory.
-            self._reader.release()
+            self._reader.discard_consumed()
 
-    def _deliver_buffered(self) -> None:
+    def _deliver_buffered_requests(self) -> None:
         reader = self._reader
         stream = self._stream
         scheduler, flow = stream.layer.scheduler, stream.layer.flow
         while self._requests is not None and not self._is_waiting:
-            body = reader.next()
+            body = reader.next_message()
             if body is None:
                 break
             flow.requests += 1
             if self._has_request and not self._method.is_client_streaming:
                 raise RequestRejected(MULTIPLE_REQUESTS)
             self._has_request = True
-            ready = self._admit_request(body)
+            ready = self._authenticate_and_deliver_request(body)
             if ready is not None:
                 self._is_waiting = True
                 ready.addCallbacks(self._resume_reading, self._on_failure)
                 continue
             if self._method.is_client_streaming:
-                self._release_request()
+                self._release_request_memory()
             if not (
-                reader.missing or (scheduler.current is flow and scheduler.has_time())
+                reader.missing_bytes
+                or (scheduler.current is flow and scheduler.has_time_left())
             ):
                 self._is_waiting = True
-                scheduler.later(self._resume_reading, flow)
+                scheduler.queue_task(self._resume_reading, flow)
         if self._requests is None:
             return
-        if not reader.unread:
+        if not reader.unread_bytes:
             stream.layer.bodies.release(stream)
         if not self._input_ended:
-            window = stream.receive_window + stream.credit + reader.unread
+            window = stream.receive_window + stream.credit + reader.unread_bytes
             if window < WINDOW_BYTES:
                 stream.layer.grow_receive_window(stream, WINDOW_BYTES - window)
         elif self._is_waiting:
             return
-        elif reader.unread:
+        elif reader.unread_bytes:
             raise RequestRejected(TRUNCATED_MESSAGE)
         elif not (self._has_request or self._method.is_client_streaming):
             raise RequestRejected(MISSING_REQUEST)
         elif not self._is_half_closed:
             self._is_half_closed = True
-            self._requests.half_closed()
+            self._requests.on_half_close()
 
-    def _admit_request(self, body: bytes) -> Deferred[Any] | None:
+    def _authenticate_and_deliver_request(self, body: bytes) -> Deferred[Any] | None:
         """
         Reserve memory for a request, check its credentials, and pass it to the service.
         """
         stream = self._stream
         if len(body) > STREAM_BYTES:
-            self._request_memory = stream.layer.bodies.hold(stream, len(body))
+            self._request_memory = stream.layer.bodies.reserve_extra_memory(
+                stream, len(body)
+            )
         # Skip the credential check if the connection already has an authenticated user,
         # because a stream may outlive its auth token.
         if not stream.layer.flow.user:
-            caller = cast(Caller, stream.head.context)
+            caller = cast(Caller, stream.headers.context)
             checked = self._method.rpc.check_credentials(caller, len(body))
             if checked is not None:
                 return checked.addCallback(partial(self._deliver_request, body))
@@ -255,9 +261,9 @@ class StreamingCall(StreamReceiver):
         request = self._method.parse(body)
         self._method.counts.received += 1
         self._method.counts.received_bytes += len(body)
-        return requests.received(request)
+        return requests.on_request(request)
 
-    def _release_request(self) -> None:
+    def _release_request_memory(self) -> None:
         memory, self._request_memory = self._request_memory, None
         if memory is not None:
             memory.close()
@@ -265,7 +271,7 @@ class StreamingCall(StreamReceiver):
     def _resume_reading(self, _: None = None) -> None:
         self._is_waiting = False
         if self._method.is_client_streaming:
-            self._release_request()
+            self._release_request_memory()
         if not self._has_ended:
             self._read_requests()
 
@@ -278,10 +284,10 @@ class StreamingCall(StreamReceiver):
         self._abort(translate_failure(failure, f"handling {path}"))
 
     def _abort(self, rejection: Rejection) -> None:
-        self._stop_service()
+        self._stop_rpc_handler()
         self.end(rejection)
 
-    def _stop_service(self) -> None:
+    def _stop_rpc_handler(self) -> None:
         requests, self._requests = self._requests, None
         if requests is not None:
             requests.stop()
@@ -289,9 +295,9 @@ class StreamingCall(StreamReceiver):
     # -- ResponseOutlet ----------------------------------------------------------------
 
     @property
-    def blocked(self) -> bool:
+    def is_blocked(self) -> bool:
         """Whether the service should wait for the client to read earlier responses."""
-        return self._stream.blocked
+        return self._stream.is_blocked
 
     def send(self, response: Encoded) -> None:
         """Send one response message, unless the call has ended."""
@@ -322,7 +328,7 @@ class StreamingCall(StreamReceiver):
         else:
             self._method.counts.count_failed(rejection.status)
         self._requests = None
-        self._release_request()
+        self._release_request_memory()
         self._method.deadlines.remove(self)
         stream = self._stream
         if not self._headers_sent and rejection is not None:
@@ -331,4 +337,4 @@ class StreamingCall(StreamReceiver):
         if not self._headers_sent:
             stream.layer.send_headers(stream, RESPONSE_HEADERS, more=True)
         trailers = OK_TRAILERS if rejection is None else error_trailers(rejection)
-        stream.layer.end(stream, trailers.encode_for(stream.id))
+        stream.layer.end(stream, trailers.encode_for_stream(stream.id))

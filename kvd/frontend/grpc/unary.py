@@ -33,7 +33,7 @@ from kvd.frontend.v3.calls import (
     Rpc,
     UnaryHandler,
     UnaryResult,
-    as_callback_result,
+    as_value_or_deferred,
     parse_grpc_timeout,
 )
 from kvd.frontend.v3.failures import translate_failure
@@ -81,7 +81,7 @@ class UnaryMethod(StreamReceiver):
             and size <= self.bytes_max
             and data.startswith(encode_length_prefix(size))
         ):
-            stream.layer.add_stream_memory(stream, size)
+            stream.layer.count_stream_memory(stream, size)
             self.call(stream, data[PREFIX_BYTES:])
         else:
             stream.receiver = _MultiFrameRequest(self, stream)
@@ -96,18 +96,18 @@ class UnaryMethod(StreamReceiver):
         """
         Parse a complete request, call the handler, and arrange to send its response.
         """
-        layer, caller = stream.layer, cast(Caller, stream.head.context)
+        layer, caller = stream.layer, cast(Caller, stream.headers.context)
         layer.flow.requests += 1
         scheduler = layer.scheduler
         timing = RequestTiming(layer.flow, self.seconds() - scheduler.waited_seconds)
         try:
             ready: Deferred[Any] | None = self._rpc.check_credentials(caller, len(body))
             if ready is None and layer.flow.is_full:
-                ready = scheduler.wait()
+                ready = scheduler.wait_to_start_request()
             if ready is None:
                 response = self._invoke_handler(scheduler, timing, caller, body)
             else:
-                response = self._invoke_when_ready(
+                response = self._invoke_handler_when_ready(
                     ready, scheduler, timing, caller, body
                 )
         except RequestRejected as rejected:
@@ -139,7 +139,7 @@ class UnaryMethod(StreamReceiver):
         self.counts.received_bytes += len(body)
         # Keep the raw request for the slow-request log, unless the call may wait
         # indefinitely. It would then keep any padding in the request in memory.
-        if not self.counts.is_patient:
+        if not self.counts.may_wait_indefinitely:
             timing.request = body
         scheduler.timing = timing
         try:
@@ -147,7 +147,7 @@ class UnaryMethod(StreamReceiver):
         finally:
             scheduler.timing = None
 
-    def _invoke_when_ready(
+    def _invoke_handler_when_ready(
         self,
         ready: Deferred[Any],
         scheduler: Scheduler,
@@ -156,7 +156,7 @@ class UnaryMethod(StreamReceiver):
         body: bytes,
     ) -> Deferred[Encoded]:
         return ready.addCallback(
-            lambda _: as_callback_result(
+            lambda _: as_value_or_deferred(
                 self._invoke_handler(scheduler, timing, caller, body)
             )
         )
@@ -179,7 +179,7 @@ class UnaryMethod(StreamReceiver):
         layer.send_headers(stream, RESPONSE_HEADERS, more=True)
         layer.send(stream, encode_length_prefix(response.size), more=True)
         layer.send_chunks(stream, response.chunks, response.size, more=True)
-        layer.end(stream, OK_TRAILERS.encode_for(stream.id))
+        layer.end(stream, OK_TRAILERS.encode_for_stream(stream.id))
 
     def reject(self, stream: Stream, rejection: Rejection) -> None:
         """End a call with an error, before any response has been sent."""
@@ -197,7 +197,7 @@ class _MultiFrameRequest(StreamReceiver):
 
     def __init__(self, method: UnaryMethod, stream: Stream) -> None:
         self._method = method
-        self._reader = MessageReader(method.bytes_max, stream.head)
+        self._reader = MessageReader(method.bytes_max, stream.headers)
         self._body: bytes | None = None
 
     def on_data(self, stream: Stream, data: bytes, ended: bool) -> None:
@@ -206,36 +206,36 @@ class _MultiFrameRequest(StreamReceiver):
         reader.feed(data)
         try:
             if self._body is None:
-                self._body = reader.next()
+                self._body = reader.next_message()
         except RequestRejected as rejected:
             self._method.reject(stream, rejected.rejection)
             return
-        if self._body is not None and reader.unread:
+        if self._body is not None and reader.unread_bytes:
             self._method.reject(stream, TRUNCATED_MESSAGE)
         elif not ended:
             stream.layer.bodies.on_data(
                 stream,
                 size=len(data),
-                buffered=reader.unread + len(self._body or b""),
-                missing=reader.missing,
+                buffered=reader.unread_bytes + len(self._body or b""),
+                missing=reader.missing_bytes,
             )
         elif self._body is None:
             self._method.reject(
-                stream, TRUNCATED_MESSAGE if reader.unread else MISSING_REQUEST
+                stream, TRUNCATED_MESSAGE if reader.unread_bytes else MISSING_REQUEST
             )
         else:
             # The request came in one compressed frame, so its memory is not reserved
             # yet.
             if stream.request_memory is None:
-                stream.layer.add_stream_memory(stream, len(self._body))
-            stream.layer.bodies.complete(stream, len(self._body))
+                stream.layer.count_stream_memory(stream, len(self._body))
+            stream.layer.bodies.on_body_complete(stream, len(self._body))
             self._method.call(stream, self._body)
 
     def time_out(self, stream: Stream) -> None:
         """Reject the call, because its request did not arrive in time."""
         self._method.reject(stream, rpc_errors.DEADLINE_EXCEEDED)
 
-    def shed(self, stream: Stream) -> None:
+    def cancel_to_free_memory(self, stream: Stream) -> None:
         """Reject the call to free the memory of its incomplete request."""
         self._method.reject(stream, SHED_ERROR)
 
@@ -295,21 +295,21 @@ class _PendingCall(StreamReceiver):
     @property
     def is_idle(self) -> bool:
         """Whether the method may wait indefinitely, as ``Lock`` does."""
-        return self._method.counts.is_patient
+        return self._method.counts.may_wait_indefinitely
 
     def drain(self, stream: Stream) -> None:  # noqa: ARG002
         """Abort a call that may wait indefinitely, because the server is stopping."""
         if self.is_idle:
             self._abort(rpc_errors.STOPPED)
 
-    def shed(self, stream: Stream) -> None:
+    def cancel_to_free_memory(self, stream: Stream) -> None:
         """Abort the call to free its memory. A write may still take effect."""
-        if stream.head.is_read_only:
+        if stream.headers.is_read_only:
             self._abort(SHED_ERROR)
         else:
-            super().shed(stream)
+            super().cancel_to_free_memory(stream)
 
-    def expire(self) -> None:
+    def on_deadline_exceeded(self) -> None:
         """Abort the call with ``DEADLINE_EXCEEDED``."""
         self._abort(rpc_errors.DEADLINE_EXCEEDED)
 

@@ -329,7 +329,7 @@ def call_samples(counts: Sequence[CallCounts]) -> Iterator[Sample]:
     """Yield the gRPC call metrics, including those of methods not called yet."""
     for calls in counts:
         _, service, method = calls.method.path.split("/")
-        labels = (calls.kind, service, method)
+        labels = (calls.grpc_type, service, method)
         yield Sample("grpc_server_started_total", calls.started, labels)
         yield Sample("grpc_server_msg_received_total", calls.received, labels)
         yield Sample("grpc_server_msg_sent_total", calls.sent, labels)
@@ -361,7 +361,7 @@ def latency_samples(
                 yield Sample("etcd_server_request_duration_seconds", durations, labels)
         if is_extensive and any(both.counts):
             yield Sample(
-                "grpc_server_handling_seconds", both, (calls.kind, service, method)
+                "grpc_server_handling_seconds", both, (calls.grpc_type, service, method)
             )
 
 

@@ -92,7 +92,9 @@ class EventsEndpoint:
 
     def handle(self, query: Query) -> EndpointResult | Deferred[EndpointResult]:
         """Handle an ``events`` request, yielding to the reactor between batches."""
-        return self.scheduler.run_later(self._build_result(query, parse_scope(query)))
+        return self.scheduler.queue_generator(
+            self._build_result(query, parse_scope(query))
+        )
 
     def _build_result(
         self, query: Query, scope: Scope

@@ -46,7 +46,7 @@ class KeyCounter:
         """
         now = self._clock.seconds()
         if now - self._counted >= CACHE_SECONDS:
-            counting = self._scheduler.run(self._count_v2_keys())
+            counting = self._scheduler.run_generator(self._count_v2_keys())
             if isinstance(counting, Deferred):
                 self._counted = now
                 counting.addErrback(

@@ -56,7 +56,7 @@ class KeysEndpoints:
 
     def children(self, query: Query) -> EndpointResult | Deferred[EndpointResult]:
         """Return one page of a directory listing."""
-        return self.scheduler.run(self._list_children(query))
+        return self.scheduler.run_generator(self._list_children(query))
 
     def _list_children(self, query: Query) -> Steps:
         request = ListingQuery(
@@ -78,7 +78,7 @@ class KeysEndpoints:
         if query.flag("quorum"):
             await self.member.node.read_index()
         if query.root == "v2":
-            found = self.scheduler.run(self._describe_v2_key(query))
+            found = self.scheduler.run_generator(self._describe_v2_key(query))
             return await found if isinstance(found, Deferred) else found
         path, tree = (
             self._readable_path(query, "path"),

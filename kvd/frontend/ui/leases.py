@@ -59,7 +59,7 @@ class LeasesEndpoint:
     async def handle(self, query: Query) -> EndpointResult:
         """List the leases and locks whose ID or key contains the text ``match``."""
         admission = self._admission
-        flow = query.request.client.flow or admission.scheduler.flow
+        flow = query.request.client.flow or admission.scheduler.current_flow
         memory = admission.ledger.reserve(flow, None, is_response=True)
         try:
             await memory.acquire(LISTING_BYTES)
@@ -68,7 +68,7 @@ class LeasesEndpoint:
             memory.close()
 
     async def _list_leases(self, query: Query) -> Row:
-        result = await self._admission.scheduler.run_later(
+        result = await self._admission.scheduler.queue_generator(
             self._collect_lease_rows(query)
         )
         rows = result["leases"]

@@ -67,7 +67,7 @@ class SearchEndpoint:
         wanted = query.text("for").lower().rstrip("/")
         if not wanted:
             raise bad_request("The search text is empty.")
-        total, held_bytes = None, 0
+        total, buffered_bytes = None, 0
         if query.root == "v3":
             keys = require_v3_keys(query.viewer)
             prefix = encode_path(query.text("below"))
@@ -76,9 +76,9 @@ class SearchEndpoint:
         else:
             path = query.path("below")
             found = search_v2(self.v2, wanted, path, query.viewer.readable_tree)
-            held_bytes = FROZEN_BYTES
+            buffered_bytes = FROZEN_BYTES
         events = encode_search_events(found, total)
-        return EventStream(partial(BodyWriter, self.scheduler, events, held_bytes))
+        return EventStream(partial(BodyWriter, self.scheduler, events, buffered_bytes))
 
 
 def encode_search_events(found: SearchSteps, total: int | None) -> Iterator[bytes]:

@@ -197,7 +197,7 @@ class UiApi:
         viewer = query.viewer
         if not (viewer.is_root if self._member.auth.enabled else viewer.is_v3_root):
             raise forbidden(viewer, "the list of clients", read=())
-        return await self._scheduler.run_later(self._port.top_clients.report())
+        return await self._scheduler.queue_generator(self._port.top_clients.report())
 
     async def _serve(
         self, web_request: server.Request, operation: Endpoint, *, early: bool = False
@@ -220,9 +220,9 @@ class UiApi:
             )
             raise QueryError(503, "unavailable", text)
         viewer = await self._authenticate_viewer(request)
-        if not self._scheduler.has_time():
+        if not self._scheduler.has_time_left():
             # Yield, so that a burst of requests does not block the reactor.
-            await self._scheduler.wait()
+            await self._scheduler.wait_to_start_request()
         result = operation(Query(root, params, request, viewer))
         if isinstance(result, Awaitable):
             result = await result

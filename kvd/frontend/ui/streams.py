@@ -70,7 +70,7 @@ class TabStream:
     """
 
     is_idle = True
-    held_bytes = 0
+    buffered_bytes = 0
 
     _streams: LiveUpdateStreams
     address: str
@@ -84,7 +84,7 @@ class TabStream:
         """
         Send a message unless the connection is blocked. Return whether it was sent.
         """
-        if self._outlet.blocked:
+        if self._outlet.is_blocked:
             return False
         self._outlet.send(message)
         return True
@@ -313,7 +313,7 @@ class LiveUpdateStreams:
     def _send_missed_changes(self, tab: TabStream, scope: Scope, after: int) -> None:
         """Send a reconnecting tab the changes that it missed, then subscribe it."""
         steps = self._send_history(tab, scope, after)
-        caught_up = self._scheduler.run_later(steps)
+        caught_up = self._scheduler.queue_generator(steps)
         caught_up.addCallback(partial(self._subscribe, tab, scope))
         caught_up.addErrback(self._on_error)
 

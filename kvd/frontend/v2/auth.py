@@ -271,7 +271,7 @@ class AuthApi:
             )
             return succeed(full)
         body = encode_auth_request(AuthRequest(by, change))
-        applied = self._member.node.propose("auth", body, request.apply_observer())
+        applied = self._member.node.propose("auth", body, request.audit_observer())
         return applied.addCallbacks(
             self._on_applied, self._on_failure, callbackArgs=(by, change)
         )
@@ -368,7 +368,7 @@ class AuthApi:
             common_responses.JSON + self._member.cluster_header,
             join_into_chunks(chain(document, ("\n",))),
             # The response shares the stored users and roles instead of copying them.
-            held_bytes=0,
+            buffered_bytes=0,
         )
 
     # -- reads, counted in the store's statistics as etcd counts them --

@@ -149,7 +149,7 @@ class Authentication:
                 check.result.cancel()
 
         waiter: Deferred[Principal | None] = Deferred(forget)
-        check.waiters[waiter] = self._scheduler.flow
+        check.waiters[waiter] = self._scheduler.current_flow
         if check.result is None:
             self._in_flight[field] = check
             checking = self._verify_password(field, credentials, address)
@@ -193,12 +193,12 @@ class Authentication:
 
         waiters, check.waiters = check.waiters, {}
         for waiter, flow in waiters.items():
-            if scheduler.may_run():
-                previous = scheduler.switch(flow)
+            if scheduler.can_run_now():
+                previous = scheduler.switch_flow(flow)
                 resume(waiter)
-                scheduler.switch(previous)
+                scheduler.switch_flow(previous)
             else:
-                scheduler.later(partial(resume, waiter), flow)
+                scheduler.queue_task(partial(resume, waiter), flow)
 
 
 def _hash_password(password: str, cost: int) -> str:

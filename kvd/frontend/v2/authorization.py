@@ -176,7 +176,9 @@ class Authorization:
         """Attribute a request to its user, for the audit log and admission control."""
         request.user = principal.user
         if principal.user:
-            self._member.admission.identify(request.client.flow, principal.user)
+            self._member.admission.attribute_to_user(
+                request.client.flow, principal.user
+            )
 
     def _count_store_read(self, found: bool) -> None:
         self._stats.count_get(ok=found)

@@ -59,7 +59,7 @@ class Imports:
             request = await read_long_form(self._scheduler, request)
         try:
             body = encode_command(self._build_import_command(request, by))
-            observer = request.apply_observer()
+            observer = request.audit_observer()
             result = (await self._member.node.propose("v2", body, observer)).value
         except RequestError as error:
             result = error

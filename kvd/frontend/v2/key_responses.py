@@ -82,7 +82,7 @@ class KeyResponses:
                 status,
                 headers,
                 event_json_chunks(event, now_ns=now_ns),
-                held_bytes=FROZEN_BYTES,
+                buffered_bytes=FROZEN_BYTES,
                 bodiless=bodiless,
                 on_incremental=self._freeze,
             )
@@ -90,14 +90,14 @@ class KeyResponses:
         if event.prev is None and value is not None and len(value) <= SHORT_BYTES:
             return Response(status, headers, event_json(event, now_ns=now_ns))
         size = estimate_event_size(event)
-        if self._scheduler.has_time(size):
+        if self._scheduler.has_time_left(size):
             return Response(status, headers, event_json(event, now_ns=now_ns))
         return incremental_response(
             self._scheduler,
             status,
             headers,
             event_json_chunks(event, now_ns=now_ns),
-            held_bytes=size,
+            buffered_bytes=size,
             bodiless=bodiless,
         )
 
@@ -108,13 +108,13 @@ class KeyResponses:
         """
         code, cause, index = error.code, error.data, error.index
         size = error.cause_size
-        if self._scheduler.has_time(size):
+        if self._scheduler.has_time_left(size):
             return error_response(error, self._cluster_id)
         status, message = ERRORS[code]
         headers = error_headers(index, self._cluster_id)
         chunks = error_json_chunks(code, message, cause, index)
         return incremental_response(
-            self._scheduler, status, headers, chunks, held_bytes=size
+            self._scheduler, status, headers, chunks, buffered_bytes=size
         )
 
 

@@ -124,7 +124,7 @@ class Keys:
         if method == "GET" and not (auth.enabled or params.quorum or params.wait):
             self._received["GET"] += 1  # fast path for a plain read
             return self._read("GET", path, params, started_at, None)
-        timing = RequestTiming(self._scheduler.flow, started_at)
+        timing = RequestTiming(self._scheduler.current_flow, started_at)
         parsed = _KeysRequest(method, path, params, timing)
         if params.quorum and method == "GET":
             return self._quorum_get(request, parsed)
@@ -156,7 +156,7 @@ class Keys:
         self._scheduler.timing = parsed.timing
         try:
             proposal = self._member.propose_with_listener(
-                write, "v2", body, request.apply_observer()
+                write, "v2", body, request.audit_observer()
             )
         except (RequestError, Unavailable) as error:
             return self._failure_response(error, method)
@@ -264,7 +264,7 @@ class Keys:
         timing: RequestTiming | None,
     ) -> AnyResponse | Deferred[AnyResponse]:
         """Return a response unchanged, and log the request if it took too long."""
-        timing = timing or RequestTiming(self._scheduler.flow, started_at)
+        timing = timing or RequestTiming(self._scheduler.current_flow, started_at)
         if isinstance(response, Deferred):
             return response.addCallback(
                 self._with_slow_request_log, method, path, started_at, timing

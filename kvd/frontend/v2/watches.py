@@ -109,7 +109,7 @@ class Watches:
         if event is not self._event:
             now_ns = self._wall_time_ns()
             size = estimate_event_size(event)
-            if self.scheduler.has_time(size):
+            if self.scheduler.has_time_left(size):
                 self._rendered = event_json(event, now_ns=now_ns)
             else:
                 self._rendered = ChunkedEvent(
@@ -124,7 +124,7 @@ class Watches:
     def _schedule_cache_clear(self) -> None:
         if not self._is_clear_scheduled:
             self._is_clear_scheduled = True
-            self.scheduler.later(self._clear_cache, self.scheduler.background)
+            self.scheduler.queue_task(self._clear_cache, self.scheduler.background)
 
     def _clear_cache(self) -> None:
         self._is_clear_scheduled = False
@@ -147,7 +147,7 @@ class Watch:
 
     def __init__(self, watches: Watches, *, stream: bool) -> None:
         self._watches = watches
-        self.flow = watches.scheduler.flow
+        self.flow = watches.scheduler.current_flow
         self._stream = stream
         self._outlet: BodySink | None = None
         # Unsent events, where None marks the end. The deque is created on first use.
@@ -191,7 +191,7 @@ class Watch:
         rendered = None if event is None else self._watches.render(event)
         if (
             outlet is not None
-            and not outlet.blocked
+            and not outlet.is_blocked
             and not self._backlog
             and self._chunks is None
             and self._has_time_to_send(rendered)
@@ -227,7 +227,9 @@ class Watch:
         # Each time the client has drained its buffer, it is sent a batch of STEP_BYTES.
         # This counts the bytes left in the current batch.
         left = 0
-        while (outlet := self._outlet) is not None and (left > 0 or not outlet.blocked):
+        while (outlet := self._outlet) is not None and (
+            left > 0 or not outlet.is_blocked
+        ):
             left = left if left > 0 else STEP_BYTES
             backlog = self._backlog
             if self._chunks is None and not backlog:
@@ -239,7 +241,7 @@ class Watch:
             ):
                 if not self._is_scheduled:
                     self._is_scheduled = True
-                    self._watches.scheduler.later(self._write, self.flow)
+                    self._watches.scheduler.queue_task(self._write, self.flow)
                 return
             left -= _rendered_event_size(backlog[0])
             self._send(outlet, self._pop_queued_event(backlog))
@@ -250,7 +252,7 @@ class Watch:
         return not self._backlog and self._chunks is None
 
     @property
-    def held_bytes(self) -> int:
+    def buffered_bytes(self) -> int:
         """The size of the unsent events, which other watchers may share."""
         return self._backlog_bytes + self._chunked_event_bytes
 
@@ -268,7 +270,9 @@ class Watch:
     def _has_time_to_send(self, rendered: Rendered | None) -> bool:
         return rendered is None or (
             isinstance(rendered, bytes)
-            and self._watches.scheduler.has_time(len(rendered) // _SEND_COST_DIVISOR)
+            and self._watches.scheduler.has_time_left(
+                len(rendered) // _SEND_COST_DIVISOR
+            )
         )
 
     def _pop_queued_event(self, backlog: deque[Rendered | None]) -> Rendered | None:
@@ -282,7 +286,7 @@ class Watch:
         """
         self._is_scheduled = False
         outlet = self._outlet
-        if outlet is None or outlet.blocked:
+        if outlet is None or outlet.is_blocked:
             return
         left = STEP_BYTES
         try:

@@ -30,7 +30,7 @@ from kvd.frontend.v3.calls import (
     StreamHandler,
     UnaryHandler,
     UnaryResult,
-    as_callback_result,
+    as_value_or_deferred,
     intercept,
     is_alarm_list_request,
 )
@@ -100,7 +100,7 @@ class Audit:
         self.log: Final = log
         self._machine: Final = machine
 
-    def wrap(self, rpcs: Rpcs) -> Rpcs:
+    def wrap_rpcs(self, rpcs: Rpcs) -> Rpcs:
         """Wrap RPC methods so that their calls are recorded in the audit log."""
         return intercept(
             rpcs, unary=self._intercept_unary, open_=self._intercept_stream
@@ -114,15 +114,15 @@ class Audit:
             must write the record.
         """
 
-        def on_expired(lease_id: int, time_ns: int, revision: int) -> None:
+        def on_lease_expired(lease_id: int, time_ns: int, revision: int) -> None:
             if is_responsible(time_ns):
                 lease = f'"api":"v3","what":"lease expired","id":"{lease_id:x}"'
-                self.write_change(lease, revision, "", "")
+                self.record_applied_request(lease, revision, "", "")
                 self.log.record_client(
                     revision, f"the expiry of lease {lease_id:x}", ""
                 )
 
-        self._machine.lease_expired = on_expired
+        self._machine.lease_expired = on_lease_expired
 
     def _intercept_stream(
         self,
@@ -157,18 +157,20 @@ class Audit:
         try:
             response = handler(call, request)
         except Exception as error:
-            call.failed(error)
+            call.record_failure(error)
             raise
         if call.proposal_reports_failure:
             # Avoid adding a callback to the response, because that would account for a
             # quarter of the cost of auditing a put.
             return response
-        result = as_callback_result(response)
+        result = as_value_or_deferred(response)
         if not isinstance(result, Deferred):
             return call.on_response(result)
         return result.addCallbacks(call.on_response, call.on_failure)
 
-    def write_change(self, fields: str, revision: int, user: str, address: str) -> None:
+    def record_applied_request(
+        self, fields: str, revision: int, user: str, address: str
+    ) -> None:
         """
         Record an applied request and all keys that it changed, in one or more lines.
 
@@ -178,13 +180,13 @@ class Audit:
             self.log.write(fields, user, address, "ok")
             return
         changes = self._machine.changes_at(revision)
-        lines = _change_lines(fields, changes, revision)
+        lines = _iter_audit_lines(fields, changes, revision)
         self.log.write(next(lines), user, address, "ok", revision)
         size = 2 * changes.total_key_bytes() + _CHANGE_BYTES * len(changes)
         self.log.write_remaining(lines, size, user, address)
 
 
-def _change_lines(fields: str, changes: ChangeMap, revision: int) -> Iterator[str]:
+def _iter_audit_lines(fields: str, changes: ChangeMap, revision: int) -> Iterator[str]:
     """
     Yield the fields of each audit line for a revision; all but the last set ``more``.
     """
@@ -269,10 +271,10 @@ class AuditedCall(Caller):
             self._created_revision(result) if isinstance(result, ApplyResult) else 0
         )
         # A transaction's record lists only the keys that it actually changed.
-        fields = self._method_fields() + (
+        fields = self._format_method_fields() + (
             "" if self._path == _TXN else self.request_fields
         )
-        self._audit.write_change(fields, revision, self.user, address)
+        self._audit.record_applied_request(fields, revision, self.user, address)
 
     def _created_revision(self, done: ApplyResult) -> int:
         """Return the revision that the call created; 0 if it changed no key."""
@@ -293,10 +295,10 @@ class AuditedCall(Caller):
         return response
 
     def on_failure(self, failure: Failure) -> Failure:
-        self.failed(failure.value)
+        self.record_failure(failure.value)
         return failure
 
-    def failed(self, error: BaseException | None) -> None:
+    def record_failure(self, error: BaseException | None) -> None:
         if self.audit_record is None:
             return
         self.audit_record = None
@@ -322,10 +324,13 @@ class AuditedCall(Caller):
 
     def _write_audit_line(self, fields: str, result: AuditResult) -> None:
         self._log.write(
-            self._method_fields() + fields, self.user, self.client.address, result
+            self._format_method_fields() + fields,
+            self.user,
+            self.client.address,
+            result,
         )
 
-    def _method_fields(self) -> str:
+    def _format_method_fields(self) -> str:
         return f'"api":"v3","what":"{self._path[1:].removeprefix("etcdserverpb.")}"'
 
 

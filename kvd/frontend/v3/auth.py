@@ -52,7 +52,7 @@ class Auth:
     _context: ServiceContext
     _tokens: Tokens
     _checks: PasswordChecks
-    _known: PasswordCache
+    _password_cache: PasswordCache
     _authorize: Authorize
     _v2: AuthOfV2 | None = None
 
@@ -69,7 +69,9 @@ class Auth:
             principal = await self._check_password(caller, request)
             try:
                 token = await self._tokens.issue(principal)
-                return self._context.respond(pb.AuthenticateResponse(token=token))
+                return self._context.encode_response(
+                    pb.AuthenticateResponse(token=token)
+                )
             except RequestRejected as rejected:
                 attempts += 1
                 is_outdated = rejected.rejection == rpc_errors.AUTH_OLD_REVISION
@@ -96,16 +98,16 @@ class Auth:
             password_hash = user.password_hash.encode()
         else:
             raise RequestRejected(rpc_errors.NO_PASSWORD_USER)
-        lane = queue_key_for(caller.client.address, name)
+        queue_key = queue_key_for(caller.client.address, name)
         password = request.password.encode()
-        if not self._known.has(password, password_hash):
+        if not self._password_cache.has(password, password_hash):
             is_correct = await self._checks.run(
-                partial(password_matches, password, password_hash), lane
+                partial(password_matches, password, password_hash), queue_key
             )
-            self._checks.record_result(lane, right=is_correct)
+            self._checks.record_result(queue_key, right=is_correct)
             if not is_correct:
                 raise RequestRejected(rpc_errors.AUTH_FAILED)
-            self._known.add(password, password_hash)
+            self._password_cache.add(password, password_hash)
         return Principal(name, revision)
 
     # -- changes -----------------------------------------------------------------------
@@ -117,9 +119,9 @@ class Auth:
         entry = pb.Request(**field)
         was_enabled = self._context.store.accounts.enabled
         done = await propose(self._context.member, caller, entry)
-        self._log_auth_toggle(caller, was_enabled)
+        self._log_if_auth_toggled(caller, was_enabled)
         # the response has only a header
-        return self._context.headers.field(done.revision)
+        return self._context.headers.encode_header_field(done.revision)
 
     auth_enable = auth_disable = _propose_change
     user_add = user_delete = user_change_password = _propose_change
@@ -128,7 +130,7 @@ class Auth:
         _propose_change
     )
 
-    def _log_auth_toggle(self, caller: Caller, was_enabled: bool) -> None:
+    def _log_if_auth_toggled(self, caller: Caller, was_enabled: bool) -> None:
         """Log a message if authentication was just enabled or disabled."""
         accounts = self._context.store.accounts
         user = caller.principal.user if caller.principal else "a client"
@@ -187,19 +189,21 @@ class Auth:
         response = pb.AuthStatusResponse(
             enabled=accounts.enabled, authRevision=accounts.revision
         )
-        return self._context.respond(response)
+        return self._context.encode_response(response)
 
     async def user_get(self, caller: Caller, request: pb.AuthUserGetRequest) -> Encoded:
         user = (await self._read_accounts(caller, request)).users.get(request.name)
         if user is None:
             raise RequestRejected(rpc_errors.USER_NOT_FOUND)
-        return self._context.respond(pb.AuthUserGetResponse(roles=list(user.roles)))
+        return self._context.encode_response(
+            pb.AuthUserGetResponse(roles=list(user.roles))
+        )
 
     async def user_list(
         self, caller: Caller, request: pb.AuthUserListRequest
     ) -> Encoded:
         names = sorted((await self._read_accounts(caller, request)).users)
-        return self._context.respond(pb.AuthUserListResponse(users=names))
+        return self._context.encode_response(pb.AuthUserListResponse(users=names))
 
     async def role_get(self, caller: Caller, request: pb.AuthRoleGetRequest) -> Encoded:
         grants = (await self._read_accounts(caller, request)).roles.get(request.role)
@@ -209,10 +213,10 @@ class Auth:
         permissions = (
             [everything] if request.role == ROOT else permission_messages(grants)
         )
-        return self._context.respond(pb.AuthRoleGetResponse(perm=permissions))
+        return self._context.encode_response(pb.AuthRoleGetResponse(perm=permissions))
 
     async def role_list(
         self, caller: Caller, request: pb.AuthRoleListRequest
     ) -> Encoded:
         names = sorted((await self._read_accounts(caller, request)).roles)
-        return self._context.respond(pb.AuthRoleListResponse(roles=names))
+        return self._context.encode_response(pb.AuthRoleListResponse(roles=names))

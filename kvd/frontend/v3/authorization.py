@@ -16,7 +16,7 @@ from kvd.frontend.v3.calls import (
     StreamHandler,
     UnaryHandler,
     UnaryResult,
-    as_callback_result,
+    as_value_or_deferred,
     intercept,
     is_alarm_list_request,
 )
@@ -57,7 +57,7 @@ class Tokens(Protocol):
             tokens.
         """
 
-    def find(self, token: str) -> Principal | None:
+    def verify(self, token: str) -> Principal | None:
         """
         Return the user of a token, or None if the token is invalid or has expired.
         """
@@ -78,7 +78,7 @@ class Authorization:
         self._tokens: Final = tokens
         self._admission: Final = context.admission
 
-    def protect(self, rpcs: Rpcs) -> Rpcs:
+    def wrap_rpcs(self, rpcs: Rpcs) -> Rpcs:
         """
         Add permission checks to all methods except those that are exempt or check for
         themselves.
@@ -103,7 +103,9 @@ class Authorization:
         if not self.is_anonymous(caller):
             return None
         return self._member.read_index().addCallbacks(
-            lambda _: as_callback_result(deny()) if self.is_anonymous(caller) else b"",
+            lambda _: (
+                as_value_or_deferred(deny()) if self.is_anonymous(caller) else b""
+            ),
             raise_as_rpc_error,
         )
 
@@ -122,18 +124,18 @@ class Authorization:
         if not self._store.accounts.enabled:
             return handler(caller, request)
         identified = self.with_principal(caller)
-        if self.denial_for(identified, request) is None:
+        if self.permission_error_for(identified, request) is None:
             return handler(identified, request)
-        later = self._reauthorize_and_call(caller, request, handler)
+        later = self._catch_up_and_call_if_permitted(caller, request, handler)
         return Deferred.fromCoroutine(later).addErrback(raise_as_rpc_error)
 
-    async def _reauthorize_and_call(
+    async def _catch_up_and_call_if_permitted(
         self, caller: Caller, request: Message, handler: UnaryHandler
     ) -> Encoded:
         await self._member.read_index()
         identified = self.with_principal(caller)
         self.check(identified, request)
-        response = as_callback_result(handler(identified, request))
+        response = as_value_or_deferred(handler(identified, request))
         return await response if isinstance(response, Deferred) else response
 
     def check(self, caller: Caller, request: Message) -> None:
@@ -142,11 +144,13 @@ class Authorization:
 
         :raises RequestRejected: permission is denied.
         """
-        rejection = self.denial_for(caller, request)
+        rejection = self.permission_error_for(caller, request)
         if rejection is not None:
             raise RequestRejected(rejection)
 
-    def denial_for(self, caller: Caller, request: Message) -> Rejection | None:
+    def permission_error_for(
+        self, caller: Caller, request: Message
+    ) -> Rejection | None:
         """Return the error that denies a request, or None if it is permitted."""
         if not self._store.accounts.enabled:
             return None
@@ -194,7 +198,7 @@ class Authorization:
             scheme, _, rest = text.partition(" ")
             if scheme.lower() == "bearer":
                 text = rest
-            return self._tokens.find(text) or rpc_errors.INVALID_AUTH_TOKEN
+            return self._tokens.verify(text) or rpc_errors.INVALID_AUTH_TOKEN
         name = next(iter(caller.client.names), None)
         if name is None:
             return rpc_errors.USER_EMPTY
@@ -207,7 +211,7 @@ class Authorization:
             principal = self._find_principal(caller)
             if isinstance(principal, Principal):
                 identified.principal = principal
-                self._admission.identify(caller.client.flow, principal.user)
+                self._admission.attribute_to_user(caller.client.flow, principal.user)
         identified.audit_record = caller.audit_record
         if identified.audit_record is not None and identified.principal is not None:
             identified.audit_record.user = identified.principal.user
@@ -259,9 +263,9 @@ class _AuthorizedStream:
         self._stream = stream
         self._has_ended = False
 
-    def received(self, request: Message) -> Deferred[None] | None:
-        if self._authorization.denial_for(self._caller, request) is None:
-            return self._stream.received(request)
+    def on_request(self, request: Message) -> Deferred[None] | None:
+        if self._authorization.permission_error_for(self._caller, request) is None:
+            return self._stream.on_request(request)
         # This member may be lagging, so check permissions again after it has applied
         # all committed entries. If that wait fails, check against the local state as it
         # is.
@@ -274,20 +278,20 @@ class _AuthorizedStream:
         if self._caller.principal is None:
             identified = self._authorization.with_principal(self._caller)
             self._caller.principal = identified.principal
-        rejection = self._authorization.denial_for(self._caller, request)
-        notes = self._caller.audit_record
-        if rejection is not None and notes is not None:
-            notes.record_denied(request, rejection)
+        rejection = self._authorization.permission_error_for(self._caller, request)
+        audit_record = self._caller.audit_record
+        if rejection is not None and audit_record is not None:
+            audit_record.record_denied(request, rejection)
         # A denied watcher is canceled individually, and the rest of its stream
         # continues.
         if rejection is None or isinstance(request, WatchRequest):
-            return self._stream.received(request)
+            return self._stream.on_request(request)
         self.stop()
         self._outlet.end(rejection)
         return None
 
-    def half_closed(self) -> None:
-        self._stream.half_closed()
+    def on_half_close(self) -> None:
+        self._stream.on_half_close()
 
     def resume(self) -> None:
         self._stream.resume()

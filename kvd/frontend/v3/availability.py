@@ -75,7 +75,7 @@ class Availability:
             self._call.cancel()
             self._call = None
 
-    def protect(self, rpcs: Rpcs) -> Rpcs:
+    def wrap_rpcs(self, rpcs: Rpcs) -> Rpcs:
         """Wrap RPC methods so that calls this member cannot serve are rejected."""
         return intercept(
             rpcs, unary=self._intercept_unary, open_=self._intercept_stream
@@ -165,8 +165,8 @@ class _RequireLeaderStream:
     # -- ResponseOutlet -------------------------------------------------------------
 
     @property
-    def blocked(self) -> bool:
-        return self._outlet.blocked
+    def is_blocked(self) -> bool:
+        return self._outlet.is_blocked
 
     def send(self, response: Encoded) -> None:
         self._outlet.send(response)
@@ -177,11 +177,11 @@ class _RequireLeaderStream:
 
     # -- RequestStream --------------------------------------------------------------
 
-    def received(self, request: Message) -> Deferred[None] | None:
-        return self.requests.received(request)
+    def on_request(self, request: Message) -> Deferred[None] | None:
+        return self.requests.on_request(request)
 
-    def half_closed(self) -> None:
-        self.requests.half_closed()
+    def on_half_close(self) -> None:
+        self.requests.on_half_close()
 
     def resume(self) -> None:
         self.requests.resume()

@@ -28,7 +28,8 @@ class CallCounts:
     :ivar durations: the latency in seconds of successful unary calls, from the complete
         request to the response.
     :ivar failed_durations: the same for unary calls that failed or were canceled.
-    :ivar is_patient: whether calls may wait indefinitely, and so are never slow.
+    :ivar may_wait_indefinitely: whether calls may wait indefinitely, and so are never
+        slow.
     """
 
     def __init__(self, method: Method, slow_requests: SlowRequestLog) -> None:
@@ -40,7 +41,7 @@ class CallCounts:
         self.failed: dict[int, int] = {}
         self.durations: Final = Histogram(_DURATION_BUCKETS)
         self.failed_durations: Final = Histogram(_DURATION_BUCKETS)
-        self.is_patient: Final = "patient" in method.traits
+        self.may_wait_indefinitely: Final = "patient" in method.traits
         self._slow_requests: Final = slow_requests
         self._slow_seconds: Final = slow_requests.threshold_seconds
 
@@ -68,7 +69,7 @@ class CallCounts:
         timing.request = None
 
     def _log_slow_call(self, timing: RequestTiming, seconds: float) -> None:
-        if not self.is_patient:
+        if not self.may_wait_indefinitely:
             keys = partial(_describe_keys, self.method, timing.request)
             self._slow_requests.add(timing, seconds, self.method.path, keys)
 
@@ -78,7 +79,7 @@ class CallCounts:
         return self.started - self.succeeded - sum(self.failed.values())
 
     @property
-    def kind(self) -> str:
+    def grpc_type(self) -> str:
         """The method's type, as in the ``grpc_type`` label of etcd's metrics."""
         if self.method.client_streams:
             return "bidi_stream" if self.method.server_streams else "client_stream"

@@ -104,11 +104,11 @@ class Caller:
         self.principal: Principal | None = None
         self.audit_record: AuditedCall | None = None
 
-    def apply_observer(self) -> ApplyObserver | None:
+    def audit_observer(self) -> ApplyObserver | None:
         """Return the observer that records this call's proposal in the audit log."""
         return None if self.audit_record is None else self.audit_record.on_applied
 
-    def requester_field(self) -> bytes:
+    def encode_user_field(self) -> bytes:
         """
         Encode the authenticated user as a protobuf field to append to a Raft log entry.
         """
@@ -182,7 +182,7 @@ class ResponseOutlet(Protocol):
     """The sending side of a streaming call, which delivers responses to the client."""
 
     @property
-    def blocked(self) -> bool:
+    def is_blocked(self) -> bool:
         """
         True if the client is not reading fast enough, so the service should pause.
         """
@@ -202,7 +202,7 @@ class RequestStream(Protocol):
     """The service's side of a streaming call, which receives the client's requests."""
 
     # The request type depends on the method.
-    def received(self, request: Any) -> Deferred[None] | None:  # noqa: ANN401
+    def on_request(self, request: Any) -> Deferred[None] | None:  # noqa: ANN401
         """
         Handle the next request.
 
@@ -210,7 +210,7 @@ class RequestStream(Protocol):
             or None if it is ready now.
         """
 
-    def half_closed(self) -> None:
+    def on_half_close(self) -> None:
         """
         Called when the client has finished sending requests but still reads responses.
         """
@@ -252,7 +252,7 @@ class PendingResponse:
         """
         self.listener = None
 
-    def deferred(self) -> Deferred[Encoded]:
+    def as_deferred(self) -> Deferred[Encoded]:
         """Return a Deferred that fires with the response."""
         response: Deferred[Encoded] = Deferred(lambda _: self.cancel())
         self.listener = response.callback, response.errback
@@ -263,9 +263,9 @@ UnaryResult: TypeAlias = Encoded | Deferred[Encoded] | PendingResponse
 """The return value of a unary method: its response, immediate or pending."""
 
 
-def as_callback_result(result: UnaryResult) -> Encoded | Deferred[Encoded]:
+def as_value_or_deferred(result: UnaryResult) -> Encoded | Deferred[Encoded]:
     """Convert a unary result to a value that a Deferred callback can return."""
-    return result.deferred() if isinstance(result, PendingResponse) else result
+    return result.as_deferred() if isinstance(result, PendingResponse) else result
 
 
 # The request is typed as Any because each handler takes its own message class.
@@ -331,7 +331,7 @@ class Rpc:
         """
         handler = cast(UnaryHandler, self.unary)
         return succeed(request).addCallback(
-            lambda _: as_callback_result(handler(caller, request))
+            lambda _: as_value_or_deferred(handler(caller, request))
         )
 
 
@@ -339,7 +339,7 @@ Rpcs: TypeAlias = Mapping[str, Rpc]
 """All methods that a member serves, by path: ``/etcdserverpb.KV/Put``."""
 
 
-def service_rpcs(
+def build_rpc_table(
     name: str,
     service: object,
     adapt: Callable[[Any], UnaryHandler] = lambda function: function,

@@ -44,7 +44,7 @@ class Cluster:
     _membership: Membership
 
     async def member_add(self, caller: Caller, request: pb.MemberAddRequest) -> Encoded:
-        peer_urls = _peer_urls(request.peerURLs)
+        peer_urls = _parse_peer_urls(request.peerURLs)
         stays_learner = request.isLearner
         if stays_learner and self._cluster.feature_level < STAYING_LEARNERS:
             raise RequestRejected(rpc_errors.NOT_CAPABLE)
@@ -52,7 +52,7 @@ class Cluster:
         if stays_learner and self._cluster.feature_level >= LEARNER_LIMIT:
             learners_max = self._context.config.max_learners
         added = _raise_if_rejected(
-            await self._membership_for(caller).add(
+            await self._audited_membership(caller).add(
                 peer_urls, stays_learner=stays_learner, learners_max=learners_max
             )
         )
@@ -67,27 +67,27 @@ class Cluster:
         # automatically. etcdctl would print "added as learner", and scripts would try
         # to promote it.
         member = _member_message(attrs.evolve(added, learner=stays_learner))
-        return self._respond(pb.MemberAddResponse, member=member)
+        return self._member_list_response(pb.MemberAddResponse, member=member)
 
     async def member_remove(
         self, caller: Caller, request: pb.MemberRemoveRequest
     ) -> Encoded:
-        _raise_if_rejected(await self._membership_for(caller).remove(request.ID))
-        return self._respond(pb.MemberRemoveResponse)
+        _raise_if_rejected(await self._audited_membership(caller).remove(request.ID))
+        return self._member_list_response(pb.MemberRemoveResponse)
 
     async def member_update(
         self, caller: Caller, request: pb.MemberUpdateRequest
     ) -> Encoded:
-        peer_urls = _peer_urls(request.peerURLs)
+        peer_urls = _parse_peer_urls(request.peerURLs)
         _raise_if_rejected(
-            await self._membership_for(caller).move(request.ID, peer_urls)
+            await self._audited_membership(caller).move(request.ID, peer_urls)
         )
-        return self._respond(pb.MemberUpdateResponse)
+        return self._member_list_response(pb.MemberUpdateResponse)
 
     async def member_list(self, _: Caller, request: pb.MemberListRequest) -> Encoded:
         if request.linearizable:
             await self._context.member.read_index()
-        return self._respond(pb.MemberListResponse)
+        return self._member_list_response(pb.MemberListResponse)
 
     async def member_promote(
         self, caller: Caller, request: pb.MemberPromoteRequest
@@ -98,13 +98,15 @@ class Cluster:
             raise RequestRejected(rpc_errors.MEMBER_NOT_FOUND)
         if not record.learner:
             raise RequestRejected(rpc_errors.MEMBER_NOT_LEARNER)
-        _raise_if_rejected(await self._membership_for(caller).promote(request.ID))
-        return self._respond(pb.MemberPromoteResponse)
+        _raise_if_rejected(await self._audited_membership(caller).promote(request.ID))
+        return self._member_list_response(pb.MemberPromoteResponse)
 
-    def _membership_for(self, caller: Caller) -> Membership:
-        return self._membership.with_observer(caller.apply_observer())
+    def _audited_membership(self, caller: Caller) -> Membership:
+        return self._membership.with_observer(caller.audit_observer())
 
-    def _respond(self, kind: Callable[..., pb.Message], **others: pb.Member) -> Encoded:
+    def _member_list_response(
+        self, kind: Callable[..., pb.Message], **others: pb.Member
+    ) -> Encoded:
         """
         Encode a response that contains the member list and the given other fields.
         """
@@ -112,7 +114,7 @@ class Cluster:
         return self._context.headers.encode(0, kind(members=members, **others))
 
 
-def _peer_urls(given: Sequence[str]) -> tuple[str, ...]:
+def _parse_peer_urls(given: Sequence[str]) -> tuple[str, ...]:
     """
     Validate and normalize the peer URLs of a request.
 

@@ -47,12 +47,12 @@ class ServiceContext:
         return self.admission.scheduler
 
     @cached_property
-    def responses(self) -> LongResponses:
+    def long_responses(self) -> LongResponses:
         """
         The builder for responses that take more than one reactor iteration to encode.
         """
         return LongResponses(self.admission, self.clock)
 
-    def respond(self, response: Message) -> bytes:
+    def encode_response(self, response: Message) -> bytes:
         """Encode a response with a header for the store's current revision."""
         return self.headers.encode(self.store.revision, response)

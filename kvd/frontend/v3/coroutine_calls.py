@@ -8,7 +8,7 @@ from typing import Any, Final, TypeAlias, cast
 
 from twisted.internet.defer import Deferred
 
-from kvd.frontend.v3.calls import Caller, Encoded, UnaryHandler, service_rpcs
+from kvd.frontend.v3.calls import Caller, Encoded, UnaryHandler, build_rpc_table
 from kvd.frontend.v3.failures import raise_as_rpc_error
 from kvd.replica.node.node import Node
 from kvd.store.mvcc.messages import Message, Request
@@ -32,7 +32,7 @@ def coroutine_handler(function: CoroutineCall) -> UnaryHandler:
     return handle
 
 
-coroutine_rpcs: Final = partial(service_rpcs, adapt=coroutine_handler)
+coroutine_rpcs: Final = partial(build_rpc_table, adapt=coroutine_handler)
 """Builds the RPC table of a service whose unary methods are coroutines."""
 
 
@@ -44,8 +44,8 @@ async def propose(member: Node, caller: Caller, request: Request) -> ApplyResult
     """
     # Unknown fields could have a meaning for a member that runs a newer release.
     request.DiscardUnknownFields()
-    body = request.SerializeToString() + caller.requester_field()
-    applied = await member.propose("v3", body, caller.apply_observer())
+    body = request.SerializeToString() + caller.encode_user_field()
+    applied = await member.propose("v3", body, caller.audit_observer())
     if isinstance(applied.value, ApplyResult):
         return applied.value
     raise RequestRejected(cast(Rejection, applied.value))

@@ -18,7 +18,7 @@ from kvd.frontend.v3.calls import (
     ResponseOutlet,
 )
 from kvd.frontend.v3.failures import translate_failure
-from kvd.frontend.v3.key_responses import concatenate_fields, nested_field
+from kvd.frontend.v3.key_responses import concatenate_fields, encode_nested_response
 from kvd.frontend.v3.service_client import ServiceClient
 from kvd.frontend.v3.wait_queue import (
     WaitQueue,
@@ -72,13 +72,13 @@ class Elections:
         txn = pb.TxnRequest(
             compare=[is_leader], success=[pb.RequestOp(request_put=put)]
         )
-        response = await self._client.transact(caller, txn)
+        response = await self._client.txn(caller, txn)
         if not response.succeeded:
             raise RequestRejected(rpc_errors.ELECTION_NOT_LEADER)
         return response.header
 
     async def leader(self, caller: Caller, request: pb.LeaderRequest) -> Encoded:
-        found = await self._client.find(caller, first_key_request(request.name))
+        found = await self._client.range(caller, first_key_request(request.name))
         if not found.kvs:
             raise RequestRejected(rpc_errors.ELECTION_NO_LEADER)
         response = pb.LeaderResponse(header=found.header, kv=found.kvs[0])
@@ -124,12 +124,12 @@ class _ObserveStream:
 
     # -- RequestStream -----------------------------------------------------------------
 
-    def received(self, request: pb.LeaderRequest) -> Deferred[None] | None:
+    def on_request(self, request: pb.LeaderRequest) -> Deferred[None] | None:
         self._running = Deferred.fromCoroutine(self._stream_leaders(request.name))
         self._running.addErrback(self._on_failure)
         return None
 
-    def half_closed(self) -> None: ...
+    def on_half_close(self) -> None: ...
 
     def resume(self) -> None:
         unblocked, self._unblocked = self._unblocked, None
@@ -145,19 +145,21 @@ class _ObserveStream:
 
     async def _stream_leaders(self, name: bytes) -> None:
         while True:
-            header, key = await self._find_leader(name)
-            await self._wait_until_unblocked()
+            header, key = await self._send_current_leader(name)
+            await self._wait_until_client_reads()
             after = header.revision + 1
             if key:
-                await self._follow_leader(header, key, after)
+                await self._send_leader_updates(header, key, after)
             else:
                 await self._await_candidate(name, after)
 
-    async def _find_leader(self, name: bytes) -> tuple[pb.ResponseHeader, bytes]:
+    async def _send_current_leader(
+        self, name: bytes
+    ) -> tuple[pb.ResponseHeader, bytes]:
         """
         Send the current leader, and return its key, which is empty if there is none.
         """
-        found = await self._client.find(self._caller, first_key_request(name))
+        found = await self._client.range(self._caller, first_key_request(name))
         header = pb.ResponseHeader()
         # Copy the header, because a reference to it would keep the whole range response
         # in memory.
@@ -167,19 +169,19 @@ class _ObserveStream:
         self._send_leader(header, found.kvs[0])
         return header, found.kvs[0].key
 
-    async def _follow_leader(
+    async def _send_leader_updates(
         self, header: pb.ResponseHeader, key: bytes, after: int
     ) -> None:
         """Send each new value of the leader's key until the key is deleted."""
         watch = pb.WatchCreateRequest(key=key, start_revision=after)
         with closing(self._client.watch(self._caller, watch)) as events:
-            while (event := await events.next()) is not None:
+            while (event := await events.next_event()) is not None:
                 if event.type == event.DELETE:
                     return
                 header.revision = event.kv.mod_revision
                 self._send_leader(header, event.kv)
                 del event  # don't retain the event while waiting for a slow client
-                await self._wait_until_unblocked()
+                await self._wait_until_client_reads()
 
     async def _await_candidate(self, name: bytes, after: int) -> None:
         watch = pb.WatchCreateRequest(
@@ -189,17 +191,19 @@ class _ObserveStream:
             filters=[pb.WatchCreateRequest.NODELETE],
         )
         with closing(self._client.watch(self._caller, watch)) as events:
-            await events.next()
+            await events.next_event()
 
     def _send_leader(self, header: pb.ResponseHeader, record: pb.KeyValue) -> None:
         prefix = pb.LeaderResponse(header=header).SerializeToString()
         shared = _intern_record(record.SerializeToString())
-        leader = nested_field(b"\x12", ChunkedMessage(len(shared), iter((shared,))))
+        leader = encode_nested_response(
+            b"\x12", ChunkedMessage(len(shared), iter((shared,)))
+        )
         self._outlet.send(concatenate_fields([prefix, leader]))
 
-    async def _wait_until_unblocked(self) -> None:
+    async def _wait_until_client_reads(self) -> None:
         """Wait until the client can accept more responses."""
-        if self._outlet.blocked:
+        if self._outlet.is_blocked:
             self._unblocked = Deferred()
             await self._unblocked
 

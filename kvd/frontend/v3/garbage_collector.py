@@ -60,4 +60,4 @@ class GarbageCollector:
         if self._is_collecting:
             self._context.store.collect_garbage(GC_STEP_CHANGES)
             scheduler = self._context.scheduler
-            scheduler.later(self._collect_batch, scheduler.background)
+            scheduler.queue_task(self._collect_batch, scheduler.background)

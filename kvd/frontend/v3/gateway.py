@@ -167,9 +167,9 @@ class Gateway:
     ) -> AnyResponse | Deferred[AnyResponse]:
         try:
             rpc = self._find_rpc(method)
-            caller = Caller(_identify_client(request), _read_metadata(request))
+            caller = Caller(_client_identity(request), _read_metadata(request))
             seconds = _timeout_seconds(request)
-            _check_body(request)
+            _check_body_is_intact(request)
             if rpc.open is None:
                 return self._call_unary(rpc, caller, request, seconds)
             return self._open_stream(rpc, caller, request, seconds, more)
@@ -228,21 +228,23 @@ class Gateway:
         counts, clock = self._counts[method.path], self._port.clock
         counts.started += 1
         timing = RequestTiming(
-            scheduler.flow, clock.seconds() - scheduler.waited_seconds
+            scheduler.current_flow, clock.seconds() - scheduler.waited_seconds
         )
         invoke = partial(self._invoke_unary, rpc, caller, timing)
         try:
             checked = rpc.check_credentials(caller, len(body))
-            if checked is None and scheduler.has_time(len(body)):
-                result = invoke(JsonBody(body).next(kind) or kind())
+            if checked is None and scheduler.has_time_left(len(body)):
+                result = invoke(JsonBody(body).next_message(kind) or kind())
             else:
                 reading = (checked or succeed(b"")).addCallback(
-                    lambda _: scheduler.run_later(_parse_in_steps(kind, body))
+                    lambda _: scheduler.queue_generator(
+                        _parse_json_incrementally(kind, body)
+                    )
                 )
                 result = reading.addCallback(invoke)
         except RequestRejected as error:
             return self._reject_call(counts, timing, Failure(error))
-        request.is_open_ended = counts.is_patient
+        request.is_open_ended = counts.may_wait_indefinitely
         if seconds is not None:
             result.addTimeout(seconds, clock, _on_timeout)
         written: Deferred[AnyResponse] = result.addCallback(
@@ -256,7 +258,7 @@ class Gateway:
         counts, scheduler = self._counts[rpc.method.path], self._port.scheduler
         counts.received += 1
         counts.received_bytes += message.ByteSize()
-        if not counts.is_patient:
+        if not counts.may_wait_indefinitely:
             timing.request = message
         scheduler.timing = timing
         try:
@@ -291,7 +293,7 @@ class Gateway:
         kind = method.response
         if isinstance(response, bytes):
             size = len(response)
-            if size <= SHORT_BYTES and self._port.scheduler.has_time(size):
+            if size <= SHORT_BYTES and self._port.scheduler.has_time_left(size):
                 return Response(200, _HEADERS, response_json(kind, response))
         else:
             # A chunked response shares its records with the store, so only one chunk
@@ -304,7 +306,7 @@ class Gateway:
                 )
         chunks = response_json_chunks(kind, response)
         return whole_or_incremental_response(
-            self._port.scheduler, 200, _HEADERS, chunks, held_bytes=size
+            self._port.scheduler, 200, _HEADERS, chunks, buffered_bytes=size
         )
 
     # -- streams -----------------------------------------------------------------------
@@ -337,8 +339,8 @@ class Gateway:
             start_single = partial(start, None, JsonBody(b""))
             kind = method.request
             if len(data) <= STEP_BYTES:
-                return start_single(JsonBody(data).next(kind) or kind())
-            parsed = scheduler.run_later(_parse_in_steps(kind, data))
+                return start_single(JsonBody(data).next_message(kind) or kind())
+            parsed = scheduler.queue_generator(_parse_json_incrementally(kind, data))
             return parsed.addCallback(start_single)
 
         started = (
@@ -366,7 +368,9 @@ class Gateway:
         )
         stream.more = more
         if seconds is not None:
-            stream.deadline = self._port.clock.callLater(seconds, stream.expire)
+            stream.deadline = self._port.clock.callLater(
+                seconds, stream.on_deadline_exceeded
+            )
         stream.open(cast(StreamHandler, rpc.open), caller, first, body, size)
         return stream.http_response
 
@@ -376,7 +380,7 @@ def _strip_prefix(path: str) -> str:
     return path[path.find("/", 1) + 1 :]
 
 
-def _identify_client(request: Request) -> Client:
+def _client_identity(request: Request) -> Client:
     """
     Return a request's client, without its TLS certificate identity by default.
 
@@ -442,7 +446,7 @@ def _timeout_seconds(request: Request) -> float | None:
     return seconds
 
 
-def _check_body(request: Request) -> None:
+def _check_body_is_intact(request: Request) -> None:
     """
     Check that the HTTP request body was received intact.
 
@@ -464,12 +468,14 @@ def _read_first_request(body: JsonBody, method: Method) -> Message | None:
         this case.
     """
     try:
-        return body.next(method.request)
+        return body.next_message(method.request)
     except BadBodyError as error:
         raise RequestRejected(Rejection(Status.UNKNOWN, str(error))) from None
 
 
-def _parse_in_steps(kind: type[Message], data: bytes) -> Generator[None, None, Message]:
+def _parse_json_incrementally(
+    kind: type[Message], data: bytes
+) -> Generator[None, None, Message]:
     """
     Parse a JSON request incrementally, yielding to the reactor between steps.
 
@@ -480,7 +486,7 @@ def _parse_in_steps(kind: type[Message], data: bytes) -> Generator[None, None, M
     body = (yield from extract_long_strings(data)) if is_long else JsonBody(data)
     # Only long string values are decoded incrementally. The rest of the body is parsed
     # at once.
-    return (yield from body.next_in_steps(kind)) or kind()
+    return (yield from body.next_message_incrementally(kind)) or kind()
 
 
 def _on_timeout(result: object, _seconds: float) -> object:

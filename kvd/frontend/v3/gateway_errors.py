@@ -55,7 +55,7 @@ def _build_error_response(rejection: Rejection, body: bytes) -> Response:
     return Response(_HTTP_STATUSES[Status(rejection.status)], headers, body)
 
 
-def stream_error(rejection: Rejection) -> bytes:
+def stream_error_line(rejection: Rejection) -> bytes:
     """Build the final line of a failed stream, without a trailing newline."""
     status = _HTTP_STATUSES[Status(rejection.status)]
     return encode(
@@ -66,7 +66,7 @@ def stream_error(rejection: Rejection) -> bytes:
 
 def stream_error_response(rejection: Rejection) -> Response:
     """Build the HTTP response for a stream that failed before it sent anything."""
-    return _build_error_response(rejection, stream_error(rejection))
+    return _build_error_response(rejection, stream_error_line(rejection))
 
 
 def translate_gateway_failure(failure: Failure, path: str) -> Rejection:

@@ -25,7 +25,7 @@ from kvd.frontend.v3.calls import (
 )
 from kvd.frontend.v3.gateway_errors import (
     DEADLINE_EXCEEDED,
-    stream_error,
+    stream_error_line,
     stream_error_response,
     translate_gateway_failure,
 )
@@ -77,7 +77,7 @@ class GatewayStream:
         self._counts: Final = counts
         self._headers: Final = headers
         self._scheduler: Final = admission.scheduler
-        self._flow: Final = admission.scheduler.flow
+        self._flow: Final = admission.scheduler.current_flow
         # The chunk that is being rendered.
         self._memory: Final = admission.ledger.reserve(
             self._flow, self._abort_to_free_memory, is_response=True
@@ -102,10 +102,10 @@ class GatewayStream:
         self._is_closed = False
 
     @property
-    def held_bytes(self) -> int:
+    def buffered_bytes(self) -> int:
         """The bytes held by unsent responses, except those shared with the store."""
         current = self._line_held_bytes if self._line is not None else 0
-        return current + sum(map(_held_bytes, self._waiting))
+        return current + sum(map(_response_memory_bytes, self._waiting))
 
     def open(
         self,
@@ -131,10 +131,10 @@ class GatewayStream:
         else:
             self._deliver_requests(first, body)
 
-    def expire(self) -> None:
+    def on_deadline_exceeded(self) -> None:
         """End the call because the client's deadline has passed."""
         self.deadline = None
-        self._stop_service()
+        self._stop_rpc_handler()
         self.end(DEADLINE_EXCEEDED)
 
     # -- requests ----------------------------------------------------------------------
@@ -159,11 +159,11 @@ class GatewayStream:
                 return
             try:
                 if message is None:
-                    requests.half_closed()
+                    requests.on_half_close()
                     return
                 self._counts.received += 1
                 self._counts.received_bytes += message.ByteSize()
-                waiting = requests.received(message)
+                waiting = requests.on_request(message)
             except Exception:  # noqa: BLE001 -- any error fails the call
                 self._on_failure(Failure())
                 return
@@ -172,7 +172,9 @@ class GatewayStream:
                 waiting.addErrback(self._on_failure)
                 return
             message = self._parse_next_request(body)
-        self._scheduler.later(lambda: self._deliver_requests(message, body), self._flow)
+        self._scheduler.queue_task(
+            lambda: self._deliver_requests(message, body), self._flow
+        )
 
     def _deliver_next_request(self, body: JsonBody) -> None:
         if self._requests is not None:
@@ -181,7 +183,7 @@ class GatewayStream:
     def _parse_next_request(self, body: JsonBody) -> Message | None:
         """Return the next request. As in etcd, an unparsable request ends the input."""
         try:
-            return body.next(self._method.request)
+            return body.next_message(self._method.request)
         except BadBodyError:
             # Report the parse error to a WebSocket client, which would otherwise wait
             # forever.
@@ -190,21 +192,23 @@ class GatewayStream:
             return None
 
     def _end_call_to_free_memory(self, _is_shed: bool) -> None:
-        self._stop_service()
+        self._stop_rpc_handler()
         self.end(SHED_ERROR)
 
     def _on_failure(self, failure: Failure) -> None:
         if not self._is_closed:
             rejection = translate_gateway_failure(failure, self._method.path)
-            self._stop_service()
+            self._stop_rpc_handler()
             self.end(rejection)
 
     # -- ResponseOutlet ----------------------------------------------------------------
 
     @property
-    def blocked(self) -> bool:
+    def is_blocked(self) -> bool:
         """Whether the service should wait for earlier responses to be sent."""
-        return not self.is_idle or (self._outlet is not None and self._outlet.blocked)
+        return not self.is_idle or (
+            self._outlet is not None and self._outlet.is_blocked
+        )
 
     def send(self, response: Encoded) -> None:
         """Queue a response, to be sent as one line of JSON."""
@@ -214,7 +218,7 @@ class GatewayStream:
         self._counts.sent_bytes += encoded_size(response)
         self._waiting.append(response)
         self._write_responses()
-        self._was_blocked |= self.blocked
+        self._was_blocked |= self.is_blocked
 
     def end(self, rejection: Rejection | None = None) -> None:
         """End the stream after the queued responses, optionally with an error."""
@@ -225,11 +229,11 @@ class GatewayStream:
         else:
             self._counts.count_failed(rejection.status)
         self._requests = None
-        self._last = b"" if rejection is None else stream_error(rejection)
+        self._last = b"" if rejection is None else stream_error_line(rejection)
         if self.http_response.called:
             self._write_responses()
             return
-        self._release()
+        self._release_resources()
         self.http_response.callback(
             Response(200, self._headers, b"")
             if rejection is None
@@ -256,12 +260,12 @@ class GatewayStream:
 
     def stop(self) -> None:
         """Stop the service and free the queue, because the client has disconnected."""
-        self._stop_service()
-        self._release()
+        self._stop_rpc_handler()
+        self._release_resources()
 
     def finish(self) -> None:
         """End the stream for shutdown, after sending the queued responses."""
-        self._stop_service()
+        self._stop_rpc_handler()
         self.end()
 
     # -- writing -----------------------------------------------------------------------
@@ -280,14 +284,14 @@ class GatewayStream:
             if self._line is None and not self._waiting:
                 if self._last is not None:
                     last = self._last
-                    self._release()
+                    self._release_resources()
                     outlet.end(last)
-                elif self._was_blocked and not outlet.blocked:
+                elif self._was_blocked and not outlet.is_blocked:
                     self._was_blocked = False
                     if self._requests is not None:
                         self._requests.resume()
                 return
-            if outlet.blocked:
+            if outlet.is_blocked:
                 return
             if self._line is None:
                 response = self._waiting.popleft()
@@ -295,23 +299,25 @@ class GatewayStream:
                 if (
                     isinstance(response, bytes)
                     and size <= SHORT_BYTES
-                    and self._scheduler.has_time(size)
+                    and self._scheduler.has_time_left(size)
                 ):
                     line = response_json(self._method.response, response)
                     outlet.send(b'{"result":%b}\n' % line)
                     continue
                 self._line, self._line_bytes = self._json_line_parts(response), size
-                self._line_held_bytes = _held_bytes(response)
-            self._schedule_chunk_render(self._line)
+                self._line_held_bytes = _response_memory_bytes(response)
+            self._schedule_json_rendering(self._line)
 
-    def _schedule_chunk_render(self, line: Iterator[bytes]) -> None:
+    def _schedule_json_rendering(self, line: Iterator[bytes]) -> None:
         """
         Render and send the next chunk of JSON, once the client's memory budget allows.
         """
         # JSON takes about twice as many bytes as protobuf.
         granted = self._memory.acquire(min(2 * self._line_bytes, HTTP_CHUNK_BYTES))
         self._rendering = rendering = granted.addCallback(
-            lambda _: self._scheduler.run_later(self._render_chunk(line), self._flow)
+            lambda _: self._scheduler.queue_generator(
+                self._render_chunk(line), self._flow
+            )
         )
         rendering.addCallback(self._on_chunk_rendered).addErrback(
             self._on_render_failed
@@ -363,12 +369,12 @@ class GatewayStream:
 
     # -- Closing -----------------------------------------------------------------------
 
-    def _stop_service(self) -> None:
+    def _stop_rpc_handler(self) -> None:
         requests, self._requests = self._requests, None
         if requests is not None:
             requests.stop()
 
-    def _release(self) -> None:
+    def _release_resources(self) -> None:
         if self._last is None and not self._is_closed:
             self._counts.count_failed(CANCELED.status)
         self._is_closed = True
@@ -394,5 +400,5 @@ class GatewayStream:
         response.callback(stream_error_response(CANCELED))
 
 
-def _held_bytes(response: Encoded) -> int:
+def _response_memory_bytes(response: Encoded) -> int:
     return len(response) if isinstance(response, bytes) else CHUNK_BYTES

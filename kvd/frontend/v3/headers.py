@@ -25,7 +25,7 @@ class Headers:
         self._revision = self._term = 0  # the values in the cached header
         self._field = b""
 
-    def field(self, revision: int) -> bytes:
+    def encode_header_field(self, revision: int) -> bytes:
         """Encode the ``header`` field of a response for the given store revision."""
         term = self._member.term
         if revision != self._revision or term != self._term:
@@ -40,4 +40,4 @@ class Headers:
 
     def encode(self, revision: int, response: Message) -> bytes:
         """Encode a response that has no header yet, with its header."""
-        return self.field(revision) + response.SerializeToString()
+        return self.encode_header_field(revision) + response.SerializeToString()

@@ -52,13 +52,13 @@ class _HealthWatch:
     def __init__(self, outlet: ResponseOutlet) -> None:
         self._outlet: Final = outlet
 
-    def received(self, request: HealthCheckRequest) -> Deferred[None] | None:
+    def on_request(self, request: HealthCheckRequest) -> Deferred[None] | None:
         kind = HealthCheckResponse
         status = kind.SERVICE_UNKNOWN if request.service else kind.SERVING
         self._outlet.send(kind(status=status).SerializeToString())
         return None
 
-    def half_closed(self) -> None: ...
+    def on_half_close(self) -> None: ...
 
     def resume(self) -> None: ...
 

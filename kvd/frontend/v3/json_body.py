@@ -55,17 +55,19 @@ class _RawNumber(str):
     __slots__ = ()
 
 
-class _ExtractedString(NamedTuple):
+class _ExtractedLongString(NamedTuple):
     """The contents of a JSON string that was extracted from a large body."""
 
     data: bytes
 
 
-def _reject_constant(name: str) -> None:
+def _reject_nan_and_infinity(name: str) -> None:
     raise ValueError(name)
 
 
-_DECODER: Final = JSONDecoder(parse_float=_RawNumber, parse_constant=_reject_constant)
+_DECODER: Final = JSONDecoder(
+    parse_float=_RawNumber, parse_constant=_reject_nan_and_infinity
+)
 _ExtractedFields: TypeAlias = list[tuple[Message, str, bytes]]
 
 
@@ -77,21 +79,21 @@ class JsonBody:
     """
 
     def __init__(
-        self, data: bytes, long_texts: Mapping[str, _ExtractedString] | None = None
+        self, data: bytes, long_texts: Mapping[str, _ExtractedLongString] | None = None
     ) -> None:
         self._text = data.decode("utf-8", "replace")
         self._at = 0
         self._decoder = _DECODER
         if long_texts:
 
-            def number(text: str) -> _ExtractedString | _RawNumber:
+            def parse_float(text: str) -> _ExtractedLongString | _RawNumber:
                 return long_texts.get(text) or _RawNumber(text)
 
             self._decoder = JSONDecoder(
-                parse_float=number, parse_constant=_reject_constant
+                parse_float=parse_float, parse_constant=_reject_nan_and_infinity
             )
 
-    def next(self, kind: type[Message]) -> Message | None:
+    def next_message(self, kind: type[Message]) -> Message | None:
         """
         Parse the next message, or return None at the end of the body.
 
@@ -102,15 +104,15 @@ class JsonBody:
             setattr(owner, name, _from_base64(data))
         return message
 
-    def next_in_steps(
+    def next_message_incrementally(
         self, kind: type[Message]
     ) -> Generator[None, None, Message | None]:
-        """Like :meth:`next`, but yield between short steps."""
+        """Like :meth:`next_message`, but yield between short steps."""
         message, extracted = self._parse_next_message(kind)
         left = STEP_BYTES
         for owner, name, data in extracted:
             if len(data) > STEP_BYTES:
-                setattr(owner, name, (yield from _decode_base64_in_steps(data)))
+                setattr(owner, name, (yield from _decode_base64_incrementally(data)))
                 continue
             setattr(owner, name, _from_base64(data))
             left -= len(data)
@@ -141,7 +143,7 @@ class JsonBody:
         builder = _MessageBuilder()
         try:
             if document is not None:
-                builder.fill(message, document, 0)
+                builder.fill_message(message, document, 0)
         except ValueError as error:  # from protobuf, if a number is out of range
             raise BadBodyError(f"invalid JSON: {error}") from None
         return message, builder.extracted
@@ -153,7 +155,7 @@ def extract_long_strings(data: bytes) -> Generator[None, None, JsonBody]:
 
     :raises BadBodyError: the remainder is too large to parse in one reactor iteration.
     """
-    long_texts: dict[str, _ExtractedString] = {}
+    long_texts: dict[str, _ExtractedLongString] = {}
     parts: list[bytes] = []
     at = kept = left = rest = 0
     for _ in range(_STRINGS_MAX):
@@ -165,7 +167,7 @@ def extract_long_strings(data: bytes) -> Generator[None, None, JsonBody]:
         # A string that is followed by a colon is an object key, and is not extracted.
         if end - start > _EXTRACT_BYTES and data[at : at + 1] != b":":
             placeholder = f"-0e{len(long_texts)}"
-            long_texts[placeholder] = _ExtractedString(data[start + 1 : end])
+            long_texts[placeholder] = _ExtractedLongString(data[start + 1 : end])
             parts += data[kept:start], placeholder.encode("ascii")
             rest += start - kept
             kept = at
@@ -227,7 +229,7 @@ def _normalize_base64(data: bytes) -> bytes:
     return data.translate(_FROM_URL_SAFE, b"\r\n")
 
 
-def _decode_base64_in_steps(data: bytes) -> Generator[None, None, bytes]:
+def _decode_base64_incrementally(data: bytes) -> Generator[None, None, bytes]:
     """Decode a long base64 string in slices, yielding to the reactor between them."""
     values = []
     at, rest = 0, b""
@@ -284,14 +286,14 @@ class _MessageBuilder:
         self.extracted: _ExtractedFields = []
         self._messages = 0
 
-    def fill(self, message: Message, document: object, depth: int) -> None:
+    def fill_message(self, message: Message, document: object, depth: int) -> None:
         """Set the fields of a message, ignoring unknown names and ``null`` values."""
         self._messages += 1
         if self._messages > MESSAGES_MAX or depth > DEPTH_MAX:
             raise BadBodyError("the JSON document has too many values")
         if not isinstance(document, dict):
             raise _type_error("an object")
-        fields = _field_table(message.DESCRIPTOR)
+        fields = _field_specs_by_name(message.DESCRIPTOR)
         for given, value in document.items():
             field = fields.get(given)
             if field is None or value is None:
@@ -306,8 +308,8 @@ class _MessageBuilder:
             elif field.read is None:
                 inner = getattr(message, name)
                 inner.SetInParent()
-                self.fill(inner, value, depth + 1)
-            elif field.read is _read_bytes and isinstance(value, _ExtractedString):
+                self.fill_message(inner, value, depth + 1)
+            elif field.read is _read_bytes and isinstance(value, _ExtractedLongString):
                 setattr(message, name, b"")
                 self.extracted.append((message, name, value.data))
             else:
@@ -326,7 +328,7 @@ class _MessageBuilder:
             values.extend([field.read(item) for item in given])
             return
         for item in given:
-            self.fill(values.add(), item, depth + 1)
+            self.fill_message(values.add(), item, depth + 1)
 
 
 def _type_error(kind: str) -> BadBodyError:
@@ -370,7 +372,7 @@ def _enum_reader(enum: Any) -> Callable[[object], int]:  # noqa: ANN401
     # Go joins the names of nested types with underscores.
     kind = enum.full_name.removeprefix(f"{package}.").replace(".", "_")
 
-    def read(value: object) -> int:
+    def read_enum(value: object) -> int:
         if isinstance(value, str) and not isinstance(value, _RawNumber):
             if value not in numbers:
                 shown = f'"{value[:100]}" for enum {package}.{kind}'
@@ -378,7 +380,7 @@ def _enum_reader(enum: Any) -> Callable[[object], int]:  # noqa: ANN401
             return int(numbers[value])
         return _read_integer(value)
 
-    return read
+    return read_enum
 
 
 _READERS: Final[dict[int, Callable[[object], object] | None]] = {
@@ -394,7 +396,7 @@ _READERS: Final[dict[int, Callable[[object], object] | None]] = {
 
 # Protobuf does not provide a type for this argument.
 @cache
-def _field_table(descriptor: Any) -> dict[str, _FieldSpec]:  # noqa: ANN401
+def _field_specs_by_name(descriptor: Any) -> dict[str, _FieldSpec]:  # noqa: ANN401
     """Return a message's fields, keyed by both their protobuf and JSON names."""
     fields = {}
     for field in descriptor.fields:

@@ -39,7 +39,7 @@ _STEP_RECORDS: Final = 512
 _SPLIT_BYTES_MAX: Final = 2 << 20
 
 
-def field(tag: bytes, content: bytes) -> bytes:
+def encode_message_field(tag: bytes, content: bytes) -> bytes:
     """Encode a field that holds a message."""
     return tag + varint(len(content)) + content
 
@@ -51,20 +51,20 @@ def is_small_response(records: list[bytes], bytes_max: int = SHORT_BYTES) -> boo
     return len(records) <= SHORT_RECORDS and sum(map(len, records)) <= bytes_max
 
 
-def _encode_repeated(tag: bytes, records: Sequence[bytes]) -> bytes:
+def _encode_repeated_field(tag: bytes, records: Sequence[bytes]) -> bytes:
     parts: list[bytes] = []
     for record in records:
         parts += (tag, varint(len(record)), record)
     return b"".join(parts)
 
 
-def _encode_more_and_count(found: RangeResult) -> bytes:
+def _encode_more_and_count_fields(found: RangeResult) -> bytes:
     """Encode the ``more`` and ``count`` fields, which follow the records."""
     more = b"\x18\x01" if found.more else b""
     return more + (b"\x20" + varint(found.count) if found.count else b"")
 
 
-def short_range_response(
+def small_range_response(
     header: bytes, request: RangeRequest, found: RangeResult
 ) -> bytes:
     """Encode a small RangeResponse in one step."""
@@ -72,7 +72,11 @@ def short_range_response(
     if request.keys_only:
         records = [without_value(record) for record in records]
     return b"".join(
-        (header, _encode_repeated(b"\x12", records), _encode_more_and_count(found))
+        (
+            header,
+            _encode_repeated_field(b"\x12", records),
+            _encode_more_and_count_fields(found),
+        )
     )
 
 
@@ -84,9 +88,9 @@ def range_response(
 ) -> Generator[None, None, Encoded]:
     """Encode a RangeResponse of any size, yielding between steps."""
     content = without_value if request.keys_only else None
-    tail = _encode_more_and_count(found)
+    tail = _encode_more_and_count_fields(found)
     return (
-        yield from list_response(
+        yield from repeated_field_response(
             header, b"\x12", found.records, tail, content, copied_max
         )
     )
@@ -99,7 +103,7 @@ def delete_response(
     if deleted.count:
         header += b"\x10" + varint(deleted.count)
     return (
-        yield from list_response(
+        yield from repeated_field_response(
             header, b"\x1a", deleted.records, copied_max=copied_max
         )
     )
@@ -109,16 +113,18 @@ def put_response(header: bytes, put: PutResult) -> bytes:
     """Encode a PutResponse."""
     if put.previous is None:
         return header
-    return header + field(b"\x12", put.previous)
+    return header + encode_message_field(b"\x12", put.previous)
 
 
-def plain_puts_response(header: bytes, revision: int, count: int) -> bytes:
+def put_only_txn_response(header: bytes, revision: int, count: int) -> bytes:
     """Encode the TxnResponse for ``count`` puts that did not request ``prev_kv``."""
-    put = field(b"\x12", field(b"\x0a", b"\x18" + varint(revision)))
-    return header + b"\x10\x01" + field(b"\x1a", put) * count
+    put = encode_message_field(
+        b"\x12", encode_message_field(b"\x0a", b"\x18" + varint(revision))
+    )
+    return header + b"\x10\x01" + encode_message_field(b"\x1a", put) * count
 
 
-def list_response(
+def repeated_field_response(
     prefix: bytes,
     tag: bytes,
     items: Sequence[Any],
@@ -139,14 +145,14 @@ def list_response(
         batch = _encode_items(items, content)
         total = sum(map(len, batch))
         if total <= copied_max:
-            return b"".join((prefix, _encode_repeated(tag, batch), tail))
+            return b"".join((prefix, _encode_repeated_field(tag, batch), tail))
         is_split = total <= _SPLIT_BYTES_MAX and max(map(len, batch)) > CHUNK_BYTES
     size = len(prefix) + len(tail)
     for at in range(0, len(items), _STEP_RECORDS):
         batch = _encode_items(items[at : at + _STEP_RECORDS], content)
         size += sum([len(item) + 1 + len(varint(len(item))) for item in batch])
         yield
-    chunks = _list_chunks(prefix, tag, items, tail, content, is_split)
+    chunks = _iter_repeated_field_chunks(prefix, tag, items, tail, content, is_split)
     return ChunkedMessage(size, chunks, is_nested=is_split)
 
 
@@ -156,7 +162,7 @@ def _encode_items(
     return items if content is None else [content(item) for item in items]
 
 
-def _list_chunks(
+def _iter_repeated_field_chunks(
     prefix: bytes,
     tag: bytes,
     items: Sequence[Any],
@@ -190,10 +196,10 @@ def _list_chunks(
     yield b"".join(parts)
 
 
-def nested_field(tag: bytes, response: Encoded) -> Encoded:
+def encode_nested_response(tag: bytes, response: Encoded) -> Encoded:
     """Encode a response as a field of another message, without copying a large one."""
     if isinstance(response, bytes):
-        return field(tag, response)
+        return encode_message_field(tag, response)
     prefix = tag + varint(response.size)
     chunks = chain((prefix,), response.chunks)
     return ChunkedMessage(len(prefix) + response.size, chunks, is_nested=True)
@@ -211,5 +217,9 @@ def concatenate_fields(fields: list[Encoded], copied_max: int = SHORT_BYTES) -> 
     )
 
 
-def _iter_chunks(field: Encoded) -> Iterable[bytes]:
-    return (field,) if isinstance(field, bytes) else field.chunks
+def _iter_chunks(encode_message_field: Encoded) -> Iterable[bytes]:
+    return (
+        (encode_message_field,)
+        if isinstance(encode_message_field, bytes)
+        else encode_message_field.chunks
+    )

@@ -154,7 +154,7 @@ class _ChangedKeys:
         """Return the approximate number of keys and intervals."""
         return len(self.puts) + len(self.boundaries)
 
-    def delete(self, start: bytes, end: bytes | None) -> None:
+    def add_deleted_range(self, start: bytes, end: bytes | None) -> None:
         """Add a deleted interval, merging it with those that it overlaps."""
         if end is not None and end <= start:
             return
@@ -166,7 +166,7 @@ class _ChangedKeys:
             joined.append(end)
         boundaries[first:last] = joined
 
-    def deletions(self) -> Iterable[tuple[bytes, bytes | None]]:
+    def deleted_ranges(self) -> Iterable[tuple[bytes, bytes | None]]:
         """Return the deleted intervals."""
         return zip_longest(self.boundaries[::2], self.boundaries[1::2])
 
@@ -179,21 +179,21 @@ class _ChangedKeys:
                 boundaries, key
             ) % 2:
                 return True
-        for start, end in others.deletions():
+        for start, end in others.deleted_ranges():
             at = bisect_left(puts, start)
             if at < len(puts) and (end is None or puts[at] < end):
                 return True
         return False
 
-    def add(self, others: _ChangedKeys) -> None:
+    def merge(self, others: _ChangedKeys) -> None:
         """Merge in another set of changes, in time proportional to its size."""
         puts = self.puts
         for key in others.puts:
             at = bisect_left(puts, key)
             if at == len(puts) or puts[at] != key:
                 puts.insert(at, key)
-        for start, end in others.deletions():
-            self.delete(start, end)
+        for start, end in others.deleted_ranges():
+            self.add_deleted_range(start, end)
 
 
 def _collect_changed_keys(operations: Iterable[pb.RequestOp]) -> _ChangedKeys:
@@ -214,13 +214,13 @@ def _collect_changed_keys(operations: Iterable[pb.RequestOp]) -> _ChangedKeys:
             keys.append(operation.request_put.key)
         elif kind == "request_delete_range":
             deletion = operation.request_delete_range
-            deleted.delete(*interval(deletion.key, deletion.range_end))
+            deleted.add_deleted_range(*interval(deletion.key, deletion.range_end))
         elif kind == "request_txn":
             txn = operation.request_txn
-            changed, others = _order_by_size_desc(
+            changed, others = _larger_set_first(
                 _collect_changed_keys(txn.success), _collect_changed_keys(txn.failure)
             )
-            changed.add(others)  # only one branch runs, so they cannot conflict
+            changed.merge(others)  # only one branch runs, so they cannot conflict
             inner.append(changed)
     if len(set(keys)) < len(keys):
         raise RequestRejected(rpc_errors.DUPLICATE_KEY)
@@ -229,14 +229,14 @@ def _collect_changed_keys(operations: Iterable[pb.RequestOp]) -> _ChangedKeys:
     if deleted.boundaries:
         inner.append(deleted)
     for nested_changes in inner:
-        changed, others = _order_by_size_desc(changed, nested_changes)
+        changed, others = _larger_set_first(changed, nested_changes)
         if changed.conflicts_with(others):
             raise RequestRejected(rpc_errors.DUPLICATE_KEY)
-        changed.add(others)
+        changed.merge(others)
     return changed
 
 
-def _order_by_size_desc(
+def _larger_set_first(
     one: _ChangedKeys, other: _ChangedKeys
 ) -> tuple[_ChangedKeys, _ChangedKeys]:
     """Return both sets of changed keys, the larger one first."""

@@ -29,14 +29,14 @@ from kvd.frontend.v3.key_responses import (
     SHORT_BYTES,
     concatenate_fields,
     delete_response,
-    field,
+    encode_message_field,
+    encode_nested_response,
     is_small_response,
-    list_response,
-    nested_field,
-    plain_puts_response,
+    put_only_txn_response,
     put_response,
     range_response,
-    short_range_response,
+    repeated_field_response,
+    small_range_response,
 )
 from kvd.frontend.v3.key_validation import (
     check_delete,
@@ -44,11 +44,11 @@ from kvd.frontend.v3.key_validation import (
     check_range,
     check_txn,
 )
-from kvd.frontend.v3.long_responses import RetainedMemory
-from kvd.frontend.v3.pinned_reads import PinnedReads
-from kvd.frontend.v3.quota import Quota, plain_puts_cost, put_cost, txn_cost
+from kvd.frontend.v3.long_responses import AutoReleasedMemory
+from kvd.frontend.v3.pinned_reads import RevisionPinningReads
+from kvd.frontend.v3.quota import Quota, put_cost, put_list_cost, txn_cost
 from kvd.frontend.v3.range_streams import RangeStream
-from kvd.net.admission.log_budget import LOG_SECONDS, LogTicket
+from kvd.net.admission.apply_budget import APPLY_BUDGET_SECONDS, ProposalPermit
 from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
@@ -123,12 +123,14 @@ class Keys:
         self._member = context.member
         self._store = context.store
         self._headers = context.headers
-        self._responses = context.responses
+        self._responses = context.long_responses
         self._clock = context.clock
         self._scheduler = context.scheduler
         self._ledger = context.admission.ledger
-        self._log_budget = context.admission.log_budget
-        self._pinned = PinnedReads(context.store, context.clock, context.config)
+        self._apply_budget = context.admission.apply_budget
+        self._pinned = RevisionPinningReads(
+            context.store, context.clock, context.config
+        )
         self._operations_max = context.config.max_txn_ops
         self._request_bytes_max = context.config.max_request_bytes
         self._quota = quota
@@ -152,7 +154,7 @@ class Keys:
         audit_record = caller.audit_record
         if request.ignore_value:
             return self._propose_slow_request(
-                LOG_SECONDS,
+                APPLY_BUDGET_SECONDS,
                 partial(put_cost, request, self._store),
                 partial(
                     self._propose,
@@ -165,7 +167,9 @@ class Keys:
             )
         cost = put_cost(request, self._store)
         proposal = _Proposal(self._quota, cost, self._put_response, None, audit_record)
-        self._submit_proposal(proposal, _PUT, caller, _encode_known_fields(request))
+        self._submit_proposal(
+            proposal, _PUT, caller, _encode_without_unknown_fields(request)
+        )
         # Make the proposal responsible for auditing failures only after it was
         # submitted, because it never sees an error raised during submission.
         if audit_record is not None:
@@ -192,13 +196,13 @@ class Keys:
         plain = parse_put_txn(encoded)
         puts = [] if plain is None else plain.puts
         if 0 < len({key for key, _, _ in puts}) == len(puts) <= self._operations_max:
-            put_all = partial(self._propose_plain_puts, encoded, plain_puts_cost(puts))
+            put_all = partial(self._propose_put_only_txn, encoded, put_list_cost(puts))
             return self._authorization.call_if_permitted(caller, request, put_all)
         operations = check_txn(request, operations_max=self._operations_max)
         txn = partial(self._txn, operations * _OPERATION_BYTES)
         return self._authorization.call_if_permitted(caller, request, txn)
 
-    def _propose_plain_puts(
+    def _propose_put_only_txn(
         self, encoded: bytes, cost: int, caller: Caller, _request: pb.TxnRequest
     ) -> UnaryResult:
         proposal = _Proposal(self._quota, cost, self._txn_response, None, None)
@@ -213,47 +217,47 @@ class Keys:
 
         :param size: the memory that the parsed request takes.
         """
-        ranges = _read_only_ranges(request)
+        ranges = _ranges_if_read_only(request)
         if ranges is None:
             return self._propose_txn(size, caller, request)
-        read = partial(self._read_txn, size, caller, request, ranges)
+        read = partial(self._serve_read_only_txn, size, caller, request, ranges)
         # etcd sends nested transactions through Raft, so they are always linearizable.
         if all(item.serializable for item in ranges) and not _nested_txns(request):
             result = read()
         else:
             result = self._read_linearizably(read)
         if isinstance(result, Deferred):
-            return self._responses.charge(size, result)
+            return self._responses.reserve_memory_until(size, result)
         return result
 
     def range_stream(self, caller: Caller, outlet: ResponseOutlet) -> RangeStream:
         """Open a RangeStream call, which returns a range in several responses."""
         return RangeStream(
             outlet,
-            find=partial(self._evaluate_for_stream, caller),
+            find=partial(self._evaluate_streamed_range, caller),
             scheduler=self._scheduler,
             chunk_bytes=self._request_bytes_max,
         )
 
-    def _evaluate_for_stream(
+    def _evaluate_streamed_range(
         self, caller: Caller, request: pb.RangeRequest
-    ) -> Deferred[tuple[_RangeWithHeader, RetainedMemory]]:
+    ) -> Deferred[tuple[_RangeWithHeader, AutoReleasedMemory]]:
         if request.serializable:
-            return self._evaluate_with_memory(caller, request)
+            return self._evaluate_range_within_budget(caller, request)
         return self._read_linearizably(
-            partial(self._evaluate_with_memory, caller, request)
+            partial(self._evaluate_range_within_budget, caller, request)
         )
 
-    def _evaluate_with_memory(
+    def _evaluate_range_within_budget(
         self, caller: Caller, request: pb.RangeRequest
-    ) -> Deferred[tuple[_RangeWithHeader, RetainedMemory]]:
+    ) -> Deferred[tuple[_RangeWithHeader, AutoReleasedMemory]]:
         size = self._estimate_result_bytes([request])
         begin = partial(self._evaluate_range, caller, request)
-        return self._responses.evaluate(
-            size, begin, partial(self._track_pinned_read, [request])
+        return self._responses.evaluate_within_budget(
+            size, begin, partial(self._abort_if_blocking_compaction, [request])
         )
 
-    def _track_pinned_read(
+    def _abort_if_blocking_compaction(
         self, ranges: list[pb.RangeRequest], result: Deferred[T]
     ) -> Deferred[T]:
         """Register range reads, so that they are aborted if they delay a compaction."""
@@ -270,7 +274,7 @@ class Keys:
         :raises RequestRejected: permission is denied, or the revision is unavailable.
         """
         self._authorization.check(caller, request)
-        header = self._headers.field(self._store.revision)
+        header = self._headers.encode_header_field(self._store.revision)
         return header, (yield from self._store.evaluate_range(request))
 
     # -- Proposals ---------------------------------------------------------------------
@@ -282,13 +286,15 @@ class Keys:
         request: pb.Message,
         done: Callable[[ApplyResult], _ResponseResult],
         cost: int = 0,
-        ticket: LogTicket | None = None,
+        permit: ProposalPermit | None = None,
         audit_record: AuditedCall | None = None,
     ) -> Deferred[Encoded]:
         """Propose a request, and return a Deferred that fires with ``done(result)``."""
-        proposal = _Proposal(self._quota, cost, done, ticket, audit_record)
-        self._submit_proposal(proposal, tag, caller, _encode_known_fields(request))
-        return proposal.deferred()
+        proposal = _Proposal(self._quota, cost, done, permit, audit_record)
+        self._submit_proposal(
+            proposal, tag, caller, _encode_without_unknown_fields(request)
+        )
+        return proposal.as_deferred()
 
     def _submit_proposal(
         self, proposal: _Proposal, tag: bytes, caller: Caller, request: bytes
@@ -300,13 +306,13 @@ class Keys:
         :raises RequestRejected: the request is too large, exceeds the quota, or cannot
             be proposed.
         """
-        body = field(tag, request) + caller.requester_field()
+        body = encode_message_field(tag, request) + caller.encode_user_field()
         self._quota.check(proposal.cost)
         if len(body) > self._request_bytes_max:
             raise RequestRejected(rpc_errors.REQUEST_TOO_LARGE)
         try:
             self._member.propose_with_listener(
-                proposal, "v3", body, caller.apply_observer()
+                proposal, "v3", body, caller.audit_observer()
             )
         except (RequestError, Unavailable) as error:
             raise _as_rpc_error(error) from None
@@ -314,12 +320,12 @@ class Keys:
 
     def _put_response(self, result: ApplyResult) -> Encoded:
         put = cast(PutResult, result.value)
-        return put_response(self._headers.field(result.revision), put)
+        return put_response(self._headers.encode_header_field(result.revision), put)
 
     def _delete_response(self, result: ApplyResult) -> _ResponseResult:
         deleted = cast(DeleteResult, result.value)
-        header = self._headers.field(result.revision)
-        return self._scheduler.run(delete_response(header, deleted))
+        header = self._headers.encode_header_field(result.revision)
+        return self._scheduler.run_generator(delete_response(header, deleted))
 
     def _propose_txn(
         self, size: int, caller: Caller, request: pb.TxnRequest
@@ -329,7 +335,7 @@ class Keys:
         propose = partial(self._propose, _TXN, caller, request, self._txn_response)
         keys = self._store.txn_cost(request)
         if any(put.ignore_value for put in iter_txn_puts(request)):
-            return self._propose_slow_request(LOG_SECONDS, cost, propose, size)
+            return self._propose_slow_request(APPLY_BUDGET_SECONDS, cost, propose, size)
         if keys > _CHEAP_TXN_KEYS_MAX or _has_range_comparison(request):
             return self._propose_slow_request(keys * _KEY_SECONDS, cost, propose, size)
         return propose(cost())
@@ -338,13 +344,13 @@ class Keys:
         self,
         least_seconds: float,
         cost: Callable[[], int],
-        propose: Callable[[int, LogTicket], Deferred[Encoded]],
+        propose: Callable[[int, ProposalPermit], Deferred[Encoded]],
         size: int = 0,
     ) -> Deferred[Encoded]:
         """
-        Propose a request that may be slow to apply, once ``LogBudget`` admits it.
+        Propose a request that may be slow to apply, once ``ApplyTimeBudget`` admits it.
 
-        ``LogBudget`` limits the expected apply time of the proposals in flight.
+        ``ApplyTimeBudget`` limits the expected apply time of the proposals in flight.
 
         :param least_seconds: a lower bound for the request's apply time. A request that
             copies values claims the whole budget and so runs alone, which lets its
@@ -354,29 +360,29 @@ class Keys:
         scheduler = self._scheduler
         timing = scheduler.timing
 
-        def begin(ticket: LogTicket) -> Deferred[Encoded]:
+        def propose_with_permit(permit: ProposalPermit) -> Deferred[Encoded]:
             previous, scheduler.timing = scheduler.timing, timing
             try:
-                return propose(cost(), ticket)
+                return propose(cost(), permit)
             except Exception:
-                ticket.release()
+                permit.release()
                 raise
             finally:
                 scheduler.timing = previous
 
-        acquiring = self._responses.charge(
-            size, self._log_budget.acquire(least_seconds)
+        acquiring = self._responses.reserve_memory_until(
+            size, self._apply_budget.acquire(least_seconds)
         )
         acquiring.addTimeout(
             self._member.request_timeout_seconds, self._clock, _raise_timeout
         )
-        return acquiring.addCallback(begin)
+        return acquiring.addCallback(propose_with_permit)
 
     def _txn_response(self, result: ApplyResult) -> _ResponseResult:
         txn = cast(TxnResult, result.value)
-        if txn.succeeded and all(_is_plain_put(item) for item in txn.results):
-            header = self._headers.field(result.revision)
-            return plain_puts_response(header, result.revision, len(txn.results))
+        if txn.succeeded and all(_is_put_without_prev_kv(item) for item in txn.results):
+            header = self._headers.encode_header_field(result.revision)
+            return put_only_txn_response(header, result.revision, len(txn.results))
         selected = _range_results(txn)
         steps = self._encode_txn(result, self._start_range_reads(selected))
         size = self._estimate_result_bytes([item.request for item in selected])
@@ -426,31 +432,31 @@ class Keys:
         found = store.evaluate_small_range(request)
         if found is not None and (
             is_small_response(found.records, SCARCE_SHORT_BYTES)
-            or is_small_response(found.records, self._unchunked_bytes_max())
+            or is_small_response(found.records, self._chunking_threshold_bytes())
         ):
-            header = self._headers.field(store.revision)
-            return short_range_response(header, request, found)
-        begin = partial(self._range_steps, caller, request)
-        track = partial(self._track_pinned_read, [request])
+            header = self._headers.encode_header_field(store.revision)
+            return small_range_response(header, request, found)
+        begin = partial(self._serve_range_incrementally, caller, request)
+        track = partial(self._abort_if_blocking_compaction, [request])
         return self._responses.build(
             self._estimate_result_bytes([request]), begin, track
         )
 
-    def _range_steps(
+    def _serve_range_incrementally(
         self, caller: Caller, request: pb.RangeRequest
     ) -> Generator[None, None, Encoded]:
         header, found = yield from self._evaluate_range(caller, request)
         return (
             yield from range_response(
-                header, request, found, self._unchunked_bytes_max()
+                header, request, found, self._chunking_threshold_bytes()
             )
         )
 
-    def _unchunked_bytes_max(self) -> int:
+    def _chunking_threshold_bytes(self) -> int:
         """Return the size above which a response is encoded in chunks, not at once."""
-        return SCARCE_SHORT_BYTES if self._ledger.is_scarce else SHORT_BYTES
+        return SCARCE_SHORT_BYTES if self._ledger.is_memory_scarce else SHORT_BYTES
 
-    def _read_txn(
+    def _serve_read_only_txn(
         self,
         size: int,
         caller: Caller,
@@ -458,13 +464,13 @@ class Keys:
         ranges: list[pb.RangeRequest],
     ) -> _ResponseResult:
         """Execute a read-only transaction locally, without the Raft log."""
-        begin = partial(self._read_txn_steps, caller, request)
-        track = partial(self._track_pinned_read, ranges)
+        begin = partial(self._evaluate_read_only_txn, caller, request)
+        track = partial(self._abort_if_blocking_compaction, ranges)
         return self._responses.build(
             size + self._estimate_result_bytes(ranges), begin, track
         )
 
-    def _read_txn_steps(
+    def _evaluate_read_only_txn(
         self, caller: Caller, request: pb.TxnRequest
     ) -> Generator[None, None, Encoded]:
         self._authorization.check(caller, request)
@@ -477,13 +483,13 @@ class Keys:
     ) -> Generator[None, None, Encoded]:
         revision, txn = result.revision, cast(TxnResult, result.value)
         operation_headers = [
-            field(b"\x0a", b"\x18" + varint(header_revision))
+            encode_message_field(b"\x0a", b"\x18" + varint(header_revision))
             for header_revision in (revision - txn.has_changes, revision)
         ]
-        header = self._headers.field(revision)
+        header = self._headers.encode_header_field(revision)
         written = revision if txn.has_changes else 0
         try:
-            encoded_response = yield from self._encode_branch(
+            encoded_response = yield from self._encode_txn_branch(
                 header, operation_headers, txn, range_steps, TXN_BYTES_MAX
             )
         except RequestRejected as error:
@@ -494,7 +500,7 @@ class Keys:
             return encoded_response._replace(written_revision=written)
         return encoded_response
 
-    def _encode_branch(
+    def _encode_txn_branch(
         self,
         header: bytes,
         operation_headers: list[bytes],
@@ -515,24 +521,24 @@ class Keys:
         fields: list[Encoded] = [prefix]
         size = len(prefix)
         is_simple = len(result.results) <= 2 and header != _EMPTY_HEADER
-        copied_max = self._unchunked_bytes_max() if is_simple else _OPERATION_BYTES
+        copied_max = self._chunking_threshold_bytes() if is_simple else _OPERATION_BYTES
         for position, operation in enumerate(result.results):
             changed = position >= result.unchanged
             response: Encoded
             if isinstance(operation, TxnResult):
-                inner = yield from self._encode_branch(
+                inner = yield from self._encode_txn_branch(
                     _EMPTY_HEADER,
                     operation_headers,
                     operation,
                     range_steps,
                     bytes_max - size,
                 )
-                response = nested_field(b"\x22", inner)
+                response = encode_nested_response(b"\x22", inner)
             else:
                 response = yield from self._encode_operation(
                     operation_headers[changed], operation, range_steps, copied_max
                 )
-            fields.append(nested_field(b"\x1a", response))
+            fields.append(encode_nested_response(b"\x1a", response))
             size += encoded_size(fields[-1])
             if size > bytes_max:
                 raise RequestRejected(_TOO_LONG)
@@ -542,7 +548,7 @@ class Keys:
                 or encoded_size(fields[-1]) > CHUNK_BYTES
             ):
                 yield
-        return concatenate_fields(fields, self._unchunked_bytes_max())
+        return concatenate_fields(fields, self._chunking_threshold_bytes())
 
     def _encode_operation(
         self,
@@ -554,16 +560,16 @@ class Keys:
         """Encode a ResponseOp."""
         if isinstance(result, PutResult):
             before = [] if result.previous is None else [result.previous]
-            response = yield from list_response(
+            response = yield from repeated_field_response(
                 header, b"\x12", before, copied_max=copied_max
             )
-            return nested_field(b"\x12", response)
+            return encode_nested_response(b"\x12", response)
         if isinstance(result, DeleteResult):
             response = yield from delete_response(header, result, copied_max)
-            return nested_field(b"\x1a", response)
+            return encode_nested_response(b"\x1a", response)
         found = yield from next(range_steps)
         response = yield from range_response(header, result.request, found, copied_max)
-        return nested_field(b"\x0a", response)
+        return encode_nested_response(b"\x0a", response)
 
     # -- compaction --------------------------------------------------------------------
 
@@ -574,17 +580,19 @@ class Keys:
         Compact history before a revision. With ``physical``, respond once it is freed.
         """
         done = (
-            self._respond_after_cleanup
+            self._respond_after_physical_compaction
             if request.physical
             else self._compaction_response
         )
         return self._propose(_COMPACTION, caller, request, done)
 
     def _compaction_response(self, result: ApplyResult) -> Encoded:
-        return self._headers.field(result.revision)
+        return self._headers.encode_header_field(result.revision)
 
-    def _respond_after_cleanup(self, result: ApplyResult) -> _ResponseResult:
-        return self._scheduler.run_later(self._free_compacted_history(result))
+    def _respond_after_physical_compaction(
+        self, result: ApplyResult
+    ) -> _ResponseResult:
+        return self._scheduler.queue_generator(self._free_compacted_history(result))
 
     def _free_compacted_history(
         self, result: ApplyResult
@@ -600,7 +608,7 @@ class _Proposal(PendingResponse):
     A KV request in flight through Raft, which delivers the response once it is applied.
 
     :param cost: bytes of quota that are reserved while the request is in flight, even
-        if the client stops waiting. ``ticket`` is held for the same time.
+        if the client stops waiting. ``permit`` is held for the same time.
     :param audit_record: the audit record of a put, which is notified of a failure. None
         if there is no record, or if it learns of failures from the response.
     """
@@ -610,15 +618,15 @@ class _Proposal(PendingResponse):
         quota: Quota,
         cost: int,
         done: Callable[[ApplyResult], _ResponseResult],
-        ticket: LogTicket | None,
+        permit: ProposalPermit | None,
         audit_record: AuditedCall | None,
     ) -> None:
         super().__init__()
         self._quota: Final = quota
         self.cost: Final = cost
         self._done: Final = done
-        self._ticket: Final = ticket
-        self._notes: Final = audit_record
+        self._permit: Final = permit
+        self._audit_record: Final = audit_record
         # Set while a large response is being encoded.
         self._rendering: Deferred[Encoded] | None = None
 
@@ -655,26 +663,26 @@ class _Proposal(PendingResponse):
         Release the reserved quota and Raft log budget. Return any response callbacks.
         """
         self._quota.release(self.cost)
-        if self._ticket is not None:
-            self._ticket.release()
+        if self._permit is not None:
+            self._permit.release()
         listener, self.listener = self.listener, None
         return listener
 
     def _fail(self, listener: ResponseCallbacks, error: Exception) -> None:
-        if self._notes is not None:
-            self._notes.failed(error)
+        if self._audit_record is not None:
+            self._audit_record.record_failure(error)
         listener[1](Failure(error))  # type: ignore[no-untyped-call]  # untyped
 
     def cancel(self) -> None:
         """Stop waiting for the result. The proposal may still be applied."""
         super().cancel()
-        if self._notes is not None:
-            self._notes.failed(CancelledError())
+        if self._audit_record is not None:
+            self._audit_record.record_failure(CancelledError())
         if self._rendering is not None:
             self._rendering.cancel()
 
 
-def _encode_known_fields(request: pb.Message) -> bytes:
+def _encode_without_unknown_fields(request: pb.Message) -> bytes:
     """
     Encode a request without its unknown fields, which a newer member might interpret.
     """
@@ -692,7 +700,7 @@ def _raise_timeout(_: object, _seconds: float) -> NoReturn:
     raise RequestRejected(rpc_errors.TIMEOUT)
 
 
-def _is_plain_put(result: OperationResult) -> bool:
+def _is_put_without_prev_kv(result: OperationResult) -> bool:
     return isinstance(result, PutResult) and result.previous is None
 
 
@@ -707,7 +715,7 @@ def _range_results(txn: TxnResult) -> list[PendingRange]:
     return found
 
 
-def _read_only_ranges(txn: pb.TxnRequest) -> list[pb.RangeRequest] | None:
+def _ranges_if_read_only(txn: pb.TxnRequest) -> list[pb.RangeRequest] | None:
     """Return all ranges in a transaction, or None if it has any other operation."""
     ranges: list[pb.RangeRequest] = []
     for operation in txn_operations(txn):
@@ -716,7 +724,9 @@ def _read_only_ranges(txn: pb.TxnRequest) -> list[pb.RangeRequest] | None:
             ranges.append(operation.request_range)
             continue
         nested = (
-            _read_only_ranges(operation.request_txn) if kind == "request_txn" else None
+            _ranges_if_read_only(operation.request_txn)
+            if kind == "request_txn"
+            else None
         )
         if nested is None:
             return None

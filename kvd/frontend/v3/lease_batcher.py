@@ -29,14 +29,14 @@ Queue length at which requests are rejected; more than all streams can have pend
 _NUMBER_BYTES: Final = 8
 
 
-def encode_numbers(numbers: Sequence[int]) -> bytes:
+def encode_int64_list(numbers: Sequence[int]) -> bytes:
     """Encode a list of signed 64-bit big-endian integers."""
     return struct.pack(f">{len(numbers)}q", *numbers)
 
 
-def decode_numbers(data: bytes) -> list[int]:
+def decode_int64_list(data: bytes) -> list[int]:
     """
-    Decode up to ``IDS_MAX`` integers that :func:`encode_numbers` encoded.
+    Decode up to ``IDS_MAX`` integers that :func:`encode_int64_list` encoded.
 
     :raises PeerError: the data has an invalid length.
     """
@@ -70,18 +70,18 @@ class LeaseRequestBatcher:
         self._is_sending = False
         self.sent_at = 0.0
 
-    def serve_as_leader(
+    def register_leader_handler(
         self, handler: Callable[[list[int]], Coroutine[Any, Any, list[int]]]
     ) -> None:
         """
         Register the function that handles batches while this member is the leader.
         """
 
-        async def respond(body: bytes) -> bytes:
-            return encode_numbers(await handler(decode_numbers(body)))
+        async def handle_batch(body: bytes) -> bytes:
+            return encode_int64_list(await handler(decode_int64_list(body)))
 
         self._member.register_leader_rpc(
-            self._kind, lambda body: Deferred.fromCoroutine(respond(body))
+            self._kind, lambda body: Deferred.fromCoroutine(handle_batch(body))
         )
 
     @property
@@ -110,7 +110,7 @@ class LeaseRequestBatcher:
     def _send_batch(self) -> None:
         waiting = self._waiting
         batch = [waiting.popleft() for _ in range(min(len(waiting), IDS_MAX))]
-        body = encode_numbers([lease_id for lease_id, _ in batch])
+        body = encode_int64_list([lease_id for lease_id, _ in batch])
         self.sent_at = self._clock.seconds()
         sent = self._member.call_leader(self._kind, body)
         sent.addCallback(_decode_results, len(batch)).addBoth(self._on_response, batch)
@@ -135,7 +135,7 @@ class LeaseRequestBatcher:
 
 
 def _decode_results(body: bytes, count: int) -> list[int]:
-    numbers = decode_numbers(body)
+    numbers = decode_int64_list(body)
     if len(numbers) != count:
         raise PeerError(
             f"the leader returned {len(numbers)} results for {count} leases"

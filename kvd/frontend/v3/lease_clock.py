@@ -191,7 +191,7 @@ class LeaseClock:
         finally:
             self._arrivals.remove(arrived)
 
-    async def remaining(self, lease_ids: Sequence[int]) -> list[int]:
+    async def remaining_ttls(self, lease_ids: Sequence[int]) -> list[int]:
         """
         Return each lease's remaining TTL in whole seconds, or ``UNKNOWN``.
 
@@ -216,9 +216,9 @@ class LeaseClock:
         There may be a million leases, so the items are not converted to IDs here. Use
         :func:`kvd.frontend.v3.lease_deadlines.lease_id_of` on each.
         """
-        if not self._is_leading_term() or self._unscheduled is not None:
+        if not self._is_still_leader() or self._unscheduled is not None:
             return list(self._machine.leases)
-        self._sync_lease_changes()
+        self._apply_grants_and_revocations()
         return self._deadlines.sort_keys()
 
     def _has_unapplied_change(self, lease_ids: Sequence[int], index: int) -> bool:
@@ -239,7 +239,9 @@ class LeaseClock:
         :returns: a Deferred that fires when all of that is applied, or None if there is
             nothing to wait for, which is the usual case.
         """
-        cleared = {id_: 0 for id_ in lease_ids if self._unapplied.checkpoint(id_)[0]}
+        cleared = {
+            id_: 0 for id_ in lease_ids if self._unapplied.latest_checkpoint(id_)[0]
+        }
         if cleared:
             return self._member.propose("v3", _encode_checkpoints(cleared))
         if self._has_unapplied_change(lease_ids, index):
@@ -261,7 +263,7 @@ class LeaseClock:
         # Extend the lease's deadline even if the client is then told to retry.
         self._deadlines.set(lease_id, now + lease.ttl)
         self._inheriting.discard(lease_id)
-        checkpoint, checkpoint_index = self._unapplied.checkpoint(lease_id)
+        checkpoint, checkpoint_index = self._unapplied.latest_checkpoint(lease_id)
         if is_undecided or checkpoint or checkpoint_index > self._member.commit_index:
             return RETRY_LATER
         self.renewed += 1
@@ -277,12 +279,12 @@ class LeaseClock:
         """
         Return the deadline of a lease granted before this member became the leader.
         """
-        checkpoint, _ = self._unapplied.checkpoint(lease_id)
+        checkpoint, _ = self._unapplied.latest_checkpoint(lease_id)
         return self._elected_at + (checkpoint or lease.ttl) + self._election_seconds
 
     # -- leadership -----------------------------------------------------------------
 
-    def _is_leading_term(self) -> bool:
+    def _is_still_leader(self) -> bool:
         """
         Return whether this member is the leader in the term that the deadlines belong
         to.
@@ -293,10 +295,10 @@ class LeaseClock:
     def _on_leader_changed(self, leader: int) -> None:
         if leader and leader != self._member.member_id:
             self._former_leader = leader
-        self._sync_with_leadership()
+        self._handle_leadership_change()
 
-    def _sync_with_leadership(self) -> None:
-        if self._is_leading_term():
+    def _handle_leadership_change(self) -> None:
+        if self._is_still_leader():
             return
         self._end_term()
         if self._member.is_leader:
@@ -308,7 +310,7 @@ class LeaseClock:
         self._elected_at = now
         self._checkpoint_at = now + CHECKPOINT_SECONDS
         self._machine.lease_changes = []
-        self._unapplied.update()
+        self._unapplied.sync_with_log()
         self._unscheduled = iter(list(leases))
         self._spread = DeadlineSpreader() if len(leases) >= SPREAD_THRESHOLD else None
 
@@ -317,7 +319,7 @@ class LeaseClock:
             return
         self._discard_old_deadlines()
         if self._member.is_transferring_leadership:
-            self._sync_lease_changes()
+            self._apply_grants_and_revocations()
             self._final = FormerLeaderDeadlines(
                 self._term, self._deadlines, self._unapplied, self._now
             )
@@ -343,7 +345,7 @@ class LeaseClock:
             raise PeerError("this member has no lease deadlines to hand over")
         return self._final.respond(body)
 
-    async def _inherit_deadlines(self, lease_ids: list[int]) -> None:
+    async def _adopt_former_leader_deadlines(self, lease_ids: list[int]) -> None:
         """
         Fetch the leases' remaining TTLs from the former leader, to replace full TTLs.
         """
@@ -364,7 +366,7 @@ class LeaseClock:
                 self._former_leader = 0
         if term != self._term:
             return
-        self._sync_lease_changes()
+        self._apply_grants_and_revocations()
         start = self._now() + self._election_seconds
         for lease_id, seconds in left.items():
             restarted = self._deadlines.get(lease_id)
@@ -384,12 +386,12 @@ class LeaseClock:
             before the call.
         """
         term = self._term
-        if not self._is_leading_term():
+        if not self._is_still_leader():
             raise PeerError("this member is not the leader")
         index = await self._member.confirm_leadership()
-        if self._term != term or not self._is_leading_term():
+        if self._term != term or not self._is_still_leader():
             raise PeerError("this member is no longer the leader")
-        self._sync_lease_changes()
+        self._apply_grants_and_revocations()
         return index
 
     # -- time -----------------------------------------------------------------------
@@ -413,13 +415,13 @@ class LeaseClock:
         self._ticked_at = self._clock.seconds()
         if self._final is not None and self._now() > self._final.retain_until:
             self._discard_old_deadlines()
-        if self._freed and not self._freed[-1].free(DEADLINE_BATCH_MAX):
+        if self._freed and not self._freed[-1].free_batch(DEADLINE_BATCH_MAX):
             self._freed.pop()
-        if not self._is_leading_term():
-            self._sync_with_leadership()
+        if not self._is_still_leader():
+            self._handle_leadership_change()
             return
-        self._sync_lease_changes()
-        self._compute_deadline_batch()
+        self._apply_grants_and_revocations()
+        self._initialize_next_deadlines()
         self._ticks += 1
         self._revoked.append(0)
         if not self._is_checking and (
@@ -433,9 +435,9 @@ class LeaseClock:
                 )
             )
 
-    def _sync_lease_changes(self) -> None:
+    def _apply_grants_and_revocations(self) -> None:
         """Update the deadlines for leases granted or revoked since the last call."""
-        self._unapplied.update()
+        self._unapplied.sync_with_log()
         changes = self._machine.lease_changes
         if not changes:
             return
@@ -446,11 +448,11 @@ class LeaseClock:
             self._inheriting.discard(lease_id)
             lease = leases.get(lease_id)
             if lease is None:
-                self._deadlines.forget(lease_id)
+                self._deadlines.remove(lease_id)
             else:
                 self._deadlines.set(lease_id, now + lease.ttl)
 
-    def _compute_deadline_batch(self) -> None:
+    def _initialize_next_deadlines(self) -> None:
         """
         Compute one batch of deadlines for leases granted before this member was
         elected.
@@ -465,11 +467,13 @@ class LeaseClock:
             if lease is not None and lease_id not in deadlines:
                 deadline = self._initial_deadline(lease_id, lease)
                 if spread is not None:
-                    deadline = spread.schedule(deadline)
+                    deadline = spread.assign_deadline(deadline)
                 deadlines.set(lease_id, deadline)
                 scheduled.append(lease_id)
         if scheduled and self._former_leader:
-            inheriting = Deferred.fromCoroutine(self._inherit_deadlines(scheduled))
+            inheriting = Deferred.fromCoroutine(
+                self._adopt_former_leader_deadlines(scheduled)
+            )
             inheriting.addErrback(partial(_log.failure, "fetching lease deadlines"))
         if len(batch) < DEADLINE_BATCH_MAX:
             self._unscheduled = self._spread = None
@@ -485,13 +489,13 @@ class LeaseClock:
         # Use the arrival time of the oldest pending renewal as the current time, so
         # that a lease does not expire while a timely renewal is waiting.
         now = self._arrivals[0] if self._arrivals else self._now()
-        return self._deadlines.due(now, limit)
+        return self._deadlines.expired_leases(now, limit)
 
     async def _expire_and_checkpoint(self) -> None:
         try:
             await self._confirm_leadership()
             self._revoke_expired()
-            self._checkpoint_batch()
+            self._checkpoint_next_leases()
         except (PeerError, Unavailable):
             # Leadership was lost or is in doubt. If this member is still the leader,
             # the next tick checks again.
@@ -525,7 +529,7 @@ class LeaseClock:
             and (self._cursor > 0 or self._now() >= self._checkpoint_at)
         )
 
-    def _checkpoint_batch(self) -> None:
+    def _checkpoint_next_leases(self) -> None:
         """Propose checkpoints for the next batch of leases, earliest deadline first."""
         if not self._may_checkpoint():
             return
@@ -533,8 +537,8 @@ class LeaseClock:
         now = self._now()
         if not self._cursor:
             self._checkpoint_at = now + CHECKPOINT_SECONDS
-            self._cursor = LeaseDeadlines.cursor(now + CHECKPOINT_SECONDS)
-        page, cursor = self._deadlines.page(self._cursor, CHECKPOINTS_MAX)
+            self._cursor = LeaseDeadlines.cursor_at(now + CHECKPOINT_SECONDS)
+        page, cursor = self._deadlines.list_page(self._cursor, CHECKPOINTS_MAX)
         leases, last_index = self._machine.leases, self._member.last_index
         # After an unapplied revocation or grant, the ID may belong to a newer lease.
         left = {

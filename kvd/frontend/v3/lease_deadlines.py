@@ -69,13 +69,13 @@ class LeaseDeadlines:
         sort_keys[lease_id] = sort_key
         self._order.put(sort_key, None)
 
-    def forget(self, lease_id: int) -> None:
+    def remove(self, lease_id: int) -> None:
         """Remove a lease's deadline, if it has one."""
         sort_key = self._shards[lease_id % _SHARDS].pop(lease_id, None)
         if sort_key is not None:
             self._order.pop(sort_key)
 
-    def due(self, now: float, limit: int) -> list[int]:
+    def expired_leases(self, now: float, limit: int) -> list[int]:
         """Return up to ``limit`` leases whose deadlines have passed, earliest first."""
         order, end = self._order, int(now * 1000) << _ID_BITS
         first = order.first()
@@ -88,11 +88,11 @@ class LeaseDeadlines:
         ]
 
     @staticmethod
-    def cursor(seconds: float) -> int:
-        """Return a cursor for :meth:`page` that starts at the given time."""
+    def cursor_at(seconds: float) -> int:
+        """Return a cursor for :meth:`list_page` that starts at the given time."""
         return int(seconds * 1000) << _ID_BITS
 
-    def page(self, cursor: int, limit: int) -> tuple[list[tuple[int, float]], int]:
+    def list_page(self, cursor: int, limit: int) -> tuple[list[tuple[int, float]], int]:
         """
         List up to ``limit`` leases and their deadlines in order, starting at a cursor.
 
@@ -111,7 +111,7 @@ class LeaseDeadlines:
         """
         return list(chain.from_iterable(self._order.runs()))
 
-    def free(self, limit: int) -> bool:
+    def free_batch(self, limit: int) -> bool:
         """
         Free about ``limit`` entries, and return whether any remain.
 
@@ -137,7 +137,7 @@ class DeadlineSpreader:
         # that may still have capacity.
         self._later: dict[int, int] = {}
 
-    def schedule(self, deadline: float) -> float:
+    def assign_deadline(self, deadline: float) -> float:
         """Reserve and return the first free time slot at or after a deadline."""
         second = int(deadline)
         later, passed = self._later, []

@@ -16,7 +16,7 @@ from typing import Final
 from twisted.internet.defer import Deferred, succeed
 
 from kvd.errors import PeerError
-from kvd.frontend.v3.lease_batcher import decode_numbers, encode_numbers
+from kvd.frontend.v3.lease_batcher import decode_int64_list, encode_int64_list
 from kvd.frontend.v3.lease_deadlines import LeaseDeadlines
 from kvd.frontend.v3.unapplied_leases import UnappliedLeases
 from kvd.replica.node.node import Node
@@ -59,11 +59,11 @@ class FormerLeaderDeadlines:
 
         :raises PeerError: the request is malformed, or is for another term.
         """
-        if decode_numbers(body[:_TERM_BYTES]) != [self._term]:
+        if decode_int64_list(body[:_TERM_BYTES]) != [self._term]:
             raise PeerError("this member has no lease deadlines of that term")
-        now, lease_ids = self._now(), decode_numbers(body[_TERM_BYTES:])
+        now, lease_ids = self._now(), decode_int64_list(body[_TERM_BYTES:])
         left = [self._milliseconds_left(lease_id, now) for lease_id in lease_ids]
-        return succeed(encode_numbers(left))
+        return succeed(encode_int64_list(left))
 
     def _milliseconds_left(self, lease_id: int, now: float) -> int:
         deadline = self.deadlines.get(lease_id)
@@ -83,8 +83,10 @@ async def fetch_seconds_left(
     :returns: seconds by lease ID, for the leases that it knows.
     :raises PeerError: it is unreachable, runs kvd 1.0, or did not transfer leadership.
     """
-    request = encode_numbers([term, *lease_ids])
-    left = decode_numbers(await member.call_peer(former_leader, TRANSFER_KIND, request))
+    request = encode_int64_list([term, *lease_ids])
+    left = decode_int64_list(
+        await member.call_peer(former_leader, TRANSFER_KIND, request)
+    )
     if len(left) != len(lease_ids):
         raise PeerError(f"received {len(left)} deadlines for {len(lease_ids)} leases")
     return {

@@ -22,7 +22,7 @@ from kvd.frontend.v3.calls import Caller, Encoded, RequestStream, ResponseOutlet
 from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.coroutine_calls import propose
 from kvd.frontend.v3.failures import translate_failure
-from kvd.frontend.v3.key_responses import list_response
+from kvd.frontend.v3.key_responses import repeated_field_response
 from kvd.frontend.v3.lease_batcher import LeaseRequestBatcher
 from kvd.frontend.v3.lease_clock import RETRY_LATER, UNKNOWN, LeaseClock
 from kvd.frontend.v3.lease_deadlines import lease_id_of
@@ -75,7 +75,7 @@ class Leases:
         self.grace_seconds = min(context.config.election_timeout / 1000, 1.0)
         self._failed_keep_alives = 0
         self._next_warning = 0.0
-        self._responses = context.responses
+        self._responses = context.long_responses
         self._randbelow = context.randbelow
         self._quota = quota
         self._authorize = authorize
@@ -85,8 +85,8 @@ class Leases:
 
     def start(self) -> None:
         """Register the leader's request handlers and start the lease clock."""
-        self.renewals.serve_as_leader(self.clock.renew)
-        self._ttl_queries.serve_as_leader(self.clock.remaining)
+        self.renewals.register_leader_handler(self.clock.renew)
+        self._ttl_queries.register_leader_handler(self.clock.remaining_ttls)
         self.clock.start()
 
     def stop(self) -> None:
@@ -146,7 +146,7 @@ class Leases:
                 await self._member.read_index()
             self._authorize(caller, request)
             lease = self.machine.leases.get(lease_id)
-        header = self.headers.field(self.machine.revision)
+        header = self.headers.encode_header_field(self.machine.revision)
         if lease is None:
             gone = pb.LeaseTimeToLiveResponse(ID=lease_id, TTL=-1)
             return header + gone.SerializeToString()
@@ -171,10 +171,12 @@ class Leases:
         """List all leases, after checking that the user may read their keys."""
         if principal is not None:
             yield from self.machine.check_lease_list_permission(principal)
-        prefix = self.headers.field(self.machine.revision)
+        prefix = self.headers.encode_header_field(self.machine.revision)
         leases = self.clock.leases_by_deadline()
         return (
-            yield from list_response(prefix, b"\x12", leases, content=_lease_status)
+            yield from repeated_field_response(
+                prefix, b"\x12", leases, content=_encode_lease_status
+            )
         )
 
     # -- keep-alives ----------------------------------------------------------------
@@ -182,7 +184,7 @@ class Leases:
     def lease_keep_alive(self, _: Caller, outlet: ResponseOutlet) -> RequestStream:
         return KeepAliveStream(self, outlet, self._clock)
 
-    def keep_alive_failed(self, rejection: Rejection) -> None:
+    def record_keep_alive_failure(self, rejection: Rejection) -> None:
         """Count a failed keep-alive stream, and log repeated failures."""
         self._failed_keep_alives += 1
         now = self._clock.seconds()
@@ -236,7 +238,7 @@ class KeepAliveStream:
         self._is_half_closed = False
         self._has_ended = False
 
-    def received(self, request: pb.LeaseKeepAliveRequest) -> Deferred[None] | None:
+    def on_request(self, request: pb.LeaseKeepAliveRequest) -> Deferred[None] | None:
         """Queue the renewal of a lease."""
         pending = _KeepAlive(
             request.ID,
@@ -245,12 +247,12 @@ class KeepAliveStream:
         )
         self._pending.append(pending)
         self._request_renewal(pending)
-        if self._has_capacity():
+        if self._can_accept_request():
             return None
         self._ready = Deferred()
         return self._ready
 
-    def half_closed(self) -> None:
+    def on_half_close(self) -> None:
         """End the call once all pending renewals have been acknowledged."""
         self._is_half_closed = True
         self._flush_responses()
@@ -264,10 +266,10 @@ class KeepAliveStream:
         self._has_ended = True
         self._pending.clear()
 
-    def _has_capacity(self) -> bool:
+    def _can_accept_request(self) -> bool:
         pending = len(self._pending)
         limit = 1 if self._renewals.is_busy else PENDING_MAX
-        return pending < limit and not self._outlet.blocked
+        return pending < limit and not self._outlet.is_blocked
 
     def _request_renewal(self, pending: _KeepAlive) -> None:
         if not self._has_ended:
@@ -295,7 +297,7 @@ class KeepAliveStream:
     def _end(self, rejection: Rejection | None = None) -> None:
         self.stop()
         if rejection is not None:
-            self._service.keep_alive_failed(rejection)
+            self._service.record_keep_alive_failure(rejection)
         self._outlet.end(rejection)
 
     def _flush_responses(self) -> None:
@@ -324,7 +326,7 @@ class KeepAliveStream:
             self._outlet.send(self._service.headers.encode(first.revision, response))
         if self._is_half_closed and not pending:
             self._end()
-        elif self._ready is not None and self._has_capacity():
+        elif self._ready is not None and self._can_accept_request():
             ready, self._ready = self._ready, None
             ready.callback(None)
 
@@ -333,9 +335,11 @@ def _ttl_response_with_keys(
     prefix: bytes, keys: SortedMap[bytes, None]
 ) -> Generator[None, None, Encoded]:
     """Add the keys of a lease to the other fields of a LeaseTimeToLiveResponse."""
-    return list_response(prefix, b"\x2a", list(chain.from_iterable(keys.runs())))
+    return repeated_field_response(
+        prefix, b"\x2a", list(chain.from_iterable(keys.runs()))
+    )
 
 
-def _lease_status(sort_key: int) -> bytes:
+def _encode_lease_status(sort_key: int) -> bytes:
     """Encode a LeaseStatus, whose only field is the lease ID."""
     return b"\x08" + varint(lease_id_of(sort_key))

@@ -12,7 +12,7 @@ from twisted.python.failure import Failure
 
 from kvd.frontend.v3.calls import Encoded
 from kvd.net.admission.control import SHED, AdmissionControl
-from kvd.net.admission.ledger import SMALL_BYTES, Reservation
+from kvd.net.admission.memory_ledger import SMALL_BYTES, MemoryReservation
 from kvd.store.mvcc.rpc_errors import (
     Rejection,
     RequestRejected,
@@ -28,7 +28,7 @@ SHED_ERROR: Final = Rejection(Status.RESOURCE_EXHAUSTED, SHED)
 """The error for a call that is canceled to free memory before it changed anything."""
 
 
-class RetainedMemory:
+class AutoReleasedMemory:
     """
     Releases a memory reservation when this object is garbage collected.
 
@@ -36,7 +36,7 @@ class RetainedMemory:
     transport drops the response without reporting it.
     """
 
-    def __init__(self, reservation: Reservation, clock: IReactorTime) -> None:
+    def __init__(self, reservation: MemoryReservation, clock: IReactorTime) -> None:
         self._reservation = reservation
         self._clock = clock
 
@@ -78,23 +78,27 @@ class LongResponses:
             Deferred.
         """
         if size <= SMALL_BYTES:
-            return self._run_steps(begin, track)
-        return self.evaluate(size, begin, track, written).addCallback(attach_memory)
+            return self._run_incrementally(begin, track)
+        return self.evaluate_within_budget(size, begin, track, written).addCallback(
+            attach_memory
+        )
 
-    def evaluate(
+    def evaluate_within_budget(
         self,
         size: int,
         begin: Callable[[], Steps[T]],
         track: Tracker[T] | None = None,
         written: int | None = None,
-    ) -> Deferred[tuple[T, RetainedMemory]]:
+    ) -> Deferred[tuple[T, AutoReleasedMemory]]:
         """
         Like :meth:`build`, but for a result of any type.
 
-        The Deferred fires with the result and a :class:`RetainedMemory`, which the
+        The Deferred fires with the result and a :class:`AutoReleasedMemory`, which the
         caller must keep for as long as it keeps the result.
         """
-        memory = self._ledger.reserve(self._scheduler.flow, None, is_response=True)
+        memory = self._ledger.reserve(
+            self._scheduler.current_flow, None, is_response=True
+        )
         # The size is only an upper bound. Cap it, so that one response cannot exceed
         # the client memory budget on its own.
         size = min(size, self._ledger.budget_bytes // 4)
@@ -104,16 +108,17 @@ class LongResponses:
             memory.resize(size)
             granted = succeed(None)
         result: Deferred[T] = granted.addCallback(
-            lambda _: self._run_steps(begin, track)
+            lambda _: self._run_incrementally(begin, track)
         )
-        _abort_when_memory_is_shed(
+        _abort_on_memory_pressure(
             memory, result, unsendable_response_error(written or 0, SHED_ERROR)
         )
         return result.addCallbacks(
-            partial(self._retain_memory, memory), partial(_release_memory, memory)
+            partial(self._pair_result_with_memory, memory),
+            partial(_release_memory, memory),
         )
 
-    def charge(self, size: int, result: Deferred[T]) -> Deferred[T]:
+    def reserve_memory_until(self, size: int, result: Deferred[T]) -> Deferred[T]:
         """
         Count ``size`` bytes against the client's memory budget until ``result`` fires.
 
@@ -122,23 +127,23 @@ class LongResponses:
         """
         if size <= SMALL_BYTES:
             return result
-        memory = self._ledger.reserve(self._scheduler.flow, None)
+        memory = self._ledger.reserve(self._scheduler.current_flow, None)
         memory.resize(size)
-        _abort_when_memory_is_shed(memory, result, SHED_ERROR)
+        _abort_on_memory_pressure(memory, result, SHED_ERROR)
         return result.addBoth(partial(_release_memory, memory))
 
-    def _retain_memory(
-        self, memory: Reservation, result: T
-    ) -> tuple[T, RetainedMemory]:
+    def _pair_result_with_memory(
+        self, memory: MemoryReservation, result: T
+    ) -> tuple[T, AutoReleasedMemory]:
         # The response is built, so there is no work left to cancel. Its memory is now
         # freed by canceling the stream that sends it.
         memory.cancel = None
-        return result, RetainedMemory(memory, self._clock)
+        return result, AutoReleasedMemory(memory, self._clock)
 
-    def _run_steps(
+    def _run_incrementally(
         self, begin: Callable[[], Steps[T]], track: Tracker[T] | None
     ) -> T | Deferred[T]:
-        result = self._scheduler.run(begin())
+        result = self._scheduler.run_generator(begin())
         return track(result) if track and isinstance(result, Deferred) else result
 
 
@@ -160,28 +165,30 @@ def make_abortable(result: Deferred[Any], error: Rejection) -> Callable[[], None
     return abort
 
 
-def _abort_when_memory_is_shed(
-    memory: Reservation, result: Deferred[Any], error: Rejection
+def _abort_on_memory_pressure(
+    memory: MemoryReservation, result: Deferred[Any], error: Rejection
 ) -> None:
     abort = make_abortable(result, error)
     memory.cancel = lambda _is_shed: abort()
 
 
-def _release_memory(memory: Reservation, outcome: T) -> T:
+def _release_memory(memory: MemoryReservation, outcome: T) -> T:
     memory.close()
     return outcome
 
 
-def attach_memory(result: tuple[Encoded, RetainedMemory]) -> Encoded:
+def attach_memory(result: tuple[Encoded, AutoReleasedMemory]) -> Encoded:
     """Make a chunked response keep a memory reservation until it has been sent."""
     response, memory = result
     if isinstance(response, bytes):
         return response
-    return response._replace(chunks=_chunks_retaining_memory(response.chunks, memory))
+    return response._replace(
+        chunks=_iter_chunks_then_release_memory(response.chunks, memory)
+    )
 
 
-def _chunks_retaining_memory(
-    chunks: Iterator[bytes], _memory: RetainedMemory
+def _iter_chunks_then_release_memory(
+    chunks: Iterator[bytes], _memory: AutoReleasedMemory
 ) -> Iterator[bytes]:
     """Yield a response's chunks, and retain its memory until they are dropped."""
     yield from chunks

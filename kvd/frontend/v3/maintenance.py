@@ -15,7 +15,7 @@ from kvd.frontend.admin.versions import minor_version
 from kvd.frontend.v3.calls import Caller, Encoded, RequestStream, ResponseOutlet
 from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.coroutine_calls import propose
-from kvd.frontend.v3.pinned_reads import PinnedReads
+from kvd.frontend.v3.pinned_reads import RevisionPinningReads
 from kvd.frontend.v3.quota import DEFAULT_BYTES
 from kvd.frontend.v3.snapshot_stream import SnapshotStream
 from kvd.net.admission.principals import Principal
@@ -56,7 +56,9 @@ class Maintenance:
         )
         self._snapshots = SharedLimit(SNAPSHOTS_MAX)
         context = self._context
-        self._pinned = PinnedReads(context.store, context.clock, context.config)
+        self._pinned = RevisionPinningReads(
+            context.store, context.clock, context.config
+        )
 
     async def alarm(self, caller: Caller, request: pb.AlarmRequest) -> Encoded:
         if request.action == request.GET:
@@ -65,15 +67,17 @@ class Maintenance:
             alarms = self._context.store.alarms
             if request.alarm:
                 alarms = [alarm for alarm in alarms if alarm[1] == request.alarm]
-            return self._alarms(self._context.store.revision, alarms)
+            return self._alarm_response(self._context.store.revision, alarms)
         if request.action not in {request.ACTIVATE, request.DEACTIVATE}:
             raise RequestRejected(rpc_errors.UNKNOWN_METHOD)
         if request.action == request.ACTIVATE and request.alarm not in {0, *ALARMS}:
             raise RequestRejected(_UNKNOWN_ALARM)
         done = await propose(self._context.member, caller, pb.Request(alarm=request))
-        return self._alarms(done.revision, cast("list[tuple[int, int]]", done.value))
+        return self._alarm_response(
+            done.revision, cast("list[tuple[int, int]]", done.value)
+        )
 
-    def _alarms(self, revision: int, alarms: list[tuple[int, int]]) -> Encoded:
+    def _alarm_response(self, revision: int, alarms: list[tuple[int, int]]) -> Encoded:
         members = [pb.AlarmMember(memberID=id_, alarm=kind) for id_, kind in alarms]
         return self._context.headers.encode(revision, pb.AlarmResponse(alarms=members))
 
@@ -100,7 +104,7 @@ class Maintenance:
             isLearner=member.member_id in status.raft.configuration.learners,
             downgradeInfo=pb.DowngradeInfo(),
         )
-        return self._context.respond(response)
+        return self._context.encode_response(response)
 
     async def defragment(self, _: Caller, _request: pb.DefragmentRequest) -> Encoded:
         """Respond immediately, because kvd frees compacted history automatically."""
@@ -112,19 +116,21 @@ class Maintenance:
         """
         response = cast(bytes, await self.hash_kv(caller, pb.HashKVRequest()))
         found = pb.HashKVResponse.FromString(response)
-        return self._context.respond(pb.HashResponse(hash=found.hash))
+        return self._context.encode_response(pb.HashResponse(hash=found.hash))
 
     async def hash_kv(self, _caller: Caller, request: pb.HashKVRequest) -> Encoded:
         scheduler = self._context.scheduler
-        flow = scheduler.flow
+        flow = scheduler.current_flow
         own_hashes = self._hashes_of.setdefault(flow.principal, DeferredLock())
         async with own_hashes, self._hashes:
             # Always compute the hash in a separately scheduled task, even if the
             # request is invalid and fails at once. Otherwise, each release of a lock
             # would run the next waiting request recursively.
-            return await scheduler.run_later(self._hash(max(request.revision, 0)), flow)
+            return await scheduler.queue_generator(
+                self._compute_hash_response(max(request.revision, 0)), flow
+            )
 
-    def _hash(self, revision: int) -> Generator[None, None, Encoded]:
+    def _compute_hash_response(self, revision: int) -> Generator[None, None, Encoded]:
         machine = self._context.store
         hashed = revision or machine.revision
         checksum, compacted = yield from machine.hash_kv(revision)
@@ -134,7 +140,7 @@ class Maintenance:
             compact_revision=compacted or -1,
             hash_revision=hashed,
         )
-        return self._context.respond(response)
+        return self._context.encode_response(response)
 
     async def move_leader(self, _: Caller, request: pb.MoveLeaderRequest) -> Encoded:
         member = self._context.member
@@ -158,7 +164,7 @@ class Maintenance:
     def snapshot(self, caller: Caller, outlet: ResponseOutlet) -> RequestStream:
         address = caller.client.address
 
-        def begin() -> BoltFile:
+        def start_export() -> BoltFile:
             """
             Start exporting the database for a snapshot call.
 
@@ -170,7 +176,7 @@ class Maintenance:
 
         return SnapshotStream(
             outlet,
-            database=begin,
+            database=start_export,
             scheduler=self._context.scheduler,
             clock=self._context.clock,
             ended=partial(self._snapshots.release, address, 1),

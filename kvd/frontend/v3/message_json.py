@@ -29,7 +29,7 @@ def message_json(message: Message) -> str:
     """Render a message as JSON in one step, omitting fields with default values."""
     written = []
     for field, value in message.ListFields():
-        prefix, write, is_repeated = _field_format(field)
+        prefix, write, is_repeated = _json_format_of_field(field)
         if is_repeated:
             written.append(f"{prefix}[{','.join([write(item) for item in value])}]")
         else:
@@ -50,7 +50,7 @@ def response_json_chunks(kind: type[Message], response: Encoded) -> Iterator[byt
         encoded = (b"".join(response.chunks),)
     else:
         encoded = response.chunks
-    return join_into_chunks(_json_parts(map(kind.FromString, encoded)))
+    return join_into_chunks(_iter_message_json(map(kind.FromString, encoded)))
 
 
 def response_json(kind: type[Message], response: bytes) -> bytes:
@@ -58,7 +58,7 @@ def response_json(kind: type[Message], response: bytes) -> bytes:
     return encode(message_json(kind.FromString(response)))
 
 
-def _json_parts(messages: Iterable[Message]) -> Iterator[str]:
+def _iter_message_json(messages: Iterable[Message]) -> Iterator[str]:
     """
     Render one JSON object from a message that is split into consecutive partial
     messages.
@@ -70,22 +70,22 @@ def _json_parts(messages: Iterable[Message]) -> Iterator[str]:
     comma = ""
     for message in messages:
         for field, value in message.ListFields():
-            prefix, write, is_repeated = _field_format(field)
+            prefix, write, is_repeated = _json_format_of_field(field)
             if open_list is not None and field is not open_list:
                 yield "]"
                 open_list = None
             if not is_repeated:
                 yield comma + prefix
-                yield from _value_parts(write, value)
+                yield from _iter_value_json(write, value)
             for item in value if is_repeated else ():
                 yield "," if field is open_list else f"{comma}{prefix}["
                 open_list = field
-                yield from _value_parts(write, item)
+                yield from _iter_value_json(write, item)
             comma = ","
     yield "}" if open_list is None else "]}"
 
 
-def _value_parts(write: _Write, value: object) -> Iterator[str]:
+def _iter_value_json(write: _Write, value: object) -> Iterator[str]:
     """Render a value as JSON, split into several strings if it is large."""
     if isinstance(value, bytes) and len(value) > _BASE64_BYTES:
         yield '"'
@@ -97,7 +97,7 @@ def _value_parts(write: _Write, value: object) -> Iterator[str]:
         yield from escape_in_chunks(value)
         yield '"'
     elif write is message_json and _may_be_large_message(value):
-        yield from _json_parts((value,))  # type: ignore[arg-type]  # value is a message
+        yield from _iter_message_json((value,))  # type: ignore[arg-type]  # value is a message
     else:
         yield write(value)
 
@@ -140,7 +140,7 @@ _WRITERS: Final[dict[int, _Write]] = {
 
 # Protobuf does not provide a type for this argument.
 @cache
-def _field_format(field: Any) -> tuple[str, _Write, bool]:  # noqa: ANN401
+def _json_format_of_field(field: Any) -> tuple[str, _Write, bool]:  # noqa: ANN401
     """
     Return a field's JSON key prefix, its render function, and whether it is repeated.
     """

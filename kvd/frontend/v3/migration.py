@@ -7,7 +7,7 @@ import attrs
 from kvd.frontend.v3.calls import Caller, Encoded
 from kvd.frontend.v3.context import ServiceContext
 from kvd.frontend.v3.coroutine_calls import propose
-from kvd.frontend.v3.quota import Quota, plain_puts_cost
+from kvd.frontend.v3.quota import Quota, put_list_cost
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.importing import KEYS_MAX, check_import
 from kvd.store.mvcc.rpc_errors import RequestRejected
@@ -32,7 +32,7 @@ class Migration:
         rejection = check_import(kvs)
         if rejection is not None:
             raise RequestRejected(rejection)
-        cost = plain_puts_cost([(kv.key, kv.value, kv.lease) for kv in kvs])
+        cost = put_list_cost([(kv.key, kv.value, kv.lease) for kv in kvs])
         self._quota.check(cost)
         self._quota.reserve(cost)
         try:

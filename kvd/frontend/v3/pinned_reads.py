@@ -34,7 +34,7 @@ _SNAPSHOT_ABORTED: Final = Rejection(
 
 
 @attrs.define
-class _PinnedRead:
+class _RevisionPinningRead:
     """
     A client read in flight, which keeps its revision from being freed.
 
@@ -47,7 +47,7 @@ class _PinnedRead:
     compacted_at: float | None = None
 
 
-class PinnedReads:
+class RevisionPinningReads:
     """
     Tracks the reads in flight that keep an old revision from being freed.
 
@@ -64,7 +64,7 @@ class PinnedReads:
         self._quota_bytes = config.quota_backend_bytes or DEFAULT_BYTES
         # The reads in flight. Their results are typed as Any because they are not used
         # here.
-        self._reads: dict[Deferred[Any], _PinnedRead] = {}
+        self._reads: dict[Deferred[Any], _RevisionPinningRead] = {}
         self._timer: IDelayedCall | None = None
 
     def track(
@@ -81,19 +81,19 @@ class PinnedReads:
         :param revision: the oldest revision that the read needs.
         :param error: what the result fails with if the read is aborted.
         """
-        self._reads[result] = _PinnedRead(
+        self._reads[result] = _RevisionPinningRead(
             revision, grace_seconds, make_abortable(result, error)
         )
 
-        def finished(outcome: T | Failure) -> T | Failure:
+        def on_read_finished(outcome: T | Failure) -> T | Failure:
             del self._reads[result]
             if not self._reads and self._timer is not None:
                 self._timer.cancel()
                 self._timer = None
             return outcome
 
-        result.addBoth(finished)
-        self._schedule_check()
+        result.addBoth(on_read_finished)
+        self._schedule_overdue_check()
         return result
 
     def track_export(self, finished: Deferred[None]) -> Deferred[None]:
@@ -106,7 +106,7 @@ class PinnedReads:
             finished, self._store.compacted_revision, _SNAPSHOT_ABORTED, inf
         )
 
-    def _schedule_check(self) -> None:
+    def _schedule_overdue_check(self) -> None:
         if self._reads and self._timer is None:
             self._timer = self._clock.callLater(
                 CHECK_SECONDS, self._abort_overdue_reads
@@ -127,4 +127,4 @@ class PinnedReads:
                     overdue.append(read)
         for read in overdue[:_ABORTS_MAX]:
             read.abort()
-        self._schedule_check()
+        self._schedule_overdue_check()

@@ -127,7 +127,7 @@ def put_cost(request: PutRequest, store: V3) -> int:
     return _PUT_BYTES + size
 
 
-def plain_puts_cost(puts: list[FastPathPut]) -> int:
+def put_list_cost(puts: list[FastPathPut]) -> int:
     """Return the quota cost in bytes of a transaction that has only plain puts."""
     return sum([_PUT_BYTES + len(key) + len(value) for key, value, _ in puts])
 

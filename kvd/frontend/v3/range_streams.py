@@ -10,14 +10,14 @@ import attrs
 from twisted.internet.defer import Deferred
 
 from kvd.frontend.v3.calls import encoded_size
+from kvd.frontend.v3.incremental_stream import IncrementalResponseStream
 from kvd.frontend.v3.key_responses import (
     SCARCE_SHORT_BYTES,
-    nested_field,
+    encode_nested_response,
     range_response,
 )
 from kvd.frontend.v3.key_validation import check_range
-from kvd.frontend.v3.long_responses import RetainedMemory, attach_memory
-from kvd.frontend.v3.step_stream import StepStream
+from kvd.frontend.v3.long_responses import AutoReleasedMemory, attach_memory
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.messages import RangeRequest
 from kvd.store.mvcc.ranges import RangeResult, has_revision_filter, needs_sorting
@@ -45,7 +45,7 @@ def validate_stream_request(request: RangeRequest) -> None:
 
 
 @attrs.define(eq=False, slots=False)
-class RangeStream(StepStream):
+class RangeStream(IncrementalResponseStream):
     """
     Sends the records of one range in chunks.
 
@@ -55,11 +55,11 @@ class RangeStream(StepStream):
     """
 
     _find: Callable[
-        [RangeRequest], Deferred[tuple[tuple[bytes, RangeResult], RetainedMemory]]
+        [RangeRequest], Deferred[tuple[tuple[bytes, RangeResult], AutoReleasedMemory]]
     ]
     _chunk_bytes: int
 
-    def prepare(self, request: RangeRequest) -> Deferred[Iterator[None]]:
+    def prepare_responses(self, request: RangeRequest) -> Deferred[Iterator[None]]:
         """Validate the range request, and return the steps that stream its result."""
         validate_stream_request(request)
         return self._find(request).addCallback(partial(self._send_chunks, request))
@@ -67,7 +67,7 @@ class RangeStream(StepStream):
     def _send_chunks(
         self,
         request: RangeRequest,
-        result: tuple[tuple[bytes, RangeResult], RetainedMemory],
+        result: tuple[tuple[bytes, RangeResult], AutoReleasedMemory],
     ) -> Iterator[None]:
         """
         Send the records in chunks. Their memory is released once all are sent.
@@ -75,7 +75,7 @@ class RangeStream(StepStream):
         (header, found), memory = result
         at, count = 0, FIRST_RECORDS
         while True:
-            batch = self._next_chunk_records(found.records, at, count)
+            batch = self._records_for_next_chunk(found.records, at, count)
             at += len(batch)
             if at == len(found.records):
                 break
@@ -95,7 +95,7 @@ class RangeStream(StepStream):
         header: bytes,
         request: RangeRequest,
         chunk: RangeResult,
-        memory: RetainedMemory,
+        memory: AutoReleasedMemory,
     ) -> Generator[None, None, int]:
         """
         Send one response, and return its size.
@@ -103,10 +103,12 @@ class RangeStream(StepStream):
         A large response copies its records from the store only as the client reads it.
         """
         response = yield from range_response(header, request, chunk, SCARCE_SHORT_BYTES)
-        self._outlet.send(nested_field(b"\x0a", attach_memory((response, memory))))
+        self._outlet.send(
+            encode_nested_response(b"\x0a", attach_memory((response, memory)))
+        )
         return encoded_size(response)
 
-    def _next_chunk_records(
+    def _records_for_next_chunk(
         self, records: list[bytes], at: int, count: int
     ) -> list[bytes]:
         """Return up to ``count`` records from position ``at`` that fit in one chunk."""

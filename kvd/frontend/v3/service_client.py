@@ -29,7 +29,7 @@ class ServiceClient:
         self._rpcs: Final = rpcs
         self._clock: Final = clock
 
-    async def find(self, caller: Caller, request: pb.RangeRequest) -> pb.RangeResponse:
+    async def range(self, caller: Caller, request: pb.RangeRequest) -> pb.RangeResponse:
         """Read keys."""
         return await self._call("KV/Range", caller, request, pb.RangeResponse)
 
@@ -40,7 +40,7 @@ class ServiceClient:
         kind = pb.DeleteRangeResponse
         return await self._call("KV/DeleteRange", caller, request, kind)
 
-    async def transact(self, caller: Caller, request: pb.TxnRequest) -> pb.TxnResponse:
+    async def txn(self, caller: Caller, request: pb.TxnRequest) -> pb.TxnResponse:
         """Execute a transaction."""
         return await self._call("KV/Txn", caller, request, pb.TxnResponse)
 
@@ -60,7 +60,7 @@ class ServiceClient:
         assert rpc.open is not None  # noqa: S101 -- Watch is a streaming method
         events = WatchEvents(self._clock)
         try:
-            events.begin(rpc.open(caller, events), request)
+            events.create_watcher(rpc.open(caller, events), request)
         except RequestRejected as rejected:
             raise _with_unknown_status(rejected.rejection) from rejected
         return events
@@ -91,12 +91,14 @@ class WatchEvents:
         self._rejection: Rejection | None = None
         self._waiting: Deferred[None] | None = None
 
-    def begin(self, requests: RequestStream, request: pb.WatchCreateRequest) -> None:
+    def create_watcher(
+        self, requests: RequestStream, request: pb.WatchCreateRequest
+    ) -> None:
         """Send the request that creates the watcher."""
         self._requests = requests
-        requests.received(pb.WatchRequest(create_request=request))
+        requests.on_request(pb.WatchRequest(create_request=request))
 
-    async def next(self) -> pb.Event | None:
+    async def next_event(self) -> pb.Event | None:
         """
         Wait for the next event, or return None if the watch's revision was compacted.
 
@@ -121,7 +123,7 @@ class WatchEvents:
     # -- ResponseOutlet ----------------------------------------------------------------
 
     @property
-    def blocked(self) -> bool:
+    def is_blocked(self) -> bool:
         """Whether received events are still waiting to be consumed."""
         return bool(self._events)
 

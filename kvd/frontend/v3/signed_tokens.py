@@ -55,9 +55,9 @@ class SignedTokens:
         # A private key includes its public key. The secret of an HS method does not.
         self._public = public.public_key() if hasattr(public, "public_key") else public
         if self._private is not None:
-            self._check_keys()
+            self._check_signing_keys()
 
-    def _check_keys(self) -> None:
+    def _check_signing_keys(self) -> None:
         """
         Check at startup that the JWT signing keys work.
 
@@ -70,7 +70,7 @@ class SignedTokens:
             raise _invalid_key_error(
                 settings.private_key, f"private key for {settings.method}"
             ) from None
-        if self.find(token) is None:
+        if self.verify(token) is None:
             raise _invalid_key_error(
                 settings.public_key, f"public key that matches {settings.private_key}"
             )
@@ -90,7 +90,7 @@ class SignedTokens:
         }
         return self._jwt.encode(claims, self._private, self._settings.method)
 
-    def find(self, token: str) -> Principal | None:
+    def verify(self, token: str) -> Principal | None:
         """Return the user of a JWT, or None if it is invalid or has expired."""
         try:
             claims = self._jwt.decode(

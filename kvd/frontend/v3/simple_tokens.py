@@ -66,7 +66,7 @@ class SimpleTokens:
         done = await propose(self._context.member, caller, Request(issue_token=issue))
         return cast(str, done.value)
 
-    def find(self, token: str) -> Principal | None:
+    def verify(self, token: str) -> Principal | None:
         """Return the user of a token, or None if it is unknown or has expired."""
         now = self._context.clock.seconds()
         if now - self._requested_at > self._ttl_seconds / _FRESHNESS_CHECKS_PER_TTL:

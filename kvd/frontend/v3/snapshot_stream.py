@@ -10,7 +10,7 @@ import attrs
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
-from kvd.frontend.v3.step_stream import StepStream
+from kvd.frontend.v3.incremental_stream import IncrementalResponseStream
 from kvd.store.bbolt.bolt_file import BoltFile
 from kvd.store.mvcc.messages import SnapshotRequest, SnapshotResponse
 from kvd.store.mvcc.rpc_errors import Rejection, Status
@@ -24,7 +24,7 @@ SECONDS_MAX: Final = 3600
 
 
 @attrs.define(eq=False, slots=False)
-class SnapshotStream(StepStream):
+class SnapshotStream(IncrementalResponseStream):
     """
     Streams a database file in chunks, followed by its SHA-256 checksum.
 
@@ -43,12 +43,12 @@ class SnapshotStream(StepStream):
     _time_limit: IDelayedCall | None = attrs.field(default=None, init=False)
 
     # The request has no fields.
-    def prepare(self, request: SnapshotRequest) -> Deferred[Iterator[None]]:  # noqa: ARG002
+    def prepare_responses(self, request: SnapshotRequest) -> Deferred[Iterator[None]]:  # noqa: ARG002
         """Start the export and its timeout, and return a generator that sends it."""
         file = self._database()
         self._time_limit = self._clock.callLater(SECONDS_MAX, self.end, _TOO_SLOW)
-        self._track(self._finished).addErrback(self._failed)
-        measured = self._scheduler.run_later(file.compute_layout())
+        self._track(self._finished).addErrback(self._on_failure)
+        measured = self._scheduler.queue_generator(file.compute_layout())
         return measured.addCallback(lambda _: self._send_file(file))
 
     def stop(self) -> None:

@@ -52,7 +52,7 @@ class UnappliedLeases:
     def __contains__(self, lease_id: int) -> bool:
         return lease_id in self._changes
 
-    def update(self) -> None:
+    def sync_with_log(self) -> None:
         """Forget the entries that were applied, and scan those that were appended."""
         member, order = self._member, self._order
         applied_index = member.applied_index
@@ -117,7 +117,7 @@ class UnappliedLeases:
                 return True
         return False
 
-    def checkpoint(self, lease_id: int) -> tuple[int, int]:
+    def latest_checkpoint(self, lease_id: int) -> tuple[int, int]:
         """
         Find the newest checkpoint of a lease, whether applied or not.
 

@@ -24,7 +24,7 @@ from kvd.frontend.v3.calls import (
     Rpcs,
     UnaryHandler,
     UnaryResult,
-    as_callback_result,
+    as_value_or_deferred,
     intercept,
     is_alarm_list_request,
 )
@@ -59,7 +59,7 @@ class V2AuthGuard:
         self._users = users
         self._authenticate_root = authenticate_root
 
-    def protect(self, rpcs: Rpcs) -> Rpcs:
+    def wrap_rpcs(self, rpcs: Rpcs) -> Rpcs:
         """
         Add the v2 root check to the unary methods that change state.
 
@@ -101,7 +101,7 @@ class V2AuthGuard:
                 raise RequestRejected(V2_ROOT_REQUIRED)
             if caller.audit_record is not None:
                 caller.audit_record.user = root.user
-            return as_callback_result(handler(caller, request))
+            return as_value_or_deferred(handler(caller, request))
 
         return self._authenticate_v2_root(credentials, caller).addCallback(
             on_authenticated
@@ -120,9 +120,9 @@ class V2AuthGuard:
         def on_authenticated(root: Principal | None) -> Encoded | Deferred[Encoded]:
             if root is None:
                 # The handler rejects this call, because v3 authentication is disabled.
-                return as_callback_result(handler(caller, request))
+                return as_value_or_deferred(handler(caller, request))
             response = AuthenticateResponse(token=credentials.decode("ascii"))
-            return self._context.respond(response)
+            return self._context.encode_response(response)
 
         return self._authenticate_v2_root(credentials, caller).addCallback(
             on_authenticated

@@ -57,7 +57,7 @@ class WaitQueue:
         key = b"%b/%x" % (self._name, lease)
         put = pb.PutRequest(key=key, value=value, lease=lease)
         first = pb.RequestOp(request_range=first_key_request(self._name))
-        response = await self._client.transact(
+        response = await self._client.txn(
             self._caller,
             pb.TxnRequest(
                 compare=[compare_create_revision(key, 0)],
@@ -90,15 +90,15 @@ class WaitQueue:
             raise
 
     async def _wait_until_first(self, entry: QueueEntry) -> pb.ResponseHeader:
-        while (before := await self._predecessor_watch(entry)) is not None:
+        while (before := await self._watch_request_for_predecessor(entry)) is not None:
             with closing(self._client.watch(self._caller, before)) as events:
-                await events.next()
-        found = await self._client.find(self._caller, pb.RangeRequest(key=entry.key))
+                await events.next_event()
+        found = await self._client.range(self._caller, pb.RangeRequest(key=entry.key))
         if not found.kvs or found.kvs[0].create_revision != entry.revision:
             raise RequestRejected(LOCK_SESSION_EXPIRED)
         return found.header
 
-    async def _predecessor_watch(
+    async def _watch_request_for_predecessor(
         self, entry: QueueEntry
     ) -> pb.WatchCreateRequest | None:
         """
@@ -109,7 +109,7 @@ class WaitQueue:
         request.sort_order = pb.RangeRequest.DESCEND
         request.max_create_revision = entry.revision - 1
         request.keys_only = True
-        found = await self._client.find(self._caller, request)
+        found = await self._client.range(self._caller, request)
         if not found.kvs:
             return None
         return pb.WatchCreateRequest(
@@ -123,7 +123,7 @@ class WaitQueue:
         Leave the queue by deleting a key, if it still has the given create revision.
         """
         deletion = pb.DeleteRangeRequest(key=key)
-        response = await self._client.transact(
+        response = await self._client.txn(
             self._caller,
             pb.TxnRequest(
                 compare=[compare_create_revision(key, revision)],

@@ -129,13 +129,15 @@ class Watches:
         self.watcher_limit.release(address, 1)
         self._last_sent.pop(watcher, None)
 
-    def notify_unsynced(self) -> None:
+    def schedule_catch_up(self) -> None:
         """Schedule unsynced watchers to catch up from the history incrementally."""
         if not self._is_catching_up:
             self._is_catching_up = True
-            self.scheduler.later(self._catch_up, self.scheduler.background)
+            self.scheduler.queue_task(
+                self._sync_lagging_watchers, self.scheduler.background
+            )
 
-    def _catch_up(self) -> None:
+    def _sync_lagging_watchers(self) -> None:
         self._is_catching_up = False
         try:
             has_more = self.store.notify_unsynced()
@@ -149,7 +151,7 @@ class Watches:
             # up.
             has_more = True
         if has_more:
-            self.notify_unsynced()
+            self.schedule_catch_up()
 
     def encode_events(self, changes: list[bytes], *, previous: bool) -> bytes | None:
         """
@@ -182,7 +184,7 @@ class Watches:
         self._progress_requests[call] = None
         self._schedule_progress_check()
 
-    def forget(self, call: WatchCall) -> None:
+    def drop_progress_request(self, call: WatchCall) -> None:
         """Drop the pending progress request of a call that has ended."""
         self._progress_requests.pop(call, None)
 
@@ -217,7 +219,7 @@ class Watches:
             pause = self._progress_seconds / 10
             self._notify_timer = self.clock.callLater(pause, self._notify_progress)
 
-    def record_activity(self, watcher: _OpenWatcher) -> None:
+    def reset_idle_time(self, watcher: _OpenWatcher) -> None:
         """Restart a watcher's idle time, because it was just sent a response."""
         if self._last_sent.pop(watcher, None) is not None:
             self._last_sent[watcher] = self.clock.seconds()
@@ -235,7 +237,7 @@ class Watches:
             if sent_at > before:
                 break
             watcher.send_progress()
-            self.record_activity(watcher)
+            self.reset_idle_time(watcher)
         else:
             if len(self._last_sent) > WATCHER_BATCH_MAX:
                 pause = 0.0
@@ -259,8 +261,10 @@ class WatchCall:
 
     def __attrs_post_init__(self) -> None:
         self._address = self.caller.client.address
-        self.flow = self.service.scheduler.flow
-        self._memory = self.service.ledger.reserve(self.flow, self._end_to_free_memory)
+        self.flow = self.service.scheduler.current_flow
+        self._memory = self.service.ledger.reserve(
+            self.flow, self._end_call_to_free_memory
+        )
         self._watchers: dict[int, _OpenWatcher] = {}
         self._next_id = 0
         self._cancelled_at = float("-inf")
@@ -277,7 +281,7 @@ class WatchCall:
 
     # -- requests ----------------------------------------------------------------------
 
-    def received(self, request: WatchRequest) -> Deferred[None] | None:
+    def on_request(self, request: WatchRequest) -> Deferred[None] | None:
         """
         Handle a watch request. No more are read while the client is not reading.
         """
@@ -295,12 +299,12 @@ class WatchCall:
                 self.send_progress(FEW_WATCHERS)
             else:
                 self.service.queue_progress_request(self)
-        if not self.outlet.blocked:
+        if not self.outlet.is_blocked:
             return None
         self._next_request = Deferred()
         return self._next_request
 
-    def half_closed(self) -> None:
+    def on_half_close(self) -> None:
         """Keep the watchers running, although the client sends no more requests."""
 
     def resume(self) -> None:
@@ -321,17 +325,17 @@ class WatchCall:
         for watcher in batch:
             watcher.resume()
         if waiting:
-            self.service.scheduler.later(
+            self.service.scheduler.queue_task(
                 partial(self._resume_watcher_batch, waiting), self.flow
             )
 
     def stop(self) -> None:
         """Cancel all of the call's watchers, in batches."""
-        self.service.forget(self)
+        self.service.drop_progress_request(self)
         for watcher in list(islice(self._watchers.values(), WATCHER_BATCH_MAX)):
             watcher.end()
         if self._watchers:
-            self.service.scheduler.later(self.stop, self.flow)
+            self.service.scheduler.queue_task(self.stop, self.flow)
         else:
             self._memory.close()
 
@@ -358,13 +362,13 @@ class WatchCall:
         watcher = _OpenWatcher(self, watch_id, request, key_range)
         self._watchers[watch_id] = watcher
         self.flow.watchers += 1
-        self._memory.resize(self._memory.size + _watcher_bytes(key_range))
+        self._memory.resize(self._memory.size + _estimate_watcher_bytes(key_range))
         if self._unconfirmed:
             self._unconfirmed.append(watcher)
         if position < store.oldest_watchable_revision:
-            watcher.end_compacted()
+            watcher.cancel_as_compacted()
         else:
-            watcher.begin(position)
+            watcher.start(position)
 
     def _rejection_reason(
         self, request: WatchCreateRequest, key_range: Interval
@@ -372,9 +376,11 @@ class WatchCall:
         """
         Return why a watcher cannot be created, or reserve capacity and return ``""``.
         """
-        rejection = self.service.authorization.denial_for(self.caller, request)
+        rejection = self.service.authorization.permission_error_for(
+            self.caller, request
+        )
         if rejection is not None:
-            return _format_go_error(rejection)
+            return _format_like_grpc_go(rejection)
         start, end = key_range
         if end is not None and end <= start:
             return rpc_errors.WATCH_EMPTY_RANGE
@@ -397,10 +403,10 @@ class WatchCall:
         # The call's reserved memory is already 0 if it was canceled to free memory, so
         # do not let the amount go negative.
         self._memory.resize(
-            max(self._memory.size - _watcher_bytes(watcher.key_range), 0)
+            max(self._memory.size - _estimate_watcher_bytes(watcher.key_range), 0)
         )
 
-    def _end_to_free_memory(self, _is_shed: bool) -> None:
+    def _end_call_to_free_memory(self, _is_shed: bool) -> None:
         self.stop()
         self.outlet.end(SHED_ERROR)
 
@@ -414,7 +420,7 @@ class WatchCall:
         :returns: the work done, as a number of watchers checked.
         """
         service = self.service
-        if self.outlet.blocked:  # respond once the client reads again
+        if self.outlet.is_blocked:  # respond once the client reads again
             self._owes_progress = True
             return 1
         if service.clock.seconds() - self._cancelled_at < PROGRESS_SECONDS:
@@ -501,7 +507,7 @@ class _OpenWatcher:
         self._watcher: Watcher | None = None
         self._encoding: Deferred[list[Encoded]] | None = None
 
-    def begin(self, position: int) -> None:
+    def start(self, position: int) -> None:
         """Start receiving changes from the revision ``position``."""
         service = self._service
         self._watcher = service.store.watch(
@@ -509,7 +515,7 @@ class _OpenWatcher:
         )
         if self._wants_progress:
             service.enable_progress_notify(self)
-        service.notify_unsynced()
+        service.schedule_catch_up()
 
     def resume(self) -> None:
         """Resume receiving changes, now that the client is reading responses again."""
@@ -519,7 +525,7 @@ class _OpenWatcher:
             self._call.waiting[self] = None
             return
         self._service.store.resume(self._watcher)
-        self._service.notify_unsynced()
+        self._service.schedule_catch_up()
 
     def end(self) -> None:
         """Cancel the watcher and release its resources."""
@@ -531,7 +537,7 @@ class _OpenWatcher:
             encoding.cancel()
         self._call.remove_watcher(self)
 
-    def end_compacted(self) -> None:
+    def cancel_as_compacted(self) -> None:
         """
         Cancel the watcher, and notify the client that its next revision was compacted.
         """
@@ -563,7 +569,7 @@ class _OpenWatcher:
             WatchResponse(
                 watch_id=self.watch_id,
                 canceled=True,
-                cancel_reason=_format_go_error(rejection),
+                cancel_reason=_format_like_grpc_go(rejection),
             )
         )
         return True
@@ -589,7 +595,7 @@ class _OpenWatcher:
         """
         Send a progress notification if the watcher is synced and the client is reading.
         """
-        if self.is_up_to_date and not self._call.outlet.blocked:
+        if self.is_up_to_date and not self._call.outlet.is_blocked:
             self._call.send(WatchResponse(watch_id=self.watch_id))
 
     def _on_changes(self, changes: list[bytes], revision: int) -> bool:
@@ -605,14 +611,14 @@ class _OpenWatcher:
                 self._call.fail()
                 return True
             if not changes:
-                self.end_compacted()
+                self.cancel_as_compacted()
                 return True
             if (
                 self._permissions_stamp is not self._service.store.accounts.stamp
                 and self._cancel_if_denied()
             ):
                 return True
-            if outlet.blocked or self._encoding is not None:
+            if outlet.is_blocked or self._encoding is not None:
                 self._call.waiting[self] = None
                 self._call.on_watcher_fell_behind()
                 return False
@@ -633,7 +639,7 @@ class _OpenWatcher:
             if not changes:
                 return
         if self._wants_progress:
-            service.record_activity(self)
+            service.reset_idle_time(self)
         events = service.encode_events(changes, previous=self._previous)
         if events is not None:
             service.events_sent += len(changes)
@@ -644,10 +650,10 @@ class _OpenWatcher:
         # Protect the previous values (prev_kv) from compaction now, because a
         # compaction may run before the first encoding step.
         if self._previous:
-            encoding = _run_with_pinned_history(
+            encoding = _run_protected_from_compaction(
                 service.store.pin_prev_kv_records(changes[0]), encoding
             )
-        self._encoding = service.scheduler.run_later(encoding, self._call.flow)
+        self._encoding = service.scheduler.queue_generator(encoding, self._call.flow)
         self._encoding.addCallbacks(self._on_encoded, self._on_encode_failed)
 
     def _encode_large_changes(
@@ -671,13 +677,13 @@ class _OpenWatcher:
 
     def _response_prefix(self, revision: int) -> bytes:
         """Encode the header and watch ID, which precede the events in a response."""
-        return self._service.headers.field(revision) + self._id_field
+        return self._service.headers.encode_header_field(revision) + self._id_field
 
     def _on_encoded(self, responses: list[Encoded]) -> None:
         self._encoding = None
         for response in responses:
             self._call.outlet.send(response)
-        if self in self._call.waiting and not self._call.outlet.blocked:
+        if self in self._call.waiting and not self._call.outlet.is_blocked:
             del self._call.waiting[self]
             self.resume()
 
@@ -687,7 +693,7 @@ class _OpenWatcher:
             self._call.fail()
 
 
-def _run_with_pinned_history(
+def _run_protected_from_compaction(
     _hold: RevisionPin, steps: Generator[None, None, list[Encoded]]
 ) -> Generator[None, None, list[Encoded]]:
     """Run a generator, protecting the history that it reads from compaction."""
@@ -706,13 +712,13 @@ def _filter_changes(
     return wanted if len(wanted) < len(changes) else changes
 
 
-def _format_go_error(rejection: Rejection) -> str:
+def _format_like_grpc_go(rejection: Rejection) -> str:
     """Format an error as Go's gRPC library does, because clients match on that text."""
     words = Status(rejection.status).name.split("_")
     code = "".join([word.capitalize() for word in words])
     return f"rpc error: code = {code} desc = {rejection.text}"
 
 
-def _watcher_bytes(key_range: Interval) -> int:
+def _estimate_watcher_bytes(key_range: Interval) -> int:
     start, end = key_range
     return WATCHER_BYTES + len(start) + len(end or b"")

@@ -13,9 +13,9 @@ from twisted.logger import Logger
 
 from kvd.base.after_reading import AfterReading
 from kvd.config import Config
-from kvd.net.admission.ledger import Ledger
-from kvd.net.admission.log_budget import LogBudget
-from kvd.net.admission.principals import Flow, Principal, Share, network_of
+from kvd.net.admission.apply_budget import ApplyTimeBudget
+from kvd.net.admission.memory_ledger import MemoryLedger
+from kvd.net.admission.principals import FairShareNode, Flow, Principal, client_network
 from kvd.net.admission.scheduler import Scheduler
 from kvd.net.admission.slow_requests import SlowRequestLog
 
@@ -28,7 +28,7 @@ SHED: Final = (
 """The error message for a request that is canceled (shed) to free memory."""
 
 # All unauthenticated clients together get a quarter of one user's CPU share.
-_UNAUTHENTICATED_PRICE: Final = 4.0
+_UNAUTHENTICATED_CPU_COST_FACTOR: Final = 4.0
 _IDLE_PRINCIPALS_MAX: Final = 1024
 _NAME_LENGTH_MAX: Final = 256
 _LOG_SECONDS: Final = 1.0  # minimum seconds between log messages
@@ -68,20 +68,20 @@ class AdmissionControl:
         self.scheduler: Final = Scheduler(
             clock, after_reading, cost_seconds or clock.seconds
         )
-        self.ledger: Final = Ledger(
+        self.ledger: Final = MemoryLedger(
             clock,
             self.scheduler,
             budget_bytes=config.client_memory_bytes,
             progress_seconds=config.body_timeout / 1000,
-            report=self.report,
+            report=self.record_event,
         )
-        self.log_budget: Final = LogBudget(self.scheduler, self.report)
+        self.apply_budget: Final = ApplyTimeBudget(self.scheduler, self.record_event)
         self.slow_requests: Final = SlowRequestLog(
             self.scheduler, config.warning_unary_request_duration
         )
         self.events: Final[Counter[str]] = Counter()
-        self._unauthenticated: Final = Share(
-            self.scheduler.root, _UNAUTHENTICATED_PRICE
+        self._unauthenticated: Final = FairShareNode(
+            self.scheduler.root, _UNAUTHENTICATED_CPU_COST_FACTOR
         )
         self._principals: dict[str, Principal] = {}
         self._prune_at = _IDLE_PRINCIPALS_MAX
@@ -108,21 +108,28 @@ class AdmissionControl:
         """
         root = self.scheduler.root
         if names:
-            return Flow(self._principal_for(f"user {names[0]}", root), address)
+            return Flow(
+                self._get_or_create_principal(f"user {names[0]}", root), address
+            )
         if needs_user:
-            name = f"unauthenticated {network_of(address)}"
-            return Flow(self._principal_for(name, self._unauthenticated), address)
+            name = f"unauthenticated {client_network(address)}"
+            return Flow(
+                self._get_or_create_principal(name, self._unauthenticated), address
+            )
         return Flow(
-            self._principal_for(f"address {network_of(address)}", root), address
+            self._get_or_create_principal(f"address {client_network(address)}", root),
+            address,
         )
 
-    def identify(self, flow: Flow | None, user: str) -> None:
+    def attribute_to_user(self, flow: Flow | None, user: str) -> None:
         """Attribute a connection's resource use to the user who authenticated on it."""
         if flow is not None and flow.user != user:
             flow.user = user
-            flow.move_to(self._principal_for(f"user {user}", self.scheduler.root))
+            flow.move_to_principal(
+                self._get_or_create_principal(f"user {user}", self.scheduler.root)
+            )
 
-    def _principal_for(self, name: str, parent: Share) -> Principal:
+    def _get_or_create_principal(self, name: str, parent: FairShareNode) -> Principal:
         name = name[:_NAME_LENGTH_MAX]
         principal = self._principals.get(name)
         if principal is None:
@@ -143,7 +150,7 @@ class AdmissionControl:
         self._logged = {entry for entry in self._logged if entry[0] in self._principals}
         self._prune_at = len(self._principals) + _IDLE_PRINCIPALS_MAX
 
-    def report(self, principal: Principal, event: str) -> None:
+    def record_event(self, principal: Principal, event: str) -> None:
         """
         Count a throttling or cancellation event, and log it once per client and kind.
         """

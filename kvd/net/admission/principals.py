@@ -24,7 +24,7 @@ Task: TypeAlias = Callable[[], object]
 """A unit of work that is short enough to run without interruption."""
 
 
-class Share:
+class FairShareNode:
     """
     A node in the fair-share tree: the root, a group, a client or a connection.
 
@@ -37,26 +37,26 @@ class Share:
     :ivar reserved_bytes: the memory that is reserved for it and its descendants.
     """
 
-    def __init__(self, parent: Share | None, price: float = 1.0) -> None:
+    def __init__(self, parent: FairShareNode | None, price: float = 1.0) -> None:
         self.parent = parent
         self.price: Final = price
         self.virtual_seconds = 0.0
         self.floor_seconds = 0.0
-        self.queue: Final[list[tuple[float, int, Share]]] = []
+        self.queue: Final[list[tuple[float, int, FairShareNode]]] = []
         self.is_queued = False
         self.reserved_bytes = 0
 
-    def add_bytes(self, size: int) -> None:
+    def add_reserved_bytes(self, size: int) -> None:
         """
         Add ``size`` bytes (may be negative) to this node's and its ancestors' usage.
         """
-        share: Share | None = self
+        share: FairShareNode | None = self
         while share is not None:
             share.reserved_bytes += size
             share = share.parent
 
 
-class Principal(Share):
+class Principal(FairShareNode):
     """
     A client identity whose resource use is tracked: a user, certificate or address.
 
@@ -67,7 +67,7 @@ class Principal(Share):
     :ivar shed: number of its requests and connections that were canceled.
     """
 
-    def __init__(self, parent: Share, name: str) -> None:
+    def __init__(self, parent: FairShareNode, name: str) -> None:
         super().__init__(parent)
         self.name: Final = name
         self.flows: Final[dict[Flow, None]] = {}
@@ -80,7 +80,7 @@ class Principal(Share):
         self._requests = 0
 
     @property
-    def account(self) -> Share:
+    def memory_limit_owner(self) -> FairShareNode:
         """
         The client or group whose memory limit applies to this client.
 
@@ -114,7 +114,7 @@ class Principal(Share):
         flow.cpu_seconds, flow.requests = 0.0, 0
 
 
-class Flow(Share):
+class Flow(FairShareNode):
     """
     The queued work and resource use of a connection, or of a connectionless request.
 
@@ -148,13 +148,13 @@ class Flow(Share):
         self.watchers = 0
         principal.flows[self] = None
 
-    def move_to(self, principal: Principal) -> None:
+    def move_to_principal(self, principal: Principal) -> None:
         """Count this connection's memory and future CPU time against another client."""
         is_open = self in self.principal.flows
         self.principal.remove(self)
-        self.principal.add_bytes(-self.reserved_bytes)
+        self.principal.add_reserved_bytes(-self.reserved_bytes)
         self.parent = self.principal = principal
-        principal.add_bytes(self.reserved_bytes)
+        principal.add_reserved_bytes(self.reserved_bytes)
         if is_open:
             principal.flows[self] = None
 
@@ -165,7 +165,7 @@ class Flow(Share):
         self.principal.remove(self)
 
 
-def network_of(address: str) -> str:
+def client_network(address: str) -> str:
     """
     Return the part of a client address that identifies a principal.
 

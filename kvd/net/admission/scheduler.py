@@ -24,7 +24,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvd.base.after_reading import AfterReading
-from kvd.net.admission.principals import Flow, Principal, Share, Task
+from kvd.net.admission.principals import FairShareNode, Flow, Principal, Task
 from kvd.net.admission.timing import RequestTiming
 
 T = TypeVar("T")
@@ -62,7 +62,7 @@ class Scheduler:
 
     Work counts against the :attr:`current` flow, which is one client connection.
     Tasks that the work queues inherit that flow. Code that resumes a request from
-    outside a task, such as the Raft driver, must therefore :meth:`switch` to the
+    outside a task, such as the Raft driver, must therefore :meth:`switch_flow` to the
     request's flow.
 
     :param seconds: the monotonic clock that measures the cost of work.
@@ -85,7 +85,7 @@ class Scheduler:
         self._clock: Final = clock
         self._after_reading: Final = after_reading
         self._seconds: Final = seconds
-        self.root: Final = Share(None)
+        self.root: Final = FairShareNode(None)
         self.background: Final = Flow(Principal(self.root, "member"))
         self.current: Flow | None = None
         self.contended_seconds = 0.0
@@ -102,7 +102,7 @@ class Scheduler:
         self._sequence = 0
 
     @property
-    def flow(self) -> Flow:
+    def current_flow(self) -> Flow:
         """
         The connection whose work is running, or a placeholder for background work.
         """
@@ -117,7 +117,7 @@ class Scheduler:
 
     # -- Running work at once ----------------------------------------------------------
 
-    def may_run(self) -> bool:
+    def can_run_now(self) -> bool:
         """
         Return whether new client work may run now, instead of queuing for CPU time.
         """
@@ -130,7 +130,7 @@ class Scheduler:
             self._left_seconds = QUANTUM_SECONDS
         return self._left_seconds > 0
 
-    def switch(self, flow: Flow | None, used_seconds: float = 0.0) -> Flow | None:
+    def switch_flow(self, flow: Flow | None, used_seconds: float = 0.0) -> Flow | None:
         """
         Record the running connection's CPU time, and start timing another (``flow``).
 
@@ -152,24 +152,24 @@ class Scheduler:
         self.current, self.since = flow, now
         return previous
 
-    def enter(self, flow: Flow) -> bool:
+    def try_start_timing(self, flow: Flow) -> bool:
         """
         Start timing a connection's work, or return False if that work must be queued.
 
-        It must be queued if another connection is running. :meth:`leave` stops the
-        timing. This combines :meth:`may_run` and :meth:`switch` for the common case. In
-        pure Python, calling those instead adds 3 % to a v2 GET.
+        It must be queued if another connection is running. :meth:`stop_timing` stops
+        the timing. This combines :meth:`can_run_now` and :meth:`switch_flow` for the
+        common case. In pure Python, calling those instead adds 3 % to a v2 GET.
         """
         if self.root.queue or self.current is not None:
             return False
         is_same_read = self._read_count == self._after_reading.read_count
-        if (is_same_read and self._left_seconds > 0) or self.may_run():
+        if (is_same_read and self._left_seconds > 0) or self.can_run_now():
             self.current, self.since = flow, self._seconds()
             return True
         return False
 
-    def leave(self, flow: Flow) -> None:
-        """Add the CPU time since :meth:`enter` to the connection's total."""
+    def stop_timing(self, flow: Flow) -> None:
+        """Add the CPU time since :meth:`try_start_timing` to the connection's total."""
         seconds = self._seconds() - self.since
         self.current = None
         flow.cpu_seconds += seconds
@@ -177,7 +177,7 @@ class Scheduler:
         if self._left_seconds <= 0 or self._is_scheduled:
             _advance_virtual_time(flow, seconds)
 
-    def has_time(self, size: int = STEP_BYTES) -> bool:
+    def has_time_left(self, size: int = STEP_BYTES) -> bool:
         """
         Return whether the caller may process ``size`` more bytes without yielding.
 
@@ -194,31 +194,32 @@ class Scheduler:
             self._schedule_time_slice()
         return now < self._background_until
 
-    def start(self, flow: Flow, task: Task) -> None:
+    def run_or_queue_request(self, flow: Flow, task: Task) -> None:
         """
-        Run a request's task now if possible, or else queue it with :meth:`start_later`.
+        Run a request's task now if possible, or else queue it with
+        :meth:`queue_request`.
         """
-        if flow.is_full or not self.may_run():
-            self.start_later(flow, task)
+        if flow.is_full or not self.can_run_now():
+            self.queue_request(flow, task)
             return
-        previous = self.switch(flow)
+        previous = self.switch_flow(flow)
         try:
             task()
         finally:
-            self.switch(previous)
+            self.switch_flow(previous)
 
     # -- Queuing work ------------------------------------------------------------------
 
-    def later(self, task: Task, flow: Flow | None = None) -> None:
+    def queue_task(self, task: Task, flow: Flow | None = None) -> None:
         """Queue a task for a connection, by default the one whose work is running."""
-        flow = flow or self.flow
+        flow = flow or self.current_flow
         if not flow.tasks:
             flow.ready_at = self._seconds()
         flow.tasks.append(task)
         self._enqueue(flow)
         self._schedule_time_slice()
 
-    def start_later(self, flow: Flow, task: Task) -> None:
+    def queue_request(self, flow: Flow, task: Task) -> None:
         """
         Queue the start of a request, delaying it while its connection has a backlog.
 
@@ -227,13 +228,13 @@ class Scheduler:
         to cancel it.
         """
         if not flow.held and not flow.is_full:
-            self.later(partial(self._start_delayed_requests, flow), flow)
+            self.queue_task(partial(self._start_delayed_requests, flow), flow)
         flow.held[task] = None
 
-    def resume(self, flow: Flow) -> None:
+    def resume_delayed_requests(self, flow: Flow) -> None:
         """Start the requests that were delayed by a connection's unsent responses."""
         if flow.held:
-            self.later(partial(self._start_delayed_requests, flow), flow)
+            self.queue_task(partial(self._start_delayed_requests, flow), flow)
 
     def _start_delayed_requests(self, flow: Flow) -> None:
         try:
@@ -241,26 +242,26 @@ class Scheduler:
                 task = next(iter(flow.held))
                 del flow.held[task]
                 task()
-                if not self.has_time():
+                if not self.has_time_left():
                     break
         finally:
             if not flow.is_full:
-                self.resume(flow)
+                self.resume_delayed_requests(flow)
 
-    def wait(self) -> Deferred[None]:
+    def wait_to_start_request(self) -> Deferred[None]:
         """
         Return a Deferred that fires when the current connection may start a request.
         """
-        flow = self.flow
+        flow = self.current_flow
 
         def start() -> None:
             started.callback(None)
 
         started: Deferred[None] = Deferred(lambda _: flow.held.pop(start, None))
-        self.start_later(flow, start)
+        self.queue_request(flow, start)
         return started
 
-    def run_later(
+    def queue_generator(
         self, steps: Generator[None, None, T], flow: Flow | None = None
     ) -> Deferred[T]:
         """
@@ -270,25 +271,26 @@ class Scheduler:
             the generator.
         """
         result: Deferred[T] = Deferred()
-        self.later(_GeneratorTask(self, steps, result).step, flow)
+        self.queue_task(_GeneratorTask(self, steps, result).step, flow)
         return result
 
-    def run(self, steps: Generator[None, None, T]) -> T | Deferred[T]:
+    def run_generator(self, steps: Generator[None, None, T]) -> T | Deferred[T]:
         """
-        Run a generator's first steps now, and queue the rest with :meth:`run_later`.
+        Run a generator's first steps now, and queue the rest with
+        :meth:`queue_generator`.
         """
         try:
             for _ in range(_STEPS_AT_ONCE):
                 next(steps)
-                if not self.has_time():
+                if not self.has_time_left():
                     break
         except StopIteration as end:
             return cast(T, end.value)
-        return self.run_later(steps)
+        return self.queue_generator(steps)
 
     # -- The queue ---------------------------------------------------------------------
 
-    def _enqueue(self, share: Share) -> None:
+    def _enqueue(self, share: FairShareNode) -> None:
         """
         Queue a node of the fair-share tree, and any of its ancestors that were idle.
         """
@@ -324,7 +326,7 @@ class Scheduler:
 
     def _run_next_task(self) -> None:
         """Run the oldest task of the connection that has had the least CPU time."""
-        path: list[Share] = []
+        path: list[FairShareNode] = []
         share = self.root
         while share.queue:
             seconds, _, child = heappop(share.queue)
@@ -333,14 +335,14 @@ class Scheduler:
             share = child
         flow = cast(Flow, share)
         task = flow.tasks.popleft()
-        previous = self.switch(flow)
+        previous = self.switch_flow(flow)
         self.waited_seconds = max(self.since - flow.ready_at, 0.0)
         self.since -= _TASK_SECONDS_MIN
         try:
             task()
         except Exception:  # noqa: BLE001 -- reported, and other work continues
             _log.failure("internal error in a background task")
-        self.switch(previous)
+        self.switch_flow(previous)
         self.waited_seconds, flow.ready_at = 0.0, self.since
         # Requeue the task's connection and its ancestors only now, so that their queue
         # positions include the CPU time of this task.
@@ -352,7 +354,7 @@ class Scheduler:
 
 def _advance_virtual_time(flow: Flow, seconds: float) -> None:
     """Add CPU time to the fair-queuing clocks of a connection and its ancestors."""
-    share: Share | None = flow
+    share: FairShareNode | None = flow
     while share is not None:
         share.virtual_seconds += seconds * share.price
         share = share.parent
@@ -383,4 +385,4 @@ class _GeneratorTask(Generic[T]):
         except Exception:  # noqa: BLE001 -- reported, and other work continues
             self._result.errback(Failure())
         else:
-            self._scheduler.later(self.step)
+            self._scheduler.queue_task(self.step)

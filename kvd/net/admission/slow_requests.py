@@ -63,7 +63,7 @@ class SlowRequestLog:
             self._omitted += 1
             return
         self._logged.add(name)
-        parts = timing.split(seconds, self._scheduler.cpu_seconds_of(flow))
+        parts = timing.split_duration(seconds, self._scheduler.cpu_seconds_of(flow))
         _log.warn(
             _FORMAT,
             method=method,

@@ -41,7 +41,9 @@ class RequestTiming:
         self.cpu_mark = flow.cpu_seconds
         self.request: object = None
 
-    def split(self, seconds: float, cpu_seconds: float) -> tuple[float, float, float]:
+    def split_duration(
+        self, seconds: float, cpu_seconds: float
+    ) -> tuple[float, float, float]:
         """
         Divide the request's duration into time queued, replicating and executing.
 

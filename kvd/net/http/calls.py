@@ -20,7 +20,7 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from kvd.net.admission.ledger import SMALL_BYTES, Reservation
+from kvd.net.admission.memory_ledger import SMALL_BYTES, MemoryReservation
 from kvd.net.admission.principals import Flow, Task
 from kvd.net.http import common_responses
 from kvd.net.http.channel import BLOCKED_SECONDS
@@ -112,7 +112,7 @@ class Call:
            |           |                        ^
            +-----------+------------------------+  served, rejected, aborted or canceled
 
-    :ivar blocked: true while the response sink cannot accept more chunks.
+    :ivar is_blocked: true while the response sink cannot accept more chunks.
     """
 
     _log = Logger()
@@ -129,9 +129,9 @@ class Call:
         self._pending_response: Deferred[AnyResponse] | None = None
         self._stream: BodyProducer | None = None
         # For a request from an embedding site: its body, and later its paused response.
-        self._memory: Reservation | None = None
+        self._memory: MemoryReservation | None = None
         self._finished = False
-        self.blocked = False
+        self.is_blocked = False
 
     # -- Called by the client ----------------------------------------------------------
 
@@ -158,9 +158,9 @@ class Call:
         return self._parsed_request is not None and self._parsed_request.is_open_ended
 
     @property
-    def held_bytes(self) -> int:
+    def buffered_bytes(self) -> int:
         """The memory that the producer of a streamed body holds."""
-        return 0 if self._stream is None else self._stream.held_bytes
+        return 0 if self._stream is None else self._stream.buffered_bytes
 
     def pause(self) -> None:
         """
@@ -168,9 +168,9 @@ class Call:
 
         As on kvd's own port, the response is aborted if that lasts too long.
         """
-        self.blocked = True
+        self.is_blocked = True
         if self._server is not None and not self._finished:
-            self._reserve_memory(self._server, SMALL_BYTES).await_client()
+            self._reserve_memory(self._server, SMALL_BYTES).start_stall_timer()
             self._server.client_blocked(self)
 
     def track_unsent_bytes(self, now: float) -> bool:
@@ -183,10 +183,10 @@ class Call:
         if memory is None or memory.progress_at is None:
             return False
         if now - memory.progress_at >= BLOCKED_SECONDS:
-            memory.resize(SMALL_BYTES + self.held_bytes)
+            memory.resize(SMALL_BYTES + self.buffered_bytes)
         return True
 
-    def _reserve_memory(self, server: HttpPort, size: int) -> Reservation:
+    def _reserve_memory(self, server: HttpPort, size: int) -> MemoryReservation:
         if self._memory is None:
             flow = cast(Flow, self._flow)
             self._memory = server.admission.ledger.reserve(flow, lambda _: self.abort())
@@ -200,10 +200,10 @@ class Call:
 
     def resume(self) -> None:
         """Resume the streamed body, because the sink accepts chunks again."""
-        self.blocked = False
+        self.is_blocked = False
         self._release_memory()
         if self._server is not None and self._flow is not None:
-            self._server.scheduler.start(self._flow, self._resume_stream)
+            self._server.scheduler.run_or_queue_request(self._flow, self._resume_stream)
 
     def _resume_stream(self) -> None:
         if self._stream is not None:
@@ -232,7 +232,7 @@ class Call:
         self._flow = client.flow or server.open_flow(client)
         self._flow.requests += 1
         self._run_task = partial(self._run_handler, server)
-        server.scheduler.start(self._flow, self._run_task)
+        server.scheduler.run_or_queue_request(self._flow, self._run_task)
 
     def _run_handler(self, server: HttpPort) -> None:
         self._server, self._run_task = server, None

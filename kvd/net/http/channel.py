@@ -25,7 +25,7 @@ from twisted.python.failure import Failure
 from zope.interface import classImplements
 
 from kvd.net.admission.control import SHED
-from kvd.net.admission.ledger import SMALL_BYTES, Reservation
+from kvd.net.admission.memory_ledger import SMALL_BYTES, MemoryReservation
 from kvd.net.admission.principals import Flow
 from kvd.net.http.common_responses import INTERNAL_ERROR
 from kvd.net.http.exchange import (
@@ -74,8 +74,8 @@ class Connection:
     _transport: Transport
     _buffer: WriteBuffer
     _flow: Flow
-    _request_memory: Reservation
-    _unsent_memory: Reservation
+    _request_memory: MemoryReservation
+    _unsent_memory: MemoryReservation
 
     def __init__(self, port: HttpPort, client: Client) -> None:
         self._port = port
@@ -86,7 +86,7 @@ class Connection:
         self._scheduler = port.scheduler
         self._is_processing = False
         self._paused = False  # reading from the transport is paused
-        self.blocked = False  # the client is not reading its responses
+        self.is_blocked = False  # the client is not reading its responses
         self._yielded = False  # requests are queued for CPU time
         self._closing = False  # further input is ignored
         self._close_after_response = False
@@ -96,7 +96,7 @@ class Connection:
         # The current request is large enough that memory was reserved for it.
         self._is_large = False
         self._input_ended = False  # the client has half-closed the connection
-        self.served = 0  # number of completed responses
+        self.responses_sent = 0  # number of completed responses
         self._chunked = False  # the streamed response uses chunked encoding
         self._request: Request | None = None  # the request being served
         self._pending_response: Deferred[AnyResponse] | PendingResponse | None = None
@@ -134,16 +134,16 @@ class Connection:
             return  # Discard data that arrives while the connection is closing.
         self._parser.feed(data)
         if self._is_large:
-            self._request_memory.note_progress(len(data))
+            self._request_memory.record_bytes_transferred(len(data))
         if not self._can_start_request():
             self._limit_read_ahead()
             if self._on_input is not None:
                 self._on_input()
-        elif self._scheduler.enter(self._flow):
+        elif self._scheduler.try_start_timing(self._flow):
             try:
                 self._serve_requests()
             finally:
-                self._scheduler.leave(self._flow)
+                self._scheduler.stop_timing(self._flow)
         else:
             self._process_requests()
 
@@ -184,15 +184,15 @@ class Connection:
     def writeConnectionLost(self) -> None: ...
 
     def pauseProducing(self) -> None:
-        self.blocked = True
+        self.is_blocked = True
         self._unsent_memory.resize(self._buffer.written_bytes + SMALL_BYTES)
-        self._unsent_memory.await_client()
+        self._unsent_memory.start_stall_timer()
         self._port.client_blocked(self)
 
     def resumeProducing(self) -> None:
-        self.blocked = False
+        self.is_blocked = False
         self._unsent_memory.release()
-        self._scheduler.start(self._flow, self._resume_sending)
+        self._scheduler.run_or_queue_request(self._flow, self._resume_sending)
 
     def _resume_sending(self) -> None:
         if self._stream is not None:
@@ -240,7 +240,7 @@ class Connection:
         return self._client.address
 
     @property
-    def is_serving(self) -> bool:
+    def has_request_in_progress(self) -> bool:
         """Whether a request is being served, excluding ones that wait for an event."""
         if self._request is None:
             return False
@@ -254,7 +254,7 @@ class Connection:
         parser = self._parser
         if self._request is None:
             return not (parser.is_reading_body or parser.unread)
-        return not self.is_serving
+        return not self.has_request_in_progress
 
     # -- Admission control -------------------------------------------------------------
 
@@ -268,7 +268,7 @@ class Connection:
         if since is None:
             return False
         if self._stream is not None and now - since >= BLOCKED_SECONDS:
-            size = self._buffer.written_bytes + self._stream.held_bytes
+            size = self._buffer.written_bytes + self._stream.buffered_bytes
             self._unsent_memory.resize(size + SMALL_BYTES)
         return True
 
@@ -288,7 +288,7 @@ class Connection:
     # -- Reading requests --------------------------------------------------------------
 
     def _can_start_request(self) -> bool:
-        if self._request is not None or self._is_processing or self.blocked:
+        if self._request is not None or self._is_processing or self.is_blocked:
             return False
         if self._yielded or self._closing:
             return False
@@ -301,12 +301,12 @@ class Connection:
             self._buffer.flush()
             if not self._closing:
                 self._wait_for_more_input()
-        elif scheduler.may_run():
-            previous = scheduler.switch(self._flow)
+        elif scheduler.can_run_now():
+            previous = scheduler.switch_flow(self._flow)
             try:
                 self._serve_requests()
             finally:
-                scheduler.switch(previous)
+                scheduler.switch_flow(previous)
         else:
             self._yield_to_other_clients()
             self._buffer.flush()
@@ -318,11 +318,11 @@ class Connection:
         """
         if self._request is not None or not self._parser.unread:
             return False
-        return not self._scheduler.has_time()
+        return not self._scheduler.has_time_left()
 
     def _yield_to_other_clients(self) -> None:
         self._yielded = True
-        self._scheduler.later(self._on_scheduled, self._flow)
+        self._scheduler.queue_task(self._on_scheduled, self._flow)
 
     def _on_scheduled(self) -> None:
         self._yielded = False
@@ -336,7 +336,7 @@ class Connection:
         is_open = self._port.is_open
         is_pipelined = False
         try:
-            while self._request is None and not self.blocked and not self._closing:
+            while self._request is None and not self.is_blocked and not self._closing:
                 if not is_open and not parser.starts_with(self._port.early):
                     break
                 parsed = parser.next()
@@ -379,7 +379,7 @@ class Connection:
         parser = self._parser
         if (
             self._request is not None
-            or self.blocked
+            or self.is_blocked
             or self._yielded
             or not self._port.is_open
         ):
@@ -427,7 +427,7 @@ class Connection:
         self._is_large = True
         if not self._request_memory.request(size, self.resume):
             return False
-        self._request_memory.await_client()
+        self._request_memory.start_stall_timer()
         return True
 
     def _limit_read_ahead(self) -> None:
@@ -456,7 +456,7 @@ class Connection:
         if self._port.deadlines:
             self._port.clear_timeout(self)
         if self._is_large:
-            self._request_memory.stop_awaiting()
+            self._request_memory.stop_stall_timer()
         if self._parser.continue_due:
             self._parser.continue_due = False
             self._buffer.put(CONTINUE)
@@ -548,8 +548,8 @@ class Connection:
         if response.status == SWITCHING_PROTOCOLS:
             # After a protocol upgrade, no further HTTP request can follow.
             self._close_after_response = True
-        served, stream = self.served, response.begin(self)
-        if self.served == served:
+        served, stream = self.responses_sent, response.begin(self)
+        if self.responses_sent == served:
             self._stream = stream
             if not self._is_processing:
                 self._buffer.flush()
@@ -559,7 +559,7 @@ class Connection:
 
     def _on_response_complete(self) -> None:
         """Close the connection or start the next request after a complete response."""
-        self.served += 1
+        self.responses_sent += 1
         self._request = None
         self._stream = None
         if self._close_after_response:

@@ -21,7 +21,7 @@ class ConnectionsByAddress:
 
     def add(self, connection: PortConnection, address: str) -> None:
         """Add a new connection."""
-        self._by_address.setdefault(address, {})[connection] = connection.served
+        self._by_address.setdefault(address, {})[connection] = connection.responses_sent
 
     def remove(self, connection: PortConnection, address: str) -> None:
         """Remove a connection, if it is present."""
@@ -56,10 +56,13 @@ class ConnectionsByAddress:
         group = self._eviction_candidates(address)
         victim = None
         for connection, served in list(islice(group.items(), CANDIDATES_MAX)):
-            if connection.is_idle and connection.served == served:
+            if connection.is_idle and connection.responses_sent == served:
                 return connection
-            if victim is None or (victim.is_serving and not connection.is_serving):
+            if victim is None or (
+                victim.has_request_in_progress
+                and not connection.has_request_in_progress
+            ):
                 victim = connection
             del group[connection]
-            group[connection] = connection.served
+            group[connection] = connection.responses_sent
         return victim

@@ -82,7 +82,7 @@ class Request:
         self.is_open_ended = False
         self.on_applied: Callable[[Request, object], None] | None = None
 
-    def apply_observer(self) -> Callable[[object], None] | None:
+    def audit_observer(self) -> Callable[[object], None] | None:
         """
         Return the callback that audits this request once its write is applied.
 
@@ -136,7 +136,7 @@ class BodySink(Protocol):
     """The destination to which a streamed response writes its body chunks."""
 
     @property
-    def blocked(self) -> bool:
+    def is_blocked(self) -> bool:
         """Whether the client has stopped reading, so that the producer should pause."""
 
     def send(self, chunk: bytes) -> None:
@@ -159,7 +159,7 @@ class BodyProducer(Protocol):
         """
 
     @property
-    def held_bytes(self) -> int:
+    def buffered_bytes(self) -> int:
         """Memory held for a client that is not reading, excluding transport buffers."""
 
     def resume(self) -> None:
@@ -250,7 +250,7 @@ class PendingResponse:
             if self._request is not None and self._observer is not None:
                 self._observer(self._request, None)
 
-    def deferred(self) -> Deferred[AnyResponse]:
+    def as_deferred(self) -> Deferred[AnyResponse]:
         """Return a Deferred that fires with the response."""
         response: Deferred[AnyResponse] = Deferred(lambda _: self.cancel())
         self.listen(response.callback)
@@ -269,4 +269,4 @@ def as_chainable(
     response: AnyResponse | Deferred[AnyResponse] | PendingResponse,
 ) -> AnyResponse | Deferred[AnyResponse]:
     """Convert a pending response to a Deferred. Return other values unchanged."""
-    return response.deferred() if isinstance(response, PendingResponse) else response
+    return response.as_deferred() if isinstance(response, PendingResponse) else response

@@ -23,7 +23,7 @@ def read_long_form(scheduler: Scheduler, request: Request) -> Deferred[Request]:
     :returns: a Deferred that fires with the request, whose body has been replaced by
         ``form`` or ``form_problem``. Canceling it stops the parsing.
     """
-    return scheduler.run_later(_parse_form(request))
+    return scheduler.queue_generator(_parse_form(request))
 
 
 def _parse_form(request: Request) -> Generator[None, None, Request]:

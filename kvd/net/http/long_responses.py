@@ -23,7 +23,7 @@ def incremental_response(
     headers: bytes,
     chunks: Iterator[bytes],
     *,
-    held_bytes: int,
+    buffered_bytes: int,
     bodiless: bool = False,
 ) -> Deferred[AnyResponse]:
     """
@@ -34,7 +34,8 @@ def incremental_response(
 
     :param chunks: the body. Each chunk must take a bounded time to produce, and may be
         empty.
-    :param held_bytes: the memory that stays in use until the last chunk is produced.
+    :param buffered_bytes: the memory that stays in use until the last chunk is
+        produced.
     :param bodiless: true for a HEAD request.
     """
 
@@ -50,10 +51,10 @@ def incremental_response(
             return Response(status, headers, body)
         if bodiless:
             return Response(status, headers, b"", framed=False)
-        writer = partial(BodyWriter, scheduler, chain((body,), chunks), held_bytes)
+        writer = partial(BodyWriter, scheduler, chain((body,), chunks), buffered_bytes)
         return StreamedResponse(status, headers, writer)
 
-    return scheduler.run_later(render_first_chunks())
+    return scheduler.queue_generator(render_first_chunks())
 
 
 def whole_or_incremental_response(
@@ -62,7 +63,7 @@ def whole_or_incremental_response(
     headers: bytes,
     chunks: Iterator[bytes],
     *,
-    held_bytes: int,
+    buffered_bytes: int,
     bodiless: bool = False,
     on_incremental: Callable[[], None] = lambda: None,
 ) -> Response | Deferred[AnyResponse]:
@@ -76,7 +77,7 @@ def whole_or_incremental_response(
     """
     body = next(chunks)
     for chunk in chunks:
-        if len(body) > STEP_BYTES or not scheduler.has_time(STEP_BYTES):
+        if len(body) > STEP_BYTES or not scheduler.has_time_left(STEP_BYTES):
             on_incremental()
             rest = chain((body, chunk), chunks)
             return incremental_response(
@@ -84,7 +85,7 @@ def whole_or_incremental_response(
                 status,
                 headers,
                 rest,
-                held_bytes=held_bytes,
+                buffered_bytes=buffered_bytes,
                 bodiless=bodiless,
             )
         body += chunk
@@ -95,7 +96,7 @@ class BodyWriter:
     """
     Writes a large response body one chunk at a time, while the client keeps reading.
 
-    :ivar held_bytes: the memory that stays in use until the last chunk is written.
+    :ivar buffered_bytes: the memory that stays in use until the last chunk is written.
     :ivar stopped: fires when the body is complete or has been abandoned.
     """
 
@@ -105,10 +106,10 @@ class BodyWriter:
         self,
         scheduler: Scheduler,
         chunks: Iterator[bytes],
-        held_bytes: int,
+        buffered_bytes: int,
         outlet: BodySink,
     ) -> None:
-        self.held_bytes = held_bytes
+        self.buffered_bytes = buffered_bytes
         self.stopped: Deferred[None] = Deferred()
         self._scheduler = scheduler
         self._chunks: Iterator[bytes] | None = chunks
@@ -118,10 +119,10 @@ class BodyWriter:
 
     def resume(self) -> None:
         """Schedule the next chunk, unless the client is not reading."""
-        if self._chunks is None or self._is_waiting or self._outlet.blocked:
+        if self._chunks is None or self._is_waiting or self._outlet.is_blocked:
             return
         self._is_waiting = True
-        self._scheduler.later(self._write_next_chunk)
+        self._scheduler.queue_task(self._write_next_chunk)
 
     def stop(self) -> None:
         """Drop the remaining chunks, for example after a disconnect."""

@@ -13,11 +13,11 @@ class PortConnection(Protocol):
         """The client's IP address, or "" if it has none."""
 
     @property
-    def served(self) -> int:
+    def responses_sent(self) -> int:
         """The number of completed responses."""
 
     @property
-    def is_serving(self) -> bool:
+    def has_request_in_progress(self) -> bool:
         """Whether a complete request is waiting for all or part of its response."""
 
     @property

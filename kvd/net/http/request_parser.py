@@ -14,7 +14,7 @@ import re
 from typing import TYPE_CHECKING, Final
 
 from kvd.base.value_class import ValueClass
-from kvd.net.admission.ledger import SMALL_BYTES
+from kvd.net.admission.memory_ledger import SMALL_BYTES
 from kvd.net.http.chunked_body import TOO_LARGE, ChunkedBody
 from kvd.net.http.common_responses import EXPECTATION_FAILED
 from kvd.net.http.exchange import Handler, Request

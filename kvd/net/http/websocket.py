@@ -92,7 +92,7 @@ class WebSocket:
         self._bytes_max: Final = bytes_max
         self._is_duplex: Final = is_duplex
         self._scheduler: Final = admission.scheduler
-        self._flow: Final = admission.scheduler.flow
+        self._flow: Final = admission.scheduler.current_flow
         self._memory: Final = admission.ledger.reserve(self._flow, self._on_cancel)
         self._protocol: Final = Connection(SERVER)
         # A chunk of the response may end in the middle of a character.
@@ -168,16 +168,16 @@ class WebSocket:
     def _resume_reading(self) -> None:
         if not self._is_reading and self._may_read():
             self._is_reading = True
-            self._scheduler.start(self._flow, self._read)
+            self._scheduler.run_or_queue_request(self._flow, self._read)
 
     def _read_later(self) -> None:
         self._is_reading = True
-        self._scheduler.start_later(self._flow, self._read)
+        self._scheduler.queue_request(self._flow, self._read)
 
     def _may_read(self) -> bool:
         # Stop reading while the client is not reading, or replies to its pings would
         # pile up in memory.
-        if self._is_closed or self._connection.blocked:
+        if self._is_closed or self._connection.is_blocked:
             return False
         return self._wanted is not None or not self._is_duplex
 
@@ -191,7 +191,7 @@ class WebSocket:
                 self._protocol.receive_data(data)
                 continue
             self._on_event(event)
-            if not self._is_closed and not self._scheduler.has_time():
+            if not self._is_closed and not self._scheduler.has_time_left():
                 self._read_later()
                 return
         self._is_reading = False
@@ -210,10 +210,10 @@ class WebSocket:
                 return
             self._memory.resize(len(self._message))
             if not event.message_finished:
-                self._memory.note_progress(len(data))
-                self._memory.await_client()
+                self._memory.record_bytes_transferred(len(data))
+                self._memory.start_stall_timer()
                 return
-            self._memory.stop_awaiting()
+            self._memory.stop_stall_timer()
             self._flow.requests += 1
             message, self._message = bytes(self._message), bytearray()
             wanted, self._wanted = self._wanted, None
@@ -225,9 +225,9 @@ class WebSocket:
     # -- BodySink ----------------------------------------------------------------------
 
     @property
-    def blocked(self) -> bool:
+    def is_blocked(self) -> bool:
         """Whether the client has stopped reading, so that the response should pause."""
-        return self._connection.blocked
+        return self._connection.is_blocked
 
     def send(self, chunk: bytes) -> None:
         """Send part of the response. Each newline completes a message."""
@@ -268,11 +268,11 @@ class WebSocket:
         return self._pending is None or self._request.is_open_ended
 
     @property
-    def held_bytes(self) -> int:
+    def buffered_bytes(self) -> int:
         """
         The memory that the handler's response holds for a client that is not reading.
         """
-        return 0 if self._body is None else self._body.held_bytes
+        return 0 if self._body is None else self._body.buffered_bytes
 
     def resume(self) -> None:
         """Resume the response and the input, because the client is reading again."""

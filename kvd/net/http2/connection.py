@@ -42,14 +42,14 @@ _READ_AHEAD_MAX: Final = 16 << 10  # pause the transport beyond this many unpars
 _CHARGE_BYTES: Final = 64 << 10
 
 
-def _assign_receiver(
+def _assign_stream_receiver(
     receiver_for: Callable[[RequestHeaders, Client], StreamReceiver | None],
     http: HttpRequests,
-    head: RequestHeaders,
+    headers: RequestHeaders,
 ) -> None:
     """Choose the stream receiver for requests with these headers."""
-    receiver = receiver_for(head, http.client)
-    head.receiver = http if receiver is None else receiver
+    receiver = receiver_for(headers, http.client)
+    headers.receiver = http if receiver is None else receiver
 
 
 def _time_out_stream(stream: Stream) -> None:
@@ -89,15 +89,15 @@ class Http2Connection:
         self._scheduler = port.scheduler
         self._flow = flow = client.flow or port.open_flow(client)
         self._stream_memory = port.admission.ledger.reserve(
-            flow, self._on_reservation_canceled
+            flow, self._abort_to_free_memory
         )
         self._unsent_memory = port.admission.ledger.reserve(
-            flow, self._on_reservation_canceled
+            flow, self._abort_to_free_memory
         )
         self._stream_memory.closes_flow = self._unsent_memory.closes_flow = True
         self._http = HttpRequests(port, client)
         self._layer = FrameLayer(
-            partial(_assign_receiver, receiver_for, self._http),
+            partial(_assign_stream_receiver, receiver_for, self._http),
             port.admission,
             flow,
             streams_max=config.max_concurrent_streams,
@@ -147,15 +147,15 @@ class Http2Connection:
             return
         self._last_received_at = self._clock.seconds()
         layer, scheduler = self._layer, self._scheduler
-        if not layer.has_backlog and scheduler.may_run():
-            previous = scheduler.switch(self._flow)
+        if not layer.has_backlog and scheduler.can_run_now():
+            previous = scheduler.switch_flow(self._flow)
             try:
                 self._receive(data)
             finally:
-                scheduler.switch(previous)
+                scheduler.switch_flow(previous)
             return
         if not layer.has_backlog:
-            scheduler.later(self._receive_backlog, self._flow)
+            scheduler.queue_task(self._process_buffered_input, self._flow)
         if layer.buffer_input(data) > _READ_AHEAD_MAX and not self._is_paused:
             self._is_paused = True
             self._transport.pauseProducing()
@@ -165,7 +165,7 @@ class Http2Connection:
         layer.receive(data)
         self.flush()
         if layer.has_backlog:
-            self._scheduler.later(self._receive_backlog, self._flow)
+            self._scheduler.queue_task(self._process_buffered_input, self._flow)
         elif self._is_paused:
             self._is_paused = False
             self._transport.resumeProducing()
@@ -174,7 +174,7 @@ class Http2Connection:
         elif self._draining or self._closing:
             pass  # Keep the close timeout that is already running.
         elif layer.has_partial_frame or layer.bodies.incomplete or self._port.deadlines:
-            self._set_deadline()
+            self._update_timeout()
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:  # noqa: ARG002 -- Twisted's signature
         self._closing = True
@@ -187,7 +187,7 @@ class Http2Connection:
     def pauseProducing(self) -> None:
         self._layer.is_blocked = True
         self._unsent_memory.resize(self._written_bytes + _READ_AHEAD_MAX)
-        self._unsent_memory.await_client()
+        self._unsent_memory.start_stall_timer()
 
     def resumeProducing(self) -> None:
         self._layer.is_blocked = False
@@ -201,11 +201,11 @@ class Http2Connection:
     def resume(self) -> None:
         """Do nothing, because ``HttpPort`` itself resumes waiting HTTP/2 requests."""
 
-    def _receive_backlog(self) -> None:
+    def _process_buffered_input(self) -> None:
         if not self._closing:
             self._receive(b"")
 
-    def _send_more(self) -> None:
+    def _resume_sending(self) -> None:
         self._is_resuming = False
         self.flush()
 
@@ -225,7 +225,7 @@ class Http2Connection:
         elif not (arriving or self._layer.has_partial_frame):
             # No request is incomplete anymore: the stalled ones were already canceled
             # to free their memory.
-            self._set_deadline()
+            self._update_timeout()
         else:
             late = self._overdue_streams.intersection(arriving)
             self._overdue_streams = set(arriving)
@@ -267,12 +267,12 @@ class Http2Connection:
         return self._client.address
 
     @property
-    def served(self) -> int:
+    def responses_sent(self) -> int:
         """The number of completed responses."""
-        return self._layer.served
+        return self._layer.responses_sent
 
     @property
-    def is_serving(self) -> bool:
+    def has_request_in_progress(self) -> bool:
         """Whether a request is being served, excluding ones that wait for an event."""
         streams = self._layer.streams.values()
         return any(
@@ -284,7 +284,7 @@ class Http2Connection:
         """Whether every stream, if any, is only waiting for an event, like a watch."""
         return all(stream.receiver.is_idle for stream in self._layer.streams.values())
 
-    def _on_reservation_canceled(self, _is_shed: bool) -> None:
+    def _abort_to_free_memory(self, _is_shed: bool) -> None:
         self.abort()
 
     # -- Operations on all streams -----------------------------------------------------
@@ -299,18 +299,18 @@ class Http2Connection:
         lock.
         """
         streams.reverse()
-        self._continue_with_streams(streams, action)
+        self._apply_to_remaining_streams(streams, action)
 
-    def _continue_with_streams(
+    def _apply_to_remaining_streams(
         self, streams: list[Stream], action: Callable[[Stream], None]
     ) -> None:
         while streams:
             stream = streams.pop()
             if stream.id in self._layer.streams:
                 action(stream)
-            if streams and not self._scheduler.has_time():
-                rest = partial(self._continue_with_streams, streams, action)
-                self._scheduler.later(rest, self._flow)
+            if streams and not self._scheduler.has_time_left():
+                rest = partial(self._apply_to_remaining_streams, streams, action)
+                self._scheduler.queue_task(rest, self._flow)
                 break
         self.flush()
 
@@ -318,7 +318,7 @@ class Http2Connection:
         layer = self._layer
         layer.close()
         self._stream_memory.close()
-        self._for_each_stream(list(layer.streams.values()), layer.drop)
+        self._for_each_stream(list(layer.streams.values()), layer.drop_stream)
 
     # -- Keepalive ---------------------------------------------------------------------
 
@@ -380,9 +380,9 @@ class Http2Connection:
         if size != self._stream_memory.size:
             self._stream_memory.resize(size)
         if layer.is_blocked:
-            if layer.waiting_frames > WAITING_FRAMES_MAX:
+            if layer.unsent_frame_count > WAITING_FRAMES_MAX:
                 # Abort later, because a stream may be in the middle of writing.
-                self._scheduler.later(self.abort, self._flow)
+                self._scheduler.queue_task(self.abort, self._flow)
             return
         if layer.has_queued_data:
             self._send_queued_data()
@@ -397,15 +397,15 @@ class Http2Connection:
         Send a batch of queued stream data if CPU time is left, and defer the rest.
         """
         scheduler = self._scheduler
-        if scheduler.current is self._flow or scheduler.may_run():
-            previous = scheduler.switch(self._flow)
+        if scheduler.current is self._flow or scheduler.can_run_now():
+            previous = scheduler.switch_flow(self._flow)
             try:
                 self._layer.send_queued_data()
             finally:
-                scheduler.switch(previous)
+                scheduler.switch_flow(previous)
         if self._layer.has_queued_data and not self._is_resuming:
             self._is_resuming = True
-            scheduler.later(self._send_more, self._flow)
+            scheduler.queue_task(self._resume_sending, self._flow)
 
     def _write_output(self) -> None:
         data = b"" if self._closing else self._layer.take_output()
@@ -421,7 +421,7 @@ class Http2Connection:
                 return
             self._send_final_goaway()
             self._write_output()
-        if not layer.streams and not layer.waiting_frames:
+        if not layer.streams and not layer.unsent_frame_count:
             self._close(linger=False)
 
     def _send_final_goaway(self) -> None:
@@ -459,7 +459,7 @@ class Http2Connection:
             self._port.start_close_timeout(self)
             self._buffer.close()
 
-    def _set_deadline(self) -> None:
+    def _update_timeout(self) -> None:
         """Start the timeout for an incomplete frame or body, or the idle timeout."""
         layer = self._layer
         port = self._port

@@ -67,9 +67,9 @@ class FrameLayer(FrameSender):
         seconds: Callable[[], float],
     ) -> None:
         super().__init__(admission, flow, flush)
-        self._heads = HeaderReader(route)
+        self._header_reader = HeaderReader(route)
         self._streams_max = streams_max
-        self._report = admission.report
+        self._report = admission.record_event
         self._seconds = seconds
         self._unread = b""
         self._has_preface = False
@@ -169,7 +169,7 @@ class FrameLayer(FrameSender):
                 self._read_window_update(stream_id, content)
             else:
                 self._read_other_frame(kind, stream_id, flags, content)
-            if end - at >= 9 and not self.scheduler.has_time():
+            if end - at >= 9 and not self.scheduler.has_time_left():
                 self.has_backlog = True
                 break
         if at and self._open_block is None:
@@ -273,8 +273,8 @@ class FrameLayer(FrameSender):
             self._read_trailers(stream_id, flags, block)
             return
         self._last_id = stream_id
-        head = self._heads.read(block)
-        if head is None:
+        headers = self._header_reader.read(block)
+        if headers is None:
             self._reject_stream(stream_id, frames.PROTOCOL_ERROR)
             return
         if (
@@ -283,8 +283,8 @@ class FrameLayer(FrameSender):
         ):
             self._reject_stream(stream_id, frames.REFUSED_STREAM)
             return
-        stream = Stream(self, stream_id, head, self._stream_window, WINDOW_BYTES)
-        stream.timeout = self._heads.timeout
+        stream = Stream(self, stream_id, headers, self._stream_window, WINDOW_BYTES)
+        stream.timeout = self._header_reader.timeout
         self.streams[stream_id] = stream
         self.stream_bytes += stream.size
         if len(self.streams) == self._streams_max:
@@ -303,7 +303,7 @@ class FrameLayer(FrameSender):
             stream.receiver.on_open(stream)
 
     def _read_trailers(self, stream_id: int, flags: int, block: bytes) -> None:
-        are_valid = self._heads.read_trailers(block)
+        are_valid = self._header_reader.read_trailers(block)
         stream = self.streams.get(stream_id)
         if stream is None:
             self._rate_limit_frame(1)
@@ -347,9 +347,9 @@ class FrameLayer(FrameSender):
         elif not increment:
             self.reset(stream, frames.PROTOCOL_ERROR)
         else:
-            self._open_window(stream, increment)
+            self._grow_send_window(stream, increment)
 
-    def _open_window(self, stream: Stream, increment: int) -> None:
+    def _grow_send_window(self, stream: Stream, increment: int) -> None:
         stream.send_window += increment
         if stream.send_window > WINDOW_MAX:
             self.reset(stream, frames.FLOW_CONTROL_ERROR)
@@ -363,7 +363,7 @@ class FrameLayer(FrameSender):
         if kind == frames.CONTINUATION:
             self._read_continuation(stream_id, flags, content)
         elif kind == frames.RST_STREAM:
-            self._read_reset(stream_id, content)
+            self._read_rst_stream(stream_id, content)
         elif kind == frames.SETTINGS:
             self._read_settings(stream_id, flags, content)
         elif kind == frames.PING:
@@ -386,7 +386,7 @@ class FrameLayer(FrameSender):
         else:
             self._rate_limit_frame(1)
 
-    def _read_reset(self, stream_id: int, content: bytes) -> None:
+    def _read_rst_stream(self, stream_id: int, content: bytes) -> None:
         if len(content) != 4:
             raise Http2ConnectionError(
                 frames.FRAME_SIZE_ERROR, "RST_STREAM frame has the wrong length"
@@ -398,7 +398,7 @@ class FrameLayer(FrameSender):
         self._rate_limit_frame(_RESET_COST)
         stream = self.streams.get(stream_id)
         if stream is not None:
-            self.drop(stream)
+            self.drop_stream(stream)
 
     def _read_settings(self, stream_id: int, flags: int, content: bytes) -> None:
         if stream_id:
@@ -420,7 +420,7 @@ class FrameLayer(FrameSender):
                         frames.FLOW_CONTROL_ERROR,
                         "SETTINGS_INITIAL_WINDOW_SIZE is too large",
                     )
-                self._resize_windows(value - self._stream_window)
+                self._resize_send_windows(value - self._stream_window)
                 self._stream_window = value
             elif name == frames.MAX_FRAME_SIZE:
                 if not FRAME_BYTES_MAX <= value < 1 << 24:
@@ -434,7 +434,7 @@ class FrameLayer(FrameSender):
         self._rate_limit_frame(_SETTINGS_COST)
         self._output.append(frames.SETTINGS_ACK)
 
-    def _resize_windows(self, increment: int) -> None:
+    def _resize_send_windows(self, increment: int) -> None:
         if not increment:
             return
         self._rate_limit_frame(len(self.streams))
@@ -443,7 +443,7 @@ class FrameLayer(FrameSender):
                 raise Http2ConnectionError(
                     frames.FLOW_CONTROL_ERROR, "flow-control window overflow"
                 )
-            self._open_window(stream, increment)
+            self._grow_send_window(stream, increment)
 
     def _read_ping(self, stream_id: int, flags: int, content: bytes) -> None:
         if stream_id:
@@ -477,13 +477,13 @@ class FrameLayer(FrameSender):
         if stream is not None:
             self.reset(stream, code)
         else:
-            self._output.append(frames.reset(stream_id, code))
+            self._output.append(frames.rst_stream(stream_id, code))
 
     def _reject_stream(self, stream_id: int, code: int) -> None:
         """Reset a new stream without starting its request."""
         self._rate_limit_frame(_RESET_COST)
         self._remember_closed_stream(stream_id)
-        self._output.append(frames.reset(stream_id, code))
+        self._output.append(frames.rst_stream(stream_id, code))
 
     def _rate_limit_frame(self, cost: int) -> None:
         """Count a frame without request data against the rate limit for such frames."""

@@ -52,7 +52,7 @@ class FrameSender:
     :ivar bodies: tracks requests whose bodies span several frames.
     :ivar is_blocked: true while the transport accepts no data.
     :ivar stream_bytes: the sum of ``Stream.size`` over the open streams.
-    :ivar served: the number of completed responses.
+    :ivar responses_sent: the number of completed responses.
     """
 
     def __init__(
@@ -83,15 +83,15 @@ class FrameSender:
         self._is_busy = False  # the caller will collect the output, so skip flush
         self.is_blocked = False
         self.stream_bytes = 0
-        self.served = 0
+        self.responses_sent = 0
 
-    def _flush_if_idle(self, more: bool = False) -> None:
+    def _request_flush(self, more: bool = False) -> None:
         """Request a flush, unless more output follows or the caller will flush."""
         if not (more or self._is_busy):
             self._flush()
 
     def send_response(
-        self, stream: Stream, head: HeaderFrame, data: bytes, trailers: HeaderFrame
+        self, stream: Stream, headers: HeaderFrame, data: bytes, trailers: HeaderFrame
     ) -> None:
         """Send headers, data and trailers, in one write if flow control allows."""
         size = len(data)
@@ -109,9 +109,9 @@ class FrameSender:
             self._output.append(
                 b"".join(
                     (
-                        head.start,
+                        headers.start,
                         id_bytes,
-                        head.block,
+                        headers.block,
                         (size << 16).to_bytes(5, "big"),
                         id_bytes,
                         data,
@@ -122,24 +122,24 @@ class FrameSender:
                 )
             )
             self._finish_stream(stream)
-            self._flush_if_idle()
+            self._request_flush()
             return
-        self._output.append(head.encode_for(stream_id))
+        self._output.append(headers.encode_for_stream(stream_id))
         self.send(stream, data, more=True)
-        self.end(stream, trailers.encode_for(stream_id))
+        self.end(stream, trailers.encode_for_stream(stream_id))
 
     def send_headers(
-        self, stream: Stream, head: HeaderFrame, *, more: bool = False
+        self, stream: Stream, headers: HeaderFrame, *, more: bool = False
     ) -> None:
         """
         Send a HEADERS frame, and finish the stream if it has END_STREAM set.
 
         :param more: true to skip the flush because more output follows immediately.
         """
-        self._output.append(head.encode_for(stream.id))
-        if head.start[4] & frames.END_STREAM:
+        self._output.append(headers.encode_for_stream(stream.id))
+        if headers.start[4] & frames.END_STREAM:
             self._finish_stream(stream)
-        self._flush_if_idle(more)
+        self._request_flush(more)
 
     def send(self, stream: Stream, data: bytes, *, more: bool = False) -> None:
         """
@@ -159,11 +159,11 @@ class FrameSender:
             self._send_window -= size
             self._burst_bytes -= size
             if size:
-                self._add_data(stream.id, data, size)
+                self._append_to_data_frame(stream.id, data, size)
         else:
             self._enqueue_data(stream, data, size)
             self._schedule_stream(stream)
-        self._flush_if_idle(more)
+        self._request_flush(more)
 
     def send_chunks(
         self, stream: Stream, chunks: Iterator[bytes], size: int, *, more: bool = False
@@ -178,7 +178,7 @@ class FrameSender:
         """
         self._enqueue_data(stream, chunks, size)
         self._schedule_stream(stream)
-        self._flush_if_idle(more)
+        self._request_flush(more)
 
     def end(self, stream: Stream, last: bytes = b"") -> None:
         """
@@ -196,16 +196,16 @@ class FrameSender:
             end = last or frames.frame(frames.DATA, frames.END_STREAM, stream.id)
             self._output.append(end)
             self._finish_stream(stream)
-        self._flush_if_idle()
+        self._request_flush()
 
     def reset(self, stream: Stream, code: int) -> None:
         """Send RST_STREAM for a stream, and notify its receiver."""
         receiver = stream.receiver
         self._discard_stream(stream)
         self._remember_closed_stream(stream.id)
-        self._output.append(frames.reset(stream.id, code))
+        self._output.append(frames.rst_stream(stream.id, code))
         receiver.on_close(stream)
-        self._flush_if_idle()
+        self._request_flush()
 
     def grow_receive_window(
         self, stream: Stream, size: int, *, now: bool = False
@@ -221,7 +221,7 @@ class FrameSender:
             credit, stream.credit = stream.credit, 0
             stream.receive_window += credit
             self._output.append(frames.window_update(stream.id, credit))
-            self._flush_if_idle()
+            self._request_flush()
 
     def ping(self) -> None:
         """Send a PING. The client's acknowledgment increments ``pongs``."""
@@ -247,26 +247,26 @@ class FrameSender:
         self._scheduled.clear()
         self._flush = lambda: None  # Break the reference cycle with the connection.
 
-    def drop(self, stream: Stream) -> None:
+    def drop_stream(self, stream: Stream) -> None:
         """Remove a stream without sending RST_STREAM, and notify its receiver."""
         receiver = stream.receiver
         self._discard_stream(stream)
         receiver.on_close(stream)
 
-    def resume_later(self, stream: Stream) -> None:
+    def resume_stream_later(self, stream: Stream) -> None:
         """
         Schedule a paused stream to resume once its connection has less unsent data.
         """
         stream.resume_task = task = partial(self._resume_stream, stream)
-        self.scheduler.start_later(self.flow, task)
+        self.scheduler.queue_request(self.flow, task)
 
     def _resume_stream(self, stream: Stream) -> None:
         stream.resume_task = None
-        if stream.was_blocked and not stream.blocked:
+        if stream.was_blocked and not stream.is_blocked:
             stream.was_blocked = False
             stream.receiver.on_resume(stream)
 
-    def add_stream_memory(self, stream: Stream, size: int) -> None:
+    def count_stream_memory(self, stream: Stream, size: int) -> None:
         """Add ``size`` bytes to the connection's memory use until this stream ends."""
         stream.size += size
         self.stream_bytes += size
@@ -277,7 +277,7 @@ class FrameSender:
         return bool(self._scheduled) and self._send_window > 0 and not self.is_blocked
 
     @property
-    def waiting_frames(self) -> int:
+    def unsent_frame_count(self) -> int:
         """
         The number of frames waiting for the transport, excluding queued stream data.
         """
@@ -312,7 +312,7 @@ class FrameSender:
                 if stream.last:
                     self._output.append(stream.last)
                 self._finish_stream(stream)
-            if stream.was_blocked and not stream.blocked:
+            if stream.was_blocked and not stream.is_blocked:
                 stream.was_blocked = False
                 resumed.append(stream)
         for stream in resumed:
@@ -325,7 +325,7 @@ class FrameSender:
         Send one DATA frame, and return the bytes to count against the per-write limit.
         """
         try:
-            data = stream.take(size)
+            data = stream.dequeue_data(size)
         except Exception:  # noqa: BLE001 -- abort, do not truncate silently
             _log.failure("internal error while producing a response")
             self.reset(stream, frames.INTERNAL_ERROR)
@@ -342,7 +342,7 @@ class FrameSender:
             self._output.append(frames.frame(frames.DATA, flags, stream.id, data))
         return sent + 1024
 
-    def _add_data(self, stream_id: int, data: bytes, size: int) -> None:
+    def _append_to_data_frame(self, stream_id: int, data: bytes, size: int) -> None:
         """
         Append data to the output, extending the stream's last DATA frame if possible.
 
@@ -366,16 +366,16 @@ class FrameSender:
     def _finish_data_frame(self) -> None:
         """Write the header of the DATA frame that has been accumulating data."""
         if self._growing_id:
-            head = frames.frame_header(
+            header = frames.frame_header(
                 frames.DATA, 0, self._growing_id, self._growing_bytes
             )
-            self._output[self._growing_from] = head
+            self._output[self._growing_from] = header
             self._growing_id = self._growing_bytes = 0
 
     def _enqueue_data(
         self, stream: Stream, data: bytes | Iterator[bytes], size: int
     ) -> None:
-        stream.put(data, size)
+        stream.enqueue_data(data, size)
         self._track_unsent_bytes(stream, 0)
 
     def _track_unsent_bytes(self, stream: Stream, sent: int) -> None:
@@ -389,9 +389,9 @@ class FrameSender:
         if memory is None:
             memory = self._ledger.reserve(self.flow, stream.cancel, is_backlog=True)
             stream.response_memory = memory
-        memory.resize(stream.held_bytes)
-        memory.await_client()
-        memory.note_progress(sent, stream.unsent_bytes)
+        memory.resize(stream.buffered_bytes)
+        memory.start_stall_timer()
+        memory.record_bytes_transferred(sent, stream.unsent_bytes)
 
     def _schedule_stream(self, stream: Stream) -> None:
         if not stream.is_scheduled and stream.send_window > 0:
@@ -400,16 +400,16 @@ class FrameSender:
 
     def _finish_stream(self, stream: Stream) -> None:
         """Remove a stream whose response has been sent completely."""
-        self.served += 1
+        self.responses_sent += 1
         del self.streams[stream.id]
         self._release_stream(stream)
         if not stream.has_ended:
             # Tell the client not to send the rest of its request (RFC 9113 8.1).
             self._remember_closed_stream(stream.id)
-            self._output.append(frames.reset(stream.id, frames.NO_ERROR))
+            self._output.append(frames.rst_stream(stream.id, frames.NO_ERROR))
 
     def _discard_stream(self, stream: Stream) -> None:
-        stream.clear()
+        stream.discard_unsent_data()
         self._track_unsent_bytes(stream, 0)
         if self.streams.pop(stream.id, None) is not None:
             self._release_stream(stream)

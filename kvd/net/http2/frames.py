@@ -69,7 +69,7 @@ def goaway(last_id: int, code: int, debug_data: bytes = b"") -> bytes:
     return frame(GOAWAY, 0, 0, _GOAWAY_PAYLOAD.pack(last_id, code) + debug_data)
 
 
-def reset(stream_id: int, code: int) -> bytes:
+def rst_stream(stream_id: int, code: int) -> bytes:
     """Encode RST_STREAM."""
     return frame(RST_STREAM, 0, stream_id, code.to_bytes(4))
 
@@ -97,6 +97,6 @@ class HeaderFrame:
         self.start: Final = (len(block) << 8 | HEADERS).to_bytes(4) + bytes((flags,))
         self.block: Final = block
 
-    def encode_for(self, stream_id: int) -> bytes:
+    def encode_for_stream(self, stream_id: int) -> bytes:
         """Return the complete frame for one stream."""
         return self.start + stream_id.to_bytes(4) + self.block

@@ -68,7 +68,7 @@ class HeaderDecoder:
         left = self._list_bytes_max
         end = len(block)
         entries = self._entries
-        at = self._apply_size_updates(block)
+        at = self._apply_table_size_updates(block)
         while at < end:
             first = block[at]
             if first >= 0x80:  # an indexed header field
@@ -91,7 +91,7 @@ class HeaderDecoder:
                 if index == mask:
                     index, at = _decode_integer(block, at, mask)
                 if index:
-                    name = self._name_at(index)
+                    name = self._field_name_at_index(index)
                 else:
                     name, at = _decode_string(block, at)
                 value, at = _decode_string(block, at)
@@ -105,7 +105,7 @@ class HeaderDecoder:
                 raise HeaderBlockError("the HTTP/2 header list is too large")
         return fields if left >= 0 else None
 
-    def _name_at(self, index: int) -> bytes:
+    def _field_name_at_index(self, index: int) -> bytes:
         if index <= _STATIC_COUNT:
             return _STATIC[index - 1][0]
         if index <= _STATIC_COUNT + len(self._entries):
@@ -131,7 +131,7 @@ class HeaderDecoder:
         if count:
             del entries[:count]
 
-    def _apply_size_updates(self, block: bytes) -> int:
+    def _apply_table_size_updates(self, block: bytes) -> int:
         """
         Apply a block's leading table size updates, and return the offset after them.
         """

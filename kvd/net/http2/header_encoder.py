@@ -26,14 +26,14 @@ def _encode_length(size: int) -> bytes:
     return bytes((size,)) if size < 0x7F else bytes(encode_integer(size, 7))
 
 
-def field(name: bytes, value: bytes) -> bytes:
+def encode_field(name: bytes, value: bytes) -> bytes:
     """Encode a literal header field without indexing. The name must be lowercase."""
     return b"".join(
         (b"\0", _encode_length(len(name)), name, _encode_length(len(value)), value)
     )
 
 
-def status(code: int) -> bytes:
+def encode_status(code: int) -> bytes:
     """Encode the ``:status`` pseudo-header, which must come first in a block."""
     index = _STATUSES.get(code)
     if index is not None:
@@ -41,6 +41,8 @@ def status(code: int) -> bytes:
     return bytes((_STATUS, 3)) + b"%d" % code
 
 
-def block(code: int, fields: Iterable[tuple[bytes, bytes]]) -> bytes:
+def encode_header_block(code: int, fields: Iterable[tuple[bytes, bytes]]) -> bytes:
     """Encode the header block of a response."""
-    return status(code) + b"".join([field(name, value) for name, value in fields])
+    return encode_status(code) + b"".join(
+        [encode_field(name, value) for name, value in fields]
+    )

@@ -71,22 +71,22 @@ class HeaderReader:
         self.timeout = find_grpc_timeout(fields)
         is_short = len(block) <= _CACHED_BLOCK_BYTES_MAX
         try:
-            head = (
-                self._lookup_ignoring_timeout(fields)
+            headers = (
+                self._cached_headers_ignoring_timeout(fields)
                 if self.timeout and is_short
                 else self._parse_and_route(fields)
             )
         except MalformedRequestError:
             return None
-        if is_short and _is_cacheable(head) and self._decoder.changes == changes:
+        if is_short and _is_cacheable(headers) and self._decoder.changes == changes:
             if (
                 self._cache_table_version != changes
                 or len(self._cache) >= _CACHE_ENTRIES_MAX
             ):
                 self._cache.clear()
                 self._cache_table_version = changes
-            self._cache[block] = head, self.timeout
-        return head
+            self._cache[block] = headers, self.timeout
+        return headers
 
     def _parse_and_route(self, fields: list[Field]) -> RequestHeaders:
         """
@@ -94,22 +94,22 @@ class HeaderReader:
 
         :raises MalformedRequestError: the fields are not a valid request.
         """
-        head = parse_request_headers(fields)
-        self._route(head)
-        return head
+        headers = parse_request_headers(fields)
+        self._route(headers)
+        return headers
 
-    def _lookup_ignoring_timeout(self, fields: list[Field]) -> RequestHeaders:
+    def _cached_headers_ignoring_timeout(self, fields: list[Field]) -> RequestHeaders:
         """Reuse cached headers that differ only in ``grpc-timeout``, else parse."""
         rest = tuple([field for field in fields if field[0] != TIMEOUT])
         known = self._cache_ignoring_timeout.get(rest)
         if known is not None and len(rest) == len(fields) - 1:
             return known
-        head = self._parse_and_route(fields)
-        if _is_cacheable(head):
+        headers = self._parse_and_route(fields)
+        if _is_cacheable(headers):
             if len(self._cache_ignoring_timeout) >= _CACHE_ENTRIES_MAX:
                 self._cache_ignoring_timeout.clear()
-            self._cache_ignoring_timeout[rest] = head
-        return head
+            self._cache_ignoring_timeout[rest] = headers
+        return headers
 
     def read_trailers(self, block: bytes) -> bool:
         """
@@ -128,6 +128,6 @@ class HeaderReader:
         return True
 
 
-def _is_cacheable(head: RequestHeaders) -> bool:
+def _is_cacheable(headers: RequestHeaders) -> bool:
     """Return whether these parsed headers may be reused for identical requests."""
-    return head.is_frequent and head.size < STREAM_BYTES
+    return headers.is_frequent and headers.size < STREAM_BYTES

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from kvd.net.admission.control import SHED
-from kvd.net.admission.ledger import Reservation
+from kvd.net.admission.memory_ledger import MemoryReservation
 from kvd.net.http.calls import Call, CallRequest, body_bytes_max, header_lines
 from kvd.net.http.channel import BLOCKED_SECONDS
 from kvd.net.http.common_responses import RETRY_AFTER, plain_error
@@ -13,7 +13,7 @@ from kvd.net.http.exchange import Client, Response
 from kvd.net.http.headers import HOST
 from kvd.net.http2 import frames
 from kvd.net.http2.frames import HeaderFrame
-from kvd.net.http2.header_encoder import block
+from kvd.net.http2.header_encoder import encode_header_block
 from kvd.net.http2.request_headers import RequestHeaders
 from kvd.net.http2.stream import Stream, StreamReceiver
 
@@ -26,7 +26,7 @@ _HTTP1_ONLY_FIELDS: Final = frozenset((b"host", b"content-length", b"expect"))
 # Connection-specific header fields, which HTTP/2 forbids (RFC 9113 8.2.2).
 _CONNECTION_FIELDS: Final = frozenset((b"connection", b"transfer-encoding"))
 _EXPECTED: Final = (b"expect", b"100-continue")
-_CONTINUE: Final = HeaderFrame(block(100, []), ends_stream=False)
+_CONTINUE: Final = HeaderFrame(encode_header_block(100, []), ends_stream=False)
 _CREDENTIALS: Final = b"authorization"
 # Memory for a request body without a declared length is reserved in increments of this
 # size.
@@ -68,9 +68,9 @@ class _HttpRequest(StreamReceiver):
         self._blocked_at: float | None = None
         # Reserves the response producer's memory beyond _PRODUCER_BYTES_MAX, once the
         # client has stopped reading for a while.
-        self._backlog_memory: Reservation | None = None
+        self._backlog_memory: MemoryReservation | None = None
         self._call: Call | None = None
-        self._bodiless = stream.head.method == b"HEAD"
+        self._bodiless = stream.headers.method == b"HEAD"
 
     @property
     def is_idle(self) -> bool:
@@ -82,7 +82,7 @@ class _HttpRequest(StreamReceiver):
         if not stream.has_ended:
             self._body_max = body_bytes_max(self._owner.server, self._build_request())
             self._reserve_body_memory(0)
-            if self._body_max and _EXPECTED in stream.head.fields:
+            if self._body_max and _EXPECTED in stream.headers.fields:
                 stream.layer.send_headers(stream, _CONTINUE)
 
     def on_data(self, stream: Stream, data: bytes, ended: bool) -> None:
@@ -91,7 +91,7 @@ class _HttpRequest(StreamReceiver):
             return
         self._body += data
         if ended or len(self._body) > self._body_max:
-            stream.layer.bodies.complete(stream, len(self._body))
+            stream.layer.bodies.on_body_complete(stream, len(self._body))
             self._submit_request()
         else:
             self._reserve_body_memory(len(data))
@@ -109,10 +109,10 @@ class _HttpRequest(StreamReceiver):
             stream, size=size, buffered=buffered, missing=missing
         )
 
-    def shed(self, stream: Stream) -> None:
+    def cancel_to_free_memory(self, stream: Stream) -> None:
         """Respond with status 429, unless the request has already started."""
         if self._call is not None and self._call.has_started:
-            super().shed(stream)
+            super().cancel_to_free_memory(stream)
             return
         self.on_close(stream)
         self.write_response(plain_error(429, SHED, RETRY_AFTER), b"")
@@ -128,13 +128,13 @@ class _HttpRequest(StreamReceiver):
 
     def on_resume(self, stream: Stream) -> None:  # noqa: ARG002 -- one stream per receiver
         """Resume a streamed response, because the client is reading again."""
-        self._release_backlog()
+        self._release_unsent_data_memory()
         if self._call is not None:
             self._call.resume()
 
     def on_close(self, stream: Stream) -> None:  # noqa: ARG002 -- one stream per receiver
         """Cancel the call, because the stream was reset or the connection was lost."""
-        self._release_backlog()
+        self._release_unsent_data_memory()
         call, self._call = self._call, None
         if call is not None:
             call.cancel()
@@ -144,11 +144,11 @@ class _HttpRequest(StreamReceiver):
         self._owner.server.submit(self._call)
 
     def _build_request(self) -> CallRequest:
-        head = self._stream.head
+        request_headers = self._stream.headers
         return CallRequest(
-            method=head.method,
-            target=head.path or head.authority,
-            fields=_http1_fields(head),
+            method=request_headers.method,
+            target=request_headers.path or request_headers.authority,
+            fields=_http1_fields(request_headers),
             body=self._take_body,
             client=self._owner.client,
             trusted=self._owner.secure,
@@ -190,15 +190,15 @@ class _HttpRequest(StreamReceiver):
         """Send a body chunk, and pause the producer if the stream is blocked."""
         self._stream.layer.send(self._stream, chunk)
         if self._call is not None:
-            self._call.blocked = self._stream.blocked
-            if self._call.blocked:
-                self._track_producer_memory(self._call.held_bytes)
+            self._call.is_blocked = self._stream.is_blocked
+            if self._call.is_blocked:
+                self._count_producer_memory(self._call.buffered_bytes)
 
-    def _track_producer_memory(self, held_bytes: int) -> None:
+    def _count_producer_memory(self, buffered_bytes: int) -> None:
         """Count a paused response producer's memory against the client's budget."""
-        size = min(held_bytes, _PRODUCER_BYTES_MAX)
+        size = min(buffered_bytes, _PRODUCER_BYTES_MAX)
         if size > self._producer_bytes:
-            self._stream.layer.add_stream_memory(
+            self._stream.layer.count_stream_memory(
                 self._stream, size - self._producer_bytes
             )
             self._producer_bytes = size
@@ -212,16 +212,18 @@ class _HttpRequest(StreamReceiver):
         if since is None or call is None:
             return False
         if now - since >= BLOCKED_SECONDS:
-            size = max(call.held_bytes - self._producer_bytes, 0)
+            size = max(call.buffered_bytes - self._producer_bytes, 0)
             memory = self._backlog_memory
             if memory is None:
                 stream = self._stream
-                self._backlog_memory = stream.layer.bodies.hold(stream, size)
+                self._backlog_memory = stream.layer.bodies.reserve_extra_memory(
+                    stream, size
+                )
             else:
                 memory.resize(size)
         return True
 
-    def _release_backlog(self) -> None:
+    def _release_unsent_data_memory(self) -> None:
         self._blocked_at = None
         memory, self._backlog_memory = self._backlog_memory, None
         if memory is not None:
@@ -229,7 +231,7 @@ class _HttpRequest(StreamReceiver):
 
     def finish(self) -> None:
         """End the stream after its queued data."""
-        self._release_backlog()
+        self._release_unsent_data_memory()
         self._call = None
         self._stream.layer.end(self._stream)
 
@@ -253,19 +255,26 @@ class _HttpRequest(StreamReceiver):
         lines = header_lines(headers + late)
         fields = [(name.lower(), value) for name, value in lines]
         fields = [field for field in fields if field[0] not in _CONNECTION_FIELDS]
-        frame = HeaderFrame(block(status, fields), ends_stream=last)
+        frame = HeaderFrame(encode_header_block(status, fields), ends_stream=last)
         self._stream.layer.send_headers(self._stream, frame, more=more)
 
 
-def _http1_fields(head: RequestHeaders) -> list[tuple[bytes, bytes]]:
+def _http1_fields(request_headers: RequestHeaders) -> list[tuple[bytes, bytes]]:
     """
     Convert HTTP/2 request headers to HTTP/1 fields, without the framing fields.
 
     HTTP/1 requires a well-formed ``Host``. An HTTP/2 request may have no authority (RFC
     9113 8.3.1), as in HAProxy's health checks, and then gets an empty one.
     """
-    fields = [(b"Host", head.authority if HOST.fullmatch(head.authority) else b"")]
-    for name, value in head.fields:
+    fields = [
+        (
+            b"Host",
+            request_headers.authority
+            if HOST.fullmatch(request_headers.authority)
+            else b"",
+        )
+    ]
+    for name, value in request_headers.fields:
         if name == _CREDENTIALS:
             # Capitalize the name, because the shared HTTP/1 header cache only
             # recognizes and omits credentials with this spelling.

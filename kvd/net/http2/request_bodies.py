@@ -10,7 +10,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from kvd.net.admission.ledger import Ledger, Reservation
+from kvd.net.admission.memory_ledger import MemoryLedger, MemoryReservation
 from kvd.net.admission.principals import Flow
 from kvd.net.http2.stream import Stream
 
@@ -22,7 +22,7 @@ class RequestBodies:
     :ivar incomplete: the streams whose bodies are still arriving, oldest first.
     """
 
-    def __init__(self, ledger: Ledger, flow: Flow) -> None:
+    def __init__(self, ledger: MemoryLedger, flow: Flow) -> None:
         self._ledger: Final = ledger
         self._flow: Final = flow
         # The number of body bytes that each incomplete request still has to send.
@@ -46,36 +46,36 @@ class RequestBodies:
             memory = self._ledger.reserve(self._flow, stream.cancel)
             stream.request_memory = memory
         self.incomplete[stream] = missing
-        memory.note_progress(size)
+        memory.record_bytes_transferred(size)
         memory.resize(max(memory.size, buffered))
         if missing <= stream.receive_window + stream.credit or memory.request(
-            buffered + missing, partial(self._open_window, stream)
+            buffered + missing, partial(self._grow_receive_window, stream)
         ):
-            self._open_window(stream)
+            self._grow_receive_window(stream)
         else:
-            memory.stop_awaiting()
+            memory.stop_stall_timer()
 
-    def _open_window(self, stream: Stream) -> None:
+    def _grow_receive_window(self, stream: Stream) -> None:
         missing, memory = self.incomplete.get(stream, 0), stream.request_memory
         if memory is None:
             return
         if not missing:
-            memory.stop_awaiting()
+            memory.stop_stall_timer()
             return
-        memory.await_client()
+        memory.start_stall_timer()
         increment = missing - stream.receive_window - stream.credit
         if increment > 0:
             stream.layer.grow_receive_window(stream, increment, now=True)
 
-    def complete(self, stream: Stream, size: int) -> None:
+    def on_body_complete(self, stream: Stream, size: int) -> None:
         """Record that a body of ``size`` bytes is complete and awaits its response."""
         self.incomplete.pop(stream, None)
         memory = stream.request_memory
         if memory is not None:
-            memory.stop_awaiting()
+            memory.stop_stall_timer()
             memory.resize(size)
 
-    def hold(self, stream: Stream, size: int) -> Reservation:
+    def reserve_extra_memory(self, stream: Stream, size: int) -> MemoryReservation:
         """
         Reserve extra memory for a stream, until the caller closes the reservation.
         """

@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
-from kvd.net.admission.ledger import Reservation
+from kvd.net.admission.memory_ledger import MemoryReservation
 from kvd.net.admission.principals import Task
 from kvd.net.http2 import frames
 from kvd.net.http2.request_headers import STREAM_BYTES, RequestHeaders
@@ -46,7 +46,7 @@ class StreamReceiver:
     def time_out(self, stream: Stream) -> None:
         """End a stream whose request body has not arrived in time."""
 
-    def shed(self, stream: Stream) -> None:
+    def cancel_to_free_memory(self, stream: Stream) -> None:
         """
         Cancel a stream that has no unsent response data, to free its request's memory.
 
@@ -78,7 +78,7 @@ class Stream:
     :ivar timeout: the request's ``grpc-timeout`` value, or ``b""``.
     :ivar has_ended: true once the client has sent END_STREAM.
     :ivar unsent_bytes: the size of the unsent response data, rendered or not.
-    :ivar held_bytes: the memory that the unsent data uses.
+    :ivar buffered_bytes: the memory that the unsent data uses.
     :ivar is_response_complete: true if only ``last`` follows the queued data.
     :ivar last: the frame that ends the stream, or ``b""`` if its last DATA frame does.
     :ivar is_scheduled: true while the stream is in the round-robin send queue.
@@ -93,29 +93,29 @@ class Stream:
         self,
         layer: FrameSender,
         stream_id: int,
-        head: RequestHeaders,
+        headers: RequestHeaders,
         send_window: int,
         receive_window: int,
     ) -> None:
         self.layer = layer
         self.id = stream_id
-        self.head = head
-        self.receiver = head.receiver
+        self.headers = headers
+        self.receiver = headers.receiver
         self.send_window = send_window
         self.receive_window = receive_window
         self.credit = 0
-        self.left = head.length
+        self.left = headers.length
         self.timeout = b""
         self.has_ended = False
         self.unsent_bytes = 0
-        self.held_bytes = 0
+        self.buffered_bytes = 0
         self.is_response_complete = False
         self.last = b""
         self.is_scheduled = False
         self.resume_task: Task | None = None
-        self.size = STREAM_BYTES + head.size
-        self.request_memory: Reservation | None = None
-        self.response_memory: Reservation | None = None
+        self.size = STREAM_BYTES + headers.size
+        self.request_memory: MemoryReservation | None = None
+        self.response_memory: MemoryReservation | None = None
         self.was_blocked = False
         self._data = b""  # the chunk being sent
         self._at = 0
@@ -123,7 +123,7 @@ class Stream:
         self._queue: deque[bytes | Iterator[bytes]] | None = None
 
     @property
-    def blocked(self) -> bool:
+    def is_blocked(self) -> bool:
         """
         Whether this stream or its connection has too much unsent data.
 
@@ -132,7 +132,7 @@ class Stream:
         if self.unsent_bytes < BLOCKED_BYTES and not self.layer.flow.is_full:
             return False
         if not self.unsent_bytes and self.resume_task is None:
-            self.layer.resume_later(self)
+            self.layer.resume_stream_later(self)
         self.was_blocked = True
         return True
 
@@ -141,23 +141,23 @@ class Stream:
         if self.unsent_bytes:
             # gRPC clients report ENHANCE_YOUR_CALM as RESOURCE_EXHAUSTED, which would
             # wrongly tell the sender of a write that it was not applied.
-            is_calm = is_shed and self.head.is_read_only
+            is_calm = is_shed and self.headers.is_read_only
             code = frames.ENHANCE_YOUR_CALM if is_calm else frames.INTERNAL_ERROR
             self.layer.reset(self, code)
         elif is_shed:
-            self.receiver.shed(self)
+            self.receiver.cancel_to_free_memory(self)
         else:
             self.receiver.time_out(self)
 
-    def put(self, data: bytes | Iterator[bytes], size: int) -> None:
+    def enqueue_data(self, data: bytes | Iterator[bytes], size: int) -> None:
         """Append data, or an iterator that produces it, to the send queue."""
         if self._queue is None:
             self._queue = deque()
         self._queue.append(data)
         self.unsent_bytes += size
-        self.held_bytes += size if isinstance(data, bytes) else _CHUNK_BYTES
+        self.buffered_bytes += size if isinstance(data, bytes) else _CHUNK_BYTES
 
-    def take(self, size: int) -> bytes:
+    def dequeue_data(self, size: int) -> bytes:
         """
         Remove and return up to ``size`` bytes from the send queue.
 
@@ -184,7 +184,7 @@ class Stream:
                 continue
             self._data = b""
             self._at = 0
-            self.held_bytes -= self._held_now
+            self.buffered_bytes -= self._held_now
             self._held_now = 0
             if not queue:
                 if self.unsent_bytes != size - left:
@@ -208,18 +208,18 @@ class Stream:
             elif chunk:
                 self._data = chunk
                 self._held_now = max(len(chunk) - _CHUNK_BYTES, 0)
-                self.held_bytes += self._held_now
+                self.buffered_bytes += self._held_now
             else:
                 break
         self.unsent_bytes -= size - left
         if not self.unsent_bytes:
-            self.held_bytes = self._held_now = 0
+            self.buffered_bytes = self._held_now = 0
         return taken[0] if len(taken) == 1 else b"".join(taken)
 
-    def clear(self) -> None:
+    def discard_unsent_data(self) -> None:
         """Discard all unsent data."""
         self._data = b""
         self._at = 0
         self._queue = None
         self.unsent_bytes = 0
-        self.held_bytes = self._held_now = 0
+        self.buffered_bytes = self._held_now = 0

@@ -146,18 +146,18 @@ class LinearizableReads:
             _, waiter = self._confirmed.popleft()
             self._count -= 1
             result, _, _, flow, timing = waiter
-            scheduler.switch(flow)
+            scheduler.switch_flow(flow)
             if timing is not None:
                 timing.confirmed_at, timing.cpu_mark = scheduler.since, flow.cpu_seconds
-            if flow.is_full or not scheduler.may_run():
+            if flow.is_full or not scheduler.can_run_now():
                 # The client or the member is overloaded, so postpone this read. It may
                 # then see a newer state, which is still linearizable.
-                scheduler.start_later(
+                scheduler.queue_request(
                     flow, partial(_complete_read, result, applied_index)
                 )
             elif not result.called:
                 result.callback(applied_index)
-        scheduler.switch(previous)
+        scheduler.switch_flow(previous)
 
     def expire(
         self, *, before: float, reason: Callable[[float], UnavailableReason]

@@ -11,7 +11,7 @@ from twisted.internet.defer import Deferred
 from kvd.base.value_class import ValueClass
 from kvd.errors import KvdError, Unavailable, UnavailableReason
 from kvd.net.admission.control import AdmissionControl
-from kvd.net.admission.ledger import SMALL_BYTES, Reservation
+from kvd.net.admission.memory_ledger import SMALL_BYTES, MemoryReservation
 from kvd.net.admission.principals import Flow
 from kvd.net.admission.timing import RequestTiming
 from kvd.raft.messages import ENTRIES_MAX, EntryKind, Propose
@@ -108,7 +108,7 @@ class ProposalTracker:
         self._outbox_bytes = 0
         # The memory that each large queued proposal has reserved from its client's
         # memory budget, by the proposal's sequence number.
-        self._reservations: dict[int, Reservation] = {}
+        self._reservations: dict[int, MemoryReservation] = {}
         self.expired = 0
 
     def __len__(self) -> int:
@@ -133,7 +133,9 @@ class ProposalTracker:
         self._outbox[request_id.sequence] = now, data
         self._outbox_bytes += len(data)
         if len(data) > SMALL_BYTES:
-            memory = self._ledger.reserve(self._scheduler.flow, None, is_backlog=True)
+            memory = self._ledger.reserve(
+                self._scheduler.current_flow, None, is_backlog=True
+            )
             memory.resize(len(data))
             self._reservations[request_id.sequence] = memory
 
@@ -263,13 +265,13 @@ class ProposalTracker:
             if waiter is not None:
                 if waiter.flow is not None:
                     waiter.flow.apply_seconds = apply_seconds
-                previous = self._scheduler.switch(waiter.flow, apply_seconds)
+                previous = self._scheduler.switch_flow(waiter.flow, apply_seconds)
                 timing = waiter.timing
                 if timing is not None:
                     timing.confirmed_at = self._scheduler.since - apply_seconds
                     timing.cpu_mark = timing.flow.cpu_seconds - apply_seconds
                 waiter.listener.proposal_applied(applied)
-                self._scheduler.switch(previous)
+                self._scheduler.switch_flow(previous)
 
     def reject(self, request_id: RequestId, error: KvdError) -> None:
         """Fail the caller of a membership change that Raft has rejected."""

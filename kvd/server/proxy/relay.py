@@ -158,7 +158,7 @@ class Relay(Protocol, TimeoutMixin):
             self._sink.abort()
 
     def _pause_if_blocked(self) -> None:
-        if self._sink.blocked and self._started and not self._closed:
+        if self._sink.is_blocked and self._started and not self._closed:
             self.setTimeout(None)
             cast(IPushProducer, self.transport).pauseProducing()
 
@@ -175,7 +175,7 @@ class Relay(Protocol, TimeoutMixin):
         return self._endless and self._between_events
 
     @property
-    def held_bytes(self) -> int:
+    def buffered_bytes(self) -> int:
         """
         The number of buffered bytes: always 0, as the relay pauses reading instead.
         """

@@ -52,7 +52,7 @@ def test_largest_user_of_each_resource_is_listed_among_many_clients():
     for number, flow in enumerate(flows):
         flow.cpu_seconds = number / 1000
     flows[1].watchers, flows[300].requests = 5, 7
-    flows[600].add_bytes(9)
+    flows[600].add_reserved_bytes(9)
     ranking.clock.advance(1)
     names = [row["name"] for row in ranking.report()["clients"]]
     expected = [*range(999, 999 - ROWS_MAX, -1), 600, 300, 1]

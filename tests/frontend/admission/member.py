@@ -125,7 +125,7 @@ class Member:
     def shed_everything(self) -> None:
         """Act as if the budget were zero for a moment."""
         self.ledger.budget_bytes, budget_bytes = 0, self.ledger.budget_bytes
-        self.ledger._shed_top_consumers()
+        self.ledger._cancel_largest_memory_users()
         self.ledger.budget_bytes = budget_bytes
 
 
@@ -139,7 +139,7 @@ def response_of(client: Client):
 class GrpcCall:
     """
     :ivar is_reading: whether the client replenishes the stream's window.
-    :ivar reset: the error code of the server's RST_STREAM frame, if it sent one.
+    :ivar rst_stream: the error code of the server's RST_STREAM frame, if it sent one.
     """
 
     id: int
@@ -222,7 +222,7 @@ class GrpcConnection:
 
     def cancel(self, call: GrpcCall) -> None:
         self._sending.pop(call, None)
-        self._output += frames.reset(call.id, frames.CANCEL)
+        self._output += frames.rst_stream(call.id, frames.CANCEL)
 
     def lose(self) -> None:
         self.member.clients.remove(self)

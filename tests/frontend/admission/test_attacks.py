@@ -4,7 +4,7 @@ import tracemalloc
 
 import pytest
 
-from kvd.net.admission.ledger import BACKLOG_BYTES_MAX, SCARCE_PROGRESS_SECONDS
+from kvd.net.admission.memory_ledger import BACKLOG_BYTES_MAX, SCARCE_PROGRESS_SECONDS
 from kvd.net.http2 import frames
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.rpc_errors import Status

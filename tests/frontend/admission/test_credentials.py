@@ -85,13 +85,13 @@ def test_large_request_is_served_once_if_this_member_learns_of_its_auth_token_la
 ):
     """The token was issued by another member, and this one is behind."""
     tokens, member = audited.api.tokens, audited.port.member
-    find = tokens.find
-    tokens.find = lambda _token: None
+    find = tokens.verify
+    tokens.verify = lambda _token: None
     client = GrpcClient(audited.port)
     put = pb.PutRequest(key=b"a", value=bytes(5000))
     response = client.call(PUT, put, ("token", token_of(audited)))
     assert member.reads
-    tokens.find = find
+    tokens.verify = find
     client.settle()
     assert grpc_status(response) == (0, "")
     (line,) = audited.lines.take()

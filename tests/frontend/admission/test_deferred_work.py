@@ -92,7 +92,7 @@ def test_queued_request_is_rejected_if_its_users_password_changes_meanwhile():
     port = Port()
     enable_auth(port)
     (client,) = sign_in_together(port, 1)
-    port.admission.scheduler.later(lambda: None)  # so that the request is queued
+    port.admission.scheduler.queue_task(lambda: None)  # so that the request is queued
     port.threads.iterate()
     port.site.authentication._find_hash = lambda _user: "another hash"
     port.settle()

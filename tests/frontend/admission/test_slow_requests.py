@@ -101,11 +101,11 @@ def test_request_that_waits_for_the_cpu_is_logged_as_queued(start_member, slow, 
 
     def connect_and_contend(address):
         client = connect(address)
-        scheduler.later(lambda: None)
+        scheduler.queue_task(lambda: None)
         return client
 
     member.connect = connect_and_contend
-    scheduler.later(lambda: None)
+    scheduler.queue_task(lambda: None)
     send(member)
     finish_after(member, 0.4)
     assert [phases(event) for event in slow] == [[400, 0, 0]]

@@ -31,7 +31,7 @@ def test_large_watch_request_is_served_after_the_token_of_its_stream_expired(
     client = member.connect("client", token=token)
     call = client.start("Watch", LARGE_WATCH, withheld=1)
     member.settle()
-    member.components.v3_api.tokens.find = lambda _token: None
+    member.components.v3_api.tokens.verify = lambda _token: None
     call.unsent = memoryview(LARGE_WATCH.SerializeToString()[-1:])
     client._sending[call] = None
     member.settle()
@@ -82,7 +82,7 @@ def test_watch_request_counts_against_the_memory_budget_while_the_service_is_bus
     client = member.connect("client", token=token)
     client.start("Range", pb.RangeRequest(key=b"a"))
     member.settle()
-    member.components.v3_api.tokens.find = lambda _token: None
+    member.components.v3_api.tokens.verify = lambda _token: None
     node, confirmed = member.components.node, Deferred()
     node.read_index = lambda: confirmed
     create = pb.WatchCreateRequest(key=bytes(MIB))

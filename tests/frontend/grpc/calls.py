@@ -32,11 +32,11 @@ class FakeWatchStream:
         self.notified: list[str] = []
         self.busy: Deferred | None = None  # returned for each request
 
-    def received(self, request: Any) -> Deferred | None:
+    def on_request(self, request: Any) -> Deferred | None:
         self.requests.append(request)
         return self.busy
 
-    def half_closed(self) -> None:
+    def on_half_close(self) -> None:
         self.notified.append("half closed")
 
     def resume(self) -> None:

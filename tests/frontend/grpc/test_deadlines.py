@@ -14,7 +14,7 @@ class Call:
         self._clock = clock
         self.expired_at: float | None = None
 
-    def expire(self) -> None:
+    def on_deadline_exceeded(self) -> None:
         assert self.expired_at is None
         self.expired_at = self._clock.seconds()
 
@@ -85,7 +85,7 @@ def test_expiring_call_may_remove_the_deadline_of_another_call():
     deadlines = Deadlines(clock)
 
     class Killer(Call):
-        def expire(self) -> None:
+        def on_deadline_exceeded(self) -> None:
             super().expire()
             deadlines.remove(victim)
 

@@ -117,7 +117,7 @@ def test_resuming_delivery_of_requests_to_a_busy_handler_does_not_recurse():
     def send_until_blocked():
         depths.append(len(inspect.stack(0)))
         for _ in range(20):
-            if watch.outlet.blocked:
+            if watch.outlet.is_blocked:
                 break
             watch.outlet.send(b"x" * 10_000)
 

@@ -97,7 +97,7 @@ class RandomScenario:
 
     def do_reset(self, back: int) -> None:
         if self.next_id - 2 * back > 1:
-            self.send(frames.reset(self.next_id - 2 * back - 2, frames.CANCEL))
+            self.send(frames.rst_stream(self.next_id - 2 * back - 2, frames.CANCEL))
 
     def do_window(self, back: int, size: int) -> None:
         self.send(window_update(max(self.next_id - 2 * back - 2, 0), size))

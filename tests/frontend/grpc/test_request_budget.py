@@ -120,11 +120,11 @@ def test_streaming_messages_yield_to_the_reactor_when_the_time_slice_is_used_up(
     client.send(open_stream_frames(1, WATCH, b""))
     (watch,) = port.watches
 
-    def received(request):
+    def on_request(request):
         watch.requests.append(request)
         port.clock.rightNow += REQUEST_SECONDS
 
-    watch.received = received
+    watch.on_request = on_request
     client.client.send(frame(frames.DATA, 0, 1, framed(b"")) * 100)
     assert len(watch.requests) == 3
     port.settle()
@@ -146,6 +146,6 @@ def test_requests_delayed_by_unsent_responses_still_respect_the_reactor_time_sli
             frame(frames.DATA, END_STREAM, stream_id),
         )
     assert len(port.requests) == 1
-    client.client.send(frames.reset(1, frames.CANCEL))
+    client.client.send(frames.rst_stream(1, frames.CANCEL))
     assert max(requests_per_iteration(port)) == 3
     assert len(port.requests) == 11

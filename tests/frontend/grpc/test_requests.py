@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from kvd.frontend.grpc.requests import (
     FIELDS_MAX,
     RequestParser,
-    build_message_shape,
+    build_message_schema,
     exceeds_field_limit,
 )
 from kvd.store.mvcc import messages as pb
@@ -84,7 +84,7 @@ def count(message) -> int:
 @settings(max_examples=100, deadline=None)
 @given(TREES)
 def test_protobuf_fields_are_counted_at_all_nesting_depths(txn):
-    shape = build_message_shape(pb.TxnRequest.DESCRIPTOR)
+    shape = build_message_schema(pb.TxnRequest.DESCRIPTOR)
     body, fields = txn.SerializeToString(), count(txn)
     assert not exceeds_field_limit(shape, body, fields)
     assert not fields or exceeds_field_limit(shape, body, fields - 1)
@@ -93,4 +93,4 @@ def test_protobuf_fields_are_counted_at_all_nesting_depths(txn):
 @settings(max_examples=100, deadline=None)
 @given(st.binary(max_size=50))
 def test_field_counter_tolerates_malformed_input(body):
-    exceeds_field_limit(build_message_shape(pb.TxnRequest.DESCRIPTOR), body, 20)
+    exceeds_field_limit(build_message_schema(pb.TxnRequest.DESCRIPTOR), body, 20)

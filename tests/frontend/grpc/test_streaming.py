@@ -148,7 +148,7 @@ def test_slow_reading_client_applies_backpressure_to_the_streaming_service(port)
     stream = client.open(WATCH)
     (watch,) = port.watches
     sent = 0
-    while not watch.outlet.blocked:
+    while not watch.outlet.is_blocked:
         watch.outlet.send(b"x" * 10_000)
         sent += 1
         client.iterate()
@@ -191,7 +191,7 @@ def test_service_exception_ends_only_its_own_call(client, port, logged_failures)
     assert grpc_status(client.answers[client.open(WATCH)])[0] == 13
     port.opening = None
     stream = client.open(WATCH)
-    port.watches[-1].received = fail
+    port.watches[-1].on_request = fail
     client.send(stream, REQUEST)
     assert grpc_status(client.answers[stream])[0] == 13
     assert port.watches[-1].notified == ["stop"]

@@ -52,7 +52,7 @@ def v3():
 def longest(make_steps):
     def run(turn):
         clock = Clock()
-        done = admission_control(clock, ticking_clock(1)).scheduler.run_later(
+        done = admission_control(clock, ticking_clock(1)).scheduler.queue_generator(
             make_steps()
         )
         while not done.called:

@@ -498,7 +498,7 @@ def test_error_while_delivering_an_event_aborts_only_that_connection(
 class UnblockedOutlet:
     """A fake outlet that never blocks."""
 
-    blocked = False
+    is_blocked = False
 
     def __init__(self) -> None:
         self.pieces: list[bytes] = []

@@ -144,7 +144,7 @@ class FakeWatch:
         self.store = store
         self.outlet = outlet
 
-    def received(self, request):
+    def on_request(self, request):
         self.request = request.create_request
         assert self.request.start_revision == self.store.revision + 1
         self.store.watches.append(self)

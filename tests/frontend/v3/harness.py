@@ -54,11 +54,11 @@ class ServiceHarness:
     @contextmanager
     def client(self, address):
         """Charge the calls in this block to a new connection from an address."""
-        previous = self.scheduler.switch(self.context.admission.open_flow(address))
+        previous = self.scheduler.switch_flow(self.context.admission.open_flow(address))
         try:
             yield
         finally:
-            self.scheduler.switch(previous)
+            self.scheduler.switch_flow(previous)
 
     def start(self, method, request):
         """Start a call, and return a list that will receive its response or error."""

@@ -11,7 +11,7 @@ from kvd.frontend.admin.password_checks import PasswordChecks
 from kvd.frontend.admin.passwords import PasswordCache, hash_password
 from kvd.frontend.v3 import simple_tokens
 from kvd.frontend.v3.auth import _TOKEN_ATTEMPTS_MAX, Auth
-from kvd.frontend.v3.calls import Caller, Rpc, service_rpcs
+from kvd.frontend.v3.calls import Caller, Rpc, build_rpc_table
 from kvd.frontend.v3.coroutine_calls import coroutine_rpcs
 from kvd.frontend.v3.keys import Keys
 from kvd.frontend.v3.locks import Locks
@@ -57,14 +57,14 @@ class Cluster(ServiceHarness):
             context=self.context,
             tokens=self.tokens,
             checks=PasswordChecks(threads=self.threads, running_max=1, waiting_max=9),
-            known=PasswordCache(b"secret", 2),
+            password_cache=PasswordCache(b"secret", 2),
             authorize=self.authorization.check,
         )
         stored = {
-            **service_rpcs("etcdserverpb.KV", keys),
-            **service_rpcs("etcdserverpb.Watch", watches),
+            **build_rpc_table("etcdserverpb.KV", keys),
+            **build_rpc_table("etcdserverpb.Watch", watches),
         }
-        protect = self.authorization.protect
+        protect = self.authorization.wrap_rpcs
         locks = Locks(ServiceClient(protect(stored), self.clock))
         self.rpcs = protect(
             {
@@ -260,7 +260,7 @@ def test_only_methods_exempt_from_auth_can_be_called_without_credentials(cluster
         ):
             continue
         rpc = Rpc(path, unary=lambda *_, path=path: served.append(path) or b"")
-        protected = cluster.authorization.protect({path: rpc})[path]
+        protected = cluster.authorization.wrap_rpcs({path: rpc})[path]
         waiting = protected.unary(Caller(), method.request())
         if isinstance(waiting, Deferred):
             cluster.member.iterate()
@@ -390,7 +390,7 @@ def test_tokens_are_ignored_while_auth_is_disabled(no_auth):
 
 
 class Outlet:
-    blocked = False
+    is_blocked = False
 
     def __init__(self):
         self.responses = []
@@ -417,7 +417,7 @@ def open_watch(cluster):
 def test_watcher_denied_permission_does_not_end_its_watch_stream(cluster):
     cluster.become("ann")
     outlet, stream = open_watch(cluster)
-    waiting = stream.received(watch(cluster, b"/x"))
+    waiting = stream.on_request(watch(cluster, b"/x"))
     assert not outlet.responses
     cluster.member.iterate()
     assert waiting.called
@@ -426,10 +426,10 @@ def test_watcher_denied_permission_does_not_end_its_watch_stream(cluster):
     assert refused.cancel_reason == (
         "rpc error: code = PermissionDenied desc = etcdserver: permission denied"
     )
-    assert stream.received(watch(cluster, b"/w/1")) is None
+    assert stream.on_request(watch(cluster, b"/w/1")) is None
     assert outlet.responses[1].created
     assert not outlet.responses[1].canceled
-    stream.half_closed()
+    stream.on_half_close()
     stream.resume()
     stream.stop()
 
@@ -446,7 +446,7 @@ def test_watcher_with_bad_credentials_is_canceled_with_the_reason(
 ):
     cluster.caller = Caller(metadata=metadata)
     outlet, stream = open_watch(cluster)
-    stream.received(watch(cluster, b"/w/1"))
+    stream.on_request(watch(cluster, b"/w/1"))
     cluster.member.iterate()
     assert outlet.responses[0].cancel_reason == f"rpc error: code = {reason}"
 
@@ -454,8 +454,8 @@ def test_watcher_with_bad_credentials_is_canceled_with_the_reason(
 def test_watcher_is_canceled_when_its_user_loses_permission(cluster):
     cluster.become("ann")
     outlet, stream = open_watch(cluster)
-    stream.received(watch(cluster, b"/w/1"))
-    stream.received(watch(cluster, b"/w/2"))
+    stream.on_request(watch(cluster, b"/w/1"))
+    stream.on_request(watch(cluster, b"/w/2"))
     change = pb.AuthUserChangePasswordRequest(name="ann", hashedPassword="new")
     cluster.v3.accounts.apply_change("user_change_password", change)
     cluster.become("root")
@@ -475,7 +475,7 @@ def test_watcher_is_canceled_when_its_user_is_deleted(cluster):
     """A new user with the same name and permissions does not inherit the watcher."""
     cluster.become("ann")
     outlet, stream = open_watch(cluster)
-    stream.received(watch(cluster, b"/w/1"))
+    stream.on_request(watch(cluster, b"/w/1"))
     for change, request in (
         ("user_delete", pb.AuthUserDeleteRequest(name="ann")),
         ("user_add", pb.AuthUserAddRequest(name="ann", hashedPassword="new")),
@@ -492,7 +492,7 @@ def test_watcher_is_canceled_when_its_user_is_deleted(cluster):
 def test_anonymous_watcher_is_canceled_when_auth_is_enabled(no_auth):
     """This can happen if the member was lagging when the watch started."""
     outlet, stream = open_watch(no_auth)
-    stream.received(watch(no_auth, b"/w/1"))
+    stream.on_request(watch(no_auth, b"/w/1"))
     no_auth.enable_auth()
     no_auth.become("root")
     no_auth.put(b"/w/1")
@@ -503,20 +503,20 @@ def test_anonymous_watcher_is_canceled_when_auth_is_enabled(no_auth):
 def test_certificate_stays_valid_after_a_password_change(cluster):
     cluster.caller = Caller(Client("", ("ann",)))
     outlet, stream = open_watch(cluster)
-    stream.received(watch(cluster, b"/w/1"))
+    stream.on_request(watch(cluster, b"/w/1"))
     change = pb.AuthUserChangePasswordRequest(name="ann", hashedPassword="new")
     cluster.v3.accounts.apply_change("user_change_password", change)
-    assert stream.received(watch(cluster, b"/w/2")) is None
+    assert stream.on_request(watch(cluster, b"/w/2")) is None
     assert not outlet.responses[1].canceled
 
 
 def test_open_stream_keeps_working_after_its_token_expires(cluster):
     cluster.become("ann")
     outlet, stream = open_watch(cluster)
-    stream.received(watch(cluster, b"/w/1"))
+    stream.on_request(watch(cluster, b"/w/1"))
     cluster.clock.advance(301)
     assert cluster.get(b"/w/1") == rpc_errors.INVALID_AUTH_TOKEN
-    assert stream.received(watch(cluster, b"/w/2")) is None
+    assert stream.on_request(watch(cluster, b"/w/2")) is None
     assert outlet.responses[1].created
 
 
@@ -524,7 +524,7 @@ def test_range_stream_is_denied_if_permission_is_revoked_before_the_read(cluster
     cluster.become("ann")
     outlet = Outlet()
     stream = cluster.rpcs["/etcdserverpb.KV/RangeStream"].open(cluster.caller, outlet)
-    stream.received(pb.RangeRequest(key=b"/w/1"))
+    stream.on_request(pb.RangeRequest(key=b"/w/1"))
     revoke = pb.AuthUserRevokeRoleRequest(name="ann", role="web")
     cluster.v3.accounts.apply_change("user_revoke_role", revoke)
     cluster.member.iterate()
@@ -534,12 +534,12 @@ def test_range_stream_is_denied_if_permission_is_revoked_before_the_read(cluster
 def test_watch_stream_accepts_a_token_that_this_member_learns_of_late(cluster):
     cluster.caller = Caller(metadata={"token": b"abc.51"})
     outlet, stream = open_watch(cluster)
-    stream.received(watch(cluster, b"/w/1"))
+    stream.on_request(watch(cluster, b"/w/1"))
     principal = Principal("ann", cluster.v3.accounts.revision)
     cluster.v3.token_issued("abc.51", principal, cluster.wall_time_ns())
     cluster.member.iterate()
     assert not outlet.responses[0].canceled
-    assert stream.received(watch(cluster, b"/w/2")) is None
+    assert stream.on_request(watch(cluster, b"/w/2")) is None
 
 
 def test_denied_request_ends_a_keep_alive_stream(cluster):
@@ -548,8 +548,8 @@ def test_denied_request_ends_a_keep_alive_stream(cluster):
     path = "/etcdserverpb.Lease/LeaseKeepAlive"
     rpc = Rpc(path, open_=lambda _caller, _outlet: inner)
     outlet = Outlet()
-    stream = cluster.authorization.protect({path: rpc})[path].open(Caller(), outlet)
-    stream.received(pb.LeaseKeepAliveRequest(ID=7))
+    stream = cluster.authorization.wrap_rpcs({path: rpc})[path].open(Caller(), outlet)
+    stream.on_request(pb.LeaseKeepAliveRequest(ID=7))
     cluster.member.iterate()
     assert outlet.ended == [rpc_errors.USER_EMPTY]
     assert (stopped, received) == ([True], [])
@@ -557,7 +557,7 @@ def test_denied_request_ends_a_keep_alive_stream(cluster):
 
 def test_stream_stopped_during_permission_recheck_gets_no_response(cluster):
     outlet, stream = open_watch(cluster)
-    stream.received(watch(cluster, b"/w/1"))
+    stream.on_request(watch(cluster, b"/w/1"))
     stream.stop()
     cluster.member.iterate()
     assert not outlet.responses
@@ -587,46 +587,46 @@ def apply_token_entry(cluster, *, seconds_ago):
 
 
 def test_token_replayed_from_the_raft_log_keeps_its_original_age(cluster):
-    assert cluster.tokens.find(apply_token_entry(cluster, seconds_ago=301)) is None
+    assert cluster.tokens.verify(apply_token_entry(cluster, seconds_ago=301)) is None
     token = apply_token_entry(cluster, seconds_ago=299)
     cluster.clock.advance(2)
-    assert cluster.tokens.find(token) is None
+    assert cluster.tokens.verify(token) is None
     token = apply_token_entry(cluster, seconds_ago=299)
-    assert cluster.tokens.find(token)
+    assert cluster.tokens.verify(token)
     cluster.clock.advance(299)
-    assert cluster.tokens.find(token)
+    assert cluster.tokens.verify(token)
 
 
 def test_up_to_date_member_accepts_a_new_token_despite_clock_skew(
     cluster,
 ):
-    assert cluster.tokens.find("unknown") is None  # triggers a read index request
+    assert cluster.tokens.verify("unknown") is None  # triggers a read index request
     cluster.member.iterate()
     cluster.clock.advance(200)
     for wrong in (3600, -3600):
         token = apply_token_entry(cluster, seconds_ago=wrong)
         cluster.clock.advance(50)
-        assert cluster.tokens.find(token)
+        assert cluster.tokens.verify(token)
         cluster.clock.advance(301)
-        assert cluster.tokens.find(token) is None
+        assert cluster.tokens.verify(token) is None
         cluster.member.iterate()
 
 
 def test_lagging_member_computes_token_age_from_the_log_entry_timestamp(cluster):
-    assert cluster.tokens.find("unknown") is None
+    assert cluster.tokens.verify("unknown") is None
     cluster.member.iterate()
     cluster.clock.advance(600)
-    assert cluster.tokens.find(apply_token_entry(cluster, seconds_ago=400)) is None
-    assert cluster.tokens.find(apply_token_entry(cluster, seconds_ago=200))
+    assert cluster.tokens.verify(apply_token_entry(cluster, seconds_ago=400)) is None
+    assert cluster.tokens.verify(apply_token_entry(cluster, seconds_ago=200))
 
 
 def test_tokens_remain_valid_without_a_quorum(cluster):
     token = apply_token_entry(cluster, seconds_ago=200)
-    assert cluster.tokens.find(token)
+    assert cluster.tokens.verify(token)
     reason = UnavailableReason.TIMED_OUT
     cluster.member.fail(Unavailable(reason, may_take_effect=False))
     cluster.clock.advance(299)
-    assert cluster.tokens.find(token)
+    assert cluster.tokens.verify(token)
 
 
 def test_password_change_invalidates_the_users_tokens(cluster):
@@ -641,9 +641,9 @@ def test_least_recently_used_token_is_evicted_when_the_token_table_is_full(
 ):
     monkeypatch.setattr(simple_tokens, "TOKENS_MAX", 2)
     first, second = cluster.sign_in("ann").token, cluster.sign_in("ann").token
-    assert cluster.tokens.find(first)
+    assert cluster.tokens.verify(first)
     third = cluster.sign_in("ann").token
-    found = [cluster.tokens.find(item) is not None for item in (first, second, third)]
+    found = [cluster.tokens.verify(item) is not None for item in (first, second, third)]
     assert found == [True, False, True]
 
 
@@ -661,7 +661,7 @@ def test_expired_tokens_are_evicted_when_new_ones_are_issued(cluster):
 )
 def test_status_and_member_list_need_a_user_but_no_permissions(cluster, path):
     rpcs = {path: Rpc(path, unary=lambda *_: b"")}
-    cluster.rpcs |= cluster.authorization.protect(rpcs)
+    cluster.rpcs |= cluster.authorization.wrap_rpcs(rpcs)
     method, name = pb.METHODS[path], path.rpartition("/")[2]
     assert cluster.call(name, method.request()) == rpc_errors.USER_EMPTY
     cluster.caller = Caller(metadata={"token": b"forged.1"})

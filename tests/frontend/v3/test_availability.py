@@ -34,7 +34,7 @@ class Member:
 
 
 class Outlet:
-    blocked = False
+    is_blocked = False
 
     def __init__(self):
         self.sent, self.ends = [], []
@@ -52,10 +52,10 @@ class Requests:
     def __init__(self, caller, outlet):
         self.outlet, self.calls = outlet, []
 
-    def received(self, request):
+    def on_request(self, request):
         self.calls.append(request)
 
-    def half_closed(self):
+    def on_half_close(self):
         self.calls.append("half closed")
 
     def resume(self):
@@ -77,7 +77,7 @@ def availability():
         return availability.services[-1]
 
     availability.start()
-    availability.rpcs = availability.protect(
+    availability.rpcs = availability.wrap_rpcs(
         {
             UNARY: Rpc(UNARY, unary=lambda _, request: request * 2),
             STREAM: Rpc(STREAM, open_=open_),
@@ -90,11 +90,11 @@ def test_require_leader_calls_succeed_while_there_is_a_leader(availability):
     assert availability.rpcs[UNARY].unary(REQUIRES_LEADER, b"a") == b"aa"
     outlet = Outlet()
     stream = availability.rpcs[STREAM].open(REQUIRES_LEADER, outlet)
-    assert stream.received("request") is None
-    stream.half_closed()
+    assert stream.on_request("request") is None
+    stream.on_half_close()
     stream.resume()
     service = availability.services[0]
-    assert service.outlet.blocked is False
+    assert service.outlet.is_blocked is False
     service.outlet.send(b"x")
     service.outlet.end()
     service.outlet.end()  # ignored
@@ -145,7 +145,7 @@ def test_rejected_stream_is_not_closed_again_when_the_leader_is_lost(availabilit
     def refuse(_caller, _outlet):
         raise RequestRejected(NOT_CAPABLE)
 
-    opened = availability.protect({STREAM: Rpc(STREAM, open_=refuse)})[STREAM].open
+    opened = availability.wrap_rpcs({STREAM: Rpc(STREAM, open_=refuse)})[STREAM].open
     for _ in range(3):
         with pytest.raises(RequestRejected, match="not capable"):
             opened(REQUIRES_LEADER, Outlet())
@@ -194,7 +194,7 @@ def call(rpc, request=None):
 
 @pytest.mark.parametrize("path", METHODS)
 def test_learner_serves_only_status_and_snapshot(availability, path):
-    restricted = availability.protect({path: echo_path_rpc(path)})[path]
+    restricted = availability.wrap_rpcs({path: echo_path_rpc(path)})[path]
     assert call(restricted) == path.encode()
     availability.is_learner = True
     if path in LEARNER_METHODS:
@@ -206,7 +206,7 @@ def test_learner_serves_only_status_and_snapshot(availability, path):
 
 
 def test_learner_serves_serializable_ranges(availability):
-    restricted = availability.protect({UNARY: echo_path_rpc(UNARY)})[UNARY]
+    restricted = availability.wrap_rpcs({UNARY: echo_path_rpc(UNARY)})[UNARY]
     availability.is_learner = True
     assert call(restricted, RangeRequest(serializable=True)) == UNARY.encode()
     for other in (RangeRequest(), PutRequest()):

@@ -217,7 +217,7 @@ def test_audit_examines_a_bounded_part_of_a_rejected_transaction(tmp_path, opera
         raise RequestRejected(rpc_errors.TOO_MANY_OPS)
 
     lines, path = AuditLines(tmp_path), "/etcdserverpb.KV/Txn"
-    (rpc,) = Audit(lines.log, V3()).wrap({path: Rpc(path, unary=refuse)}).values()
+    (rpc,) = Audit(lines.log, V3()).wrap_rpcs({path: Rpc(path, unary=refuse)}).values()
     field = b"\x12%c%b" % (len(operation), operation)
     txn = TxnRequest.FromString(field * ((1 << 20) // len(field)))
 

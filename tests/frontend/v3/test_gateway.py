@@ -69,13 +69,13 @@ class FakeStream:
         self.waiting = None
         self.echo = False
 
-    def received(self, request):
+    def on_request(self, request):
         self.events_seen.append(request)
         if self.echo:
             self.outlet.send(keep_alive_response(request.ID))
         return self.waiting
 
-    def half_closed(self):
+    def on_half_close(self):
         self.events_seen.append("half closed")
         if self.echo:
             self.outlet.end()
@@ -515,7 +515,7 @@ def test_stream_handler_is_told_to_resume_sending_once_response_headers_are_sent
     client = port.connect().send(post("/v3/lease/keepalive", '{"ID":7}{"ID":8}'))
     (stream,) = streams.opened
     assert stream.events_seen == [pb.LeaseKeepAliveRequest(ID=7), "resume"]
-    assert not stream.outlet.blocked
+    assert not stream.outlet.is_blocked
     stream.waiting = None
     waiting.callback(None)
     assert len(chunks(client.output)) == 3
@@ -583,13 +583,13 @@ def test_large_stream_response_is_sent_as_a_single_http_chunk(port, streams):
     events = [pb.Event(kv=pb.KeyValue(key=b"a", value=b"x" * 50_000))] * 20
     stream.outlet.send(pb.WatchResponse(events=events).SerializeToString())
     stream.outlet.send(pb.WatchResponse(watch_id=1).SerializeToString())
-    assert stream.outlet.blocked
+    assert stream.outlet.is_blocked
     port.settle()
     first, second = chunks(client.output)
     assert len(json.loads(first)["result"]["events"]) == 20
     assert second == b'{"result":{"watch_id":"1"}}\n'
     assert stream.events_seen[-1] == "resume"
-    assert not stream.outlet.blocked
+    assert not stream.outlet.is_blocked
 
 
 def test_very_large_stream_response_is_chunked_with_backpressure(
@@ -606,7 +606,7 @@ def test_very_large_stream_response_is_chunked_with_backpressure(
     assert len(output) < 200_000, "the rest waits until the client reads"
     port.clock.advance(1)
     assert port.admission.ledger.used_bytes > 1_000_000
-    while stream.outlet.blocked:
+    while stream.outlet.is_blocked:
         client.wire.client_reads()
         port.settle()
         output += client.output
@@ -621,7 +621,7 @@ def test_client_that_does_not_read_blocks_only_its_own_stream(port, streams):
     (stream,) = streams.opened
     client.wire.capacity = 10
     stream.outlet.send(pb.WatchResponse(watch_id=1).SerializeToString())
-    assert stream.outlet.blocked
+    assert stream.outlet.is_blocked
     assert client.output
     stream.outlet.send(pb.WatchResponse(watch_id=2).SerializeToString())
     assert not client.wire.written

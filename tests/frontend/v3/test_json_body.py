@@ -12,7 +12,7 @@ from tests.reactor_timing import count_executed_lines
 
 
 def read(text, kind=pb.RangeRequest):
-    return JsonBody(text.encode("utf-8", "surrogateescape")).next(kind)
+    return JsonBody(text.encode("utf-8", "surrogateescape")).next_message(kind)
 
 
 def run(steps):
@@ -28,7 +28,7 @@ def run(steps):
 
 def read_long(data, kind=pb.PutRequest):
     body, _ = run(extract_long_strings(data))
-    return run(body.next_in_steps(kind))[0]
+    return run(body.next_message_incrementally(kind))[0]
 
 
 @pytest.mark.parametrize(
@@ -140,11 +140,11 @@ def test_invalid_utf8_becomes_replacement_characters():
 
 def test_consecutive_json_objects_are_parsed_in_order():
     body = JsonBody(b' {"ID":1}{"ID":"2"}\n {"ID":3} {"ID"')
-    ids = [body.next(pb.LeaseKeepAliveRequest).ID for _ in range(3)]
+    ids = [body.next_message(pb.LeaseKeepAliveRequest).ID for _ in range(3)]
     assert ids == [1, 2, 3]
     with pytest.raises(BadBodyError):
-        body.next(pb.LeaseKeepAliveRequest)
-    assert JsonBody(b" \r\n\t").next(pb.LeaseKeepAliveRequest) is None
+        body.next_message(pb.LeaseKeepAliveRequest)
+    assert JsonBody(b" \r\n\t").next_message(pb.LeaseKeepAliveRequest) is None
 
 
 VALUE = bytes(range(256)) * 4096
@@ -165,7 +165,7 @@ def test_long_json_value_is_parsed_incrementally(written):
     data = b'{"key":"YQ==","value":"%b","lease":"7"}' % written
     assert len(data) > LONG_BYTES
     body, _ = run(extract_long_strings(data))
-    message, steps = run(body.next_in_steps(pb.PutRequest))
+    message, steps = run(body.next_message_incrementally(pb.PutRequest))
     assert message == pb.PutRequest(key=b"a", value=VALUE, lease=7)
     assert steps >= len(data) // (40 << 10)
 

@@ -63,7 +63,7 @@ def messages(draw, kind, depth=0):
 def test_any_message_survives_a_json_round_trip(message):
     text = message_json(message)
     json.loads(text)
-    assert JsonBody(text.encode()).next(type(message)) == message
+    assert JsonBody(text.encode()).next_message(type(message)) == message
 
 
 def documents(names):
@@ -88,5 +88,5 @@ def test_any_json_document_is_parsed_or_cleanly_rejected(kind, document, cut):
     for data in (text, text[:cut], text[cut:]):
         body = JsonBody(data)
         with suppress(BadBodyError):
-            while (message := body.next(kind)) is not None:
+            while (message := body.next_message(kind)) is not None:
                 message.SerializeToString()

@@ -11,12 +11,12 @@ from twisted.python.failure import Failure
 
 from kvd.errors import Unavailable, UnavailableReason
 from kvd.frontend.v3 import calls, key_responses, key_validation, keys
-from kvd.frontend.v3.calls import Caller, ChunkedMessage, service_rpcs
+from kvd.frontend.v3.calls import Caller, ChunkedMessage, build_rpc_table
 from kvd.frontend.v3.failures import translate_error
 from kvd.frontend.v3.keys import Keys
 from kvd.frontend.v3.quota import Quota
 from kvd.net.admission import scheduler
-from kvd.net.admission.log_budget import LOG_SECONDS
+from kvd.net.admission.apply_budget import APPLY_BUDGET_SECONDS
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import ranges, rpc_errors, transaction
 from kvd.store.mvcc.rpc_errors import RequestRejected
@@ -28,7 +28,7 @@ EVERYTHING = {"key": b"\0", "range_end": b"\0"}
 def make_harness(operations_max=9):
     harness = ServiceHarness(max_txn_ops=operations_max, max_request_bytes=1000)
     service = Keys(harness.context, Quota(harness.context), harness.authorization)
-    harness.rpcs = service_rpcs("etcdserverpb.KV", service)
+    harness.rpcs = build_rpc_table("etcdserverpb.KV", service)
     return harness
 
 
@@ -406,7 +406,7 @@ def send_expensive_txn(harness, monkeypatch):
     """
     for number in range(9):
         put(harness, b"%d" % number)
-    monkeypatch.setattr(keys, "_KEY_SECONDS", LOG_SECONDS / 9)
+    monkeypatch.setattr(keys, "_KEY_SECONDS", APPLY_BUDGET_SECONDS / 9)
     compare = pb.Compare(**EVERYTHING, target="VERSION", version=99)
     deletion = operation(delete_range=pb.DeleteRangeRequest(key=b"none"))
 

@@ -54,7 +54,7 @@ def lease_ids_by_deadline(member):
 
 
 def remaining_ttl(member, lease_id):
-    return run_coroutine(member.times.remaining([lease_id]))[0]
+    return run_coroutine(member.times.remaining_ttls([lease_id]))[0]
 
 
 def test_lease_expires_soon_after_its_ttl_and_never_before():
@@ -598,10 +598,10 @@ def test_negative_lease_ids_are_renewed_and_expired():
 def test_lease_timer_logs_an_internal_error_and_continues(logged_failures):
     member = start_member()
     member.grant(7, 2)
-    sort_key = member.times._compute_deadline_batch
-    member.times._compute_deadline_batch = lambda: 1 / 0
+    sort_key = member.times._initialize_next_deadlines
+    member.times._initialize_next_deadlines = lambda: 1 / 0
     member.run(0.2)
-    member.times._compute_deadline_batch = sort_key
+    member.times._initialize_next_deadlines = sort_key
     assert {failure.type for failure in logged_failures} == {ZeroDivisionError}
     logged_failures.clear()
     member.run(3)
@@ -671,23 +671,25 @@ def test_lease_deadline_table_supports_sorted_iteration_paging_and_clearing():
     assert deadlines.get(4) == 0.5
     assert deadlines.get(5) is None
     assert [lease_id_of(sort_key) for sort_key in deadlines.sort_keys()] == [4, 2, 1, 3]
-    assert deadlines.due(0.5, 10) == []
-    assert deadlines.due(2.6, 3) == [4, 2, 1]
-    page, cursor = deadlines.page(LeaseDeadlines.cursor(1.0), 2)
+    assert deadlines.expired_leases(0.5, 10) == []
+    assert deadlines.expired_leases(2.6, 3) == [4, 2, 1]
+    page, cursor = deadlines.list_page(LeaseDeadlines.cursor_at(1.0), 2)
     assert page == [(2, 1.25), (1, 2.5)]
-    assert deadlines.page(cursor, 2) == ([(3, 2.5)], 0)
-    deadlines.forget(4)
-    deadlines.forget(4)
+    assert deadlines.list_page(cursor, 2) == ([(3, 2.5)], 0)
+    deadlines.remove(4)
+    deadlines.remove(4)
     assert len(deadlines) == 3
-    while deadlines.free(1):
+    while deadlines.free_batch(1):
         pass
     assert len(deadlines) == 0
-    assert LeaseDeadlines().due(9, 9) == []
+    assert LeaseDeadlines().expired_leases(9, 9) == []
 
 
 def test_staggered_lease_expiries_are_never_early_and_respect_the_rate_limit():
     spread = DeadlineSpreader()
-    placed = [(wanted, spread.schedule(wanted)) for wanted in [5.5, 6.25, 5.0] * 2000]
+    placed = [
+        (wanted, spread.assign_deadline(wanted)) for wanted in [5.5, 6.25, 5.0] * 2000
+    ]
     assert all(wanted <= at for wanted, at in placed)
     seconds = [int(at) for _, at in placed]
     assert max(map(seconds.count, set(seconds))) <= EXPIRIES_PER_SECOND_MAX

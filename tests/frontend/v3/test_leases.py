@@ -8,7 +8,11 @@ from twisted.internet.defer import fail, succeed
 from kvd.errors import PeerError, Unavailable, UnavailableReason
 from kvd.frontend.v3.calls import Caller, ChunkedMessage
 from kvd.frontend.v3.coroutine_calls import coroutine_rpcs
-from kvd.frontend.v3.lease_batcher import IDS_MAX, LeaseRequestBatcher, decode_numbers
+from kvd.frontend.v3.lease_batcher import (
+    IDS_MAX,
+    LeaseRequestBatcher,
+    decode_int64_list,
+)
 from kvd.frontend.v3.leases import PENDING_MAX, WARNING_SECONDS, Leases
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.accounts import Principal
@@ -28,7 +32,7 @@ from tests.service_context import service_context
 
 
 class Outlet:
-    blocked = False
+    is_blocked = False
 
     def __init__(self, rpc):
         self.read = rpc.method.response.FromString
@@ -179,7 +183,7 @@ def test_second_revoke_of_a_lease_returns_not_found(service):
 def keep_alive(service, *lease_ids):
     stream, outlet = service.open()
     for lease_id in lease_ids:
-        assert stream.received(keep_alive_request(lease_id)) is None
+        assert stream.on_request(keep_alive_request(lease_id)) is None
     service.member.clock.advance(0)
     return stream, outlet
 
@@ -201,7 +205,7 @@ def test_keep_alives_in_one_reactor_iteration_are_batched(service):
     )
     streams = [service.open()[0] for _ in range(5)]
     for number in range(1500):
-        streams[number % 5].received(keep_alive_request(number + 1))
+        streams[number % 5].on_request(keep_alive_request(number + 1))
     service.member.clock.advance(0)
     service.member.clock.advance(0)
     assert requested == [IDS_MAX, 500]
@@ -210,7 +214,7 @@ def test_keep_alives_in_one_reactor_iteration_are_batched(service):
 def test_keep_alive_response_header_has_the_revision_from_before_the_renewal(service):
     service.grant(60, 7)
     stream, outlet = service.open()
-    stream.received(keep_alive_request(7))
+    stream.on_request(keep_alive_request(7))
     service.machine.revision = 9  # meanwhile
     service.member.clock.advance(0)
     assert outlet.responses[0].header.revision == 1
@@ -260,14 +264,14 @@ def test_delayed_keep_alive_response_subtracts_the_delay_from_the_reported_ttl(s
 def test_half_closed_stream_ends_after_its_last_response(service):
     service.grant(60, 7)
     stream, outlet = service.open()
-    stream.received(keep_alive_request(7))
-    stream.half_closed()
+    stream.on_request(keep_alive_request(7))
+    stream.on_half_close()
     assert outlet.ends == []
     service.member.clock.advance(0)
     assert outlet.ttls == [(7, 60)]
     assert outlet.ends == [None]
     stream, outlet = service.open()
-    stream.half_closed()
+    stream.on_half_close()
     assert outlet.ends == [None]
 
 
@@ -277,7 +281,7 @@ def test_keep_alive_stream_fails_when_there_is_no_leader(service):
     stream, outlet = keep_alive(service, 7, 8)
     assert outlet.ends == [rpc_errors.NO_LEADER]
     stream.resume()
-    stream.half_closed()
+    stream.on_half_close()
     assert outlet.ends == [rpc_errors.NO_LEADER]
 
 
@@ -294,13 +298,13 @@ def test_internal_error_is_logged_and_ends_the_keep_alive_stream(
 def test_stopped_keep_alive_stream_sends_no_more_responses(service):
     service.grant(60, 7)
     stream, outlet = service.open()
-    stream.received(keep_alive_request(7))
+    stream.on_request(keep_alive_request(7))
     stream.stop()
     service.member.clock.advance(0)
     assert (outlet.responses, outlet.ends) == ([], [])
     service.member.call_leader = lambda *_: fail(PeerError("late"))
     stream, outlet = service.open()
-    stream.received(keep_alive_request(7))
+    stream.on_request(keep_alive_request(7))
     stream.stop()
     service.member.clock.advance(0)
     assert outlet.ends == []
@@ -309,8 +313,8 @@ def test_stopped_keep_alive_stream_sends_no_more_responses(service):
 def test_pending_keep_alives_per_stream_are_limited(service):
     stream, outlet = service.open()
     for number in range(PENDING_MAX - 1):
-        assert stream.received(keep_alive_request(number + 1)) is None
-    ready = stream.received(keep_alive_request(PENDING_MAX))
+        assert stream.on_request(keep_alive_request(number + 1)) is None
+    ready = stream.on_request(keep_alive_request(PENDING_MAX))
     assert not ready.called
     service.member.clock.advance(0)
     service.member.clock.advance(0)
@@ -320,12 +324,12 @@ def test_pending_keep_alives_per_stream_are_limited(service):
 
 def test_keep_alive_requests_are_not_read_while_the_client_reads_no_responses(service):
     stream, outlet = service.open()
-    outlet.blocked = True
-    ready = stream.received(keep_alive_request(7))
+    outlet.is_blocked = True
+    ready = stream.on_request(keep_alive_request(7))
     service.member.clock.advance(0)
     assert len(outlet.responses) == 1
     assert not ready.called
-    outlet.blocked = False
+    outlet.is_blocked = False
     stream.resume()
     assert ready.called
 
@@ -425,7 +429,7 @@ def test_keep_alive_is_served_in_the_same_reactor_iteration(service):
     rpc = service.rpcs["/etcdserverpb.Lease/LeaseKeepAlive"]
     outlet = Outlet(rpc)
     stream = rpc.open(Caller(), outlet)
-    service.after_reading.read(lambda: stream.received(LeaseKeepAliveRequest(ID=7)))
+    service.after_reading.read(lambda: stream.on_request(LeaseKeepAliveRequest(ID=7)))
     assert outlet.ttls == [(7, 0)]
 
 
@@ -453,9 +457,9 @@ def test_busy_renewal_queue_allows_each_stream_only_one_pending_keep_alive(
     outlets = [Outlet(rpc), Outlet(rpc)]
     greedy, other = [rpc.open(Caller(), item) for item in outlets]
     request = LeaseKeepAliveRequest(ID=7)
-    assert [greedy.received(request) for _ in range(2)] == [None, None]
-    assert greedy.received(request) is not None
-    next_ = other.received(request)
+    assert [greedy.on_request(request) for _ in range(2)] == [None, None]
+    assert greedy.on_request(request) is not None
+    next_ = other.on_request(request)
     assert next_ is not None
     service.member.clock.advance(0)
     assert next_.called
@@ -465,7 +469,7 @@ def test_busy_renewal_queue_allows_each_stream_only_one_pending_keep_alive(
 @pytest.mark.parametrize("data", [b"1234567", bytes(8 * (IDS_MAX + 1))])
 def test_malformed_encoded_lease_data_from_a_peer_raises_peer_error(data):
     with pytest.raises(PeerError):
-        decode_numbers(data)
+        decode_int64_list(data)
 
 
 def test_varint_size_matches_protobuf():
@@ -477,7 +481,7 @@ def test_varint_size_matches_protobuf():
 
 def test_repeated_keep_alive_failures_are_logged_at_a_bounded_rate(service, log_lines):
     for _ in range(50):
-        service.leases.keep_alive_failed(rpc_errors.TIMEOUT)
+        service.leases.record_keep_alive_failure(rpc_errors.TIMEOUT)
     assert len(log_lines) == 1
     assert log_lines[0].startswith("warn 2 lease keep-alives failed")
     service.member.run(WARNING_SECONDS + 1)

@@ -61,8 +61,8 @@ class LockHarness:
         watching = Observer()
         rpc = self.rpcs["/v3electionpb.Election/Observe"]
         watching.requests = rpc.open(CALLER, watching)
-        watching.requests.received(pb.LeaderRequest(name=b"e"))
-        watching.requests.half_closed()
+        watching.requests.on_request(pb.LeaderRequest(name=b"e"))
+        watching.requests.on_half_close()
         return watching
 
 
@@ -82,7 +82,7 @@ class Observer:
 
     def __init__(self):
         self.notified = []
-        self.blocked = False
+        self.is_blocked = False
         self.rejection = None
 
     def send(self, response):
@@ -257,14 +257,14 @@ def test_observer_receives_every_leader_and_value(calls):
 def test_election_observer_that_does_not_read_pauses_the_underlying_watch(calls):
     calls.campaign(7)
     observer = calls.observe()
-    observer.blocked = True
+    observer.is_blocked = True
     for value in (b"2", b"3", b"4"):
         calls.campaign(7, value)
         calls.clock.advance(0)
     assert observer.notified == [b"1", b"2"]
     (watch,) = calls.store.watches
-    assert watch.outlet.blocked, "the watch is paused"
-    observer.blocked = False
+    assert watch.outlet.is_blocked, "the watch is paused"
+    observer.is_blocked = False
     observer.requests.resume()
     calls.clock.advance(0)
     assert observer.notified == [b"1", b"2", b"3", b"4"]

@@ -10,9 +10,9 @@ from twisted.internet.task import Clock
 
 from kvd.frontend.v3.calls import ChunkedMessage
 from kvd.frontend.v3.failures import translate_error
-from kvd.frontend.v3.key_responses import list_response
+from kvd.frontend.v3.key_responses import repeated_field_response
 from kvd.frontend.v3.long_responses import SHED_ERROR, LongResponses
-from kvd.net.admission.ledger import SMALL_BYTES
+from kvd.net.admission.memory_ledger import SMALL_BYTES
 from kvd.store.mvcc.rpc_errors import Status
 from tests.admission import admission_control
 
@@ -42,9 +42,9 @@ class ResponseHarness:
             return steps()
 
         scheduler = self.admission.scheduler
-        scheduler.switch(self.admission.open_flow(name[0]))
+        scheduler.switch_flow(self.admission.open_flow(name[0]))
         result = self.responses.build(size, begin, written=written)
-        scheduler.switch(None)
+        scheduler.switch_flow(None)
         return result.addCallback(lambda response: self.built.update({name: response}))
 
     def run(self):
@@ -108,7 +108,7 @@ def test_small_response_does_not_wait_for_memory(harness):
     for _ in range(3):
         harness.responses.build(SIZE, lambda: (None for _ in range(99)))
     small = harness.responses.build(
-        SMALL_BYTES, lambda: list_response(b"", b"\x12", [b"a"])
+        SMALL_BYTES, lambda: repeated_field_response(b"", b"\x12", [b"a"])
     )
     assert small == b"\x12\x01a"
 
@@ -134,7 +134,7 @@ def test_error_for_a_response_dropped_for_memory_says_if_the_write_was_applied(
     harness, written
 ):
     errors = []
-    harness.admission.scheduler.later = lambda *_: None  # The steps never finish.
+    harness.admission.scheduler.queue_task = lambda *_: None  # The steps never finish.
     for number in range(6):
         harness.request(f"a{number}", written=written).addErrback(
             lambda failure: errors.append(translate_error(failure.value))

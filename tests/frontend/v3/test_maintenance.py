@@ -4,7 +4,7 @@ import pytest
 from twisted.internet.defer import Deferred, succeed
 
 from kvd.frontend.admin.versions import SERVER_VERSION
-from kvd.frontend.v3.calls import Caller, service_rpcs
+from kvd.frontend.v3.calls import Caller, build_rpc_table
 from kvd.frontend.v3.coroutine_calls import coroutine_rpcs
 from kvd.frontend.v3.health import Health
 from kvd.frontend.v3.maintenance import Maintenance
@@ -199,7 +199,7 @@ def test_downgrade_request_is_always_rejected(harness):
 
 
 def test_grpc_health_check_reports_serving():
-    rpcs = service_rpcs("grpc.health.v1.Health", Health())
+    rpcs = build_rpc_table("grpc.health.v1.Health", Health())
     check = rpcs["/grpc.health.v1.Health/Check"].unary
     serving = pb.HealthCheckResponse(status=1).SerializeToString()
     assert check(Caller(), pb.HealthCheckRequest()) == serving
@@ -220,8 +220,8 @@ class Outlet:
 def test_grpc_health_watch_sends_the_current_status(service, status):
     outlet = Outlet()
     watch = Health().watch(Caller(), outlet)
-    watch.received(pb.HealthCheckRequest(service=service))
-    watch.half_closed()
+    watch.on_request(pb.HealthCheckRequest(service=service))
+    watch.on_half_close()
     watch.resume()
     watch.stop()
     assert outlet.sent == [status]

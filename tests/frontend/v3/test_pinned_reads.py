@@ -7,12 +7,12 @@ import gc
 import pytest
 
 from kvd.frontend.v3 import long_responses
-from kvd.frontend.v3.calls import Caller, service_rpcs
+from kvd.frontend.v3.calls import Caller, build_rpc_table
 from kvd.frontend.v3.keys import Keys
 from kvd.frontend.v3.maintenance import Maintenance
 from kvd.frontend.v3.pinned_reads import CHECK_SECONDS, GRACE_SECONDS
 from kvd.frontend.v3.quota import Quota
-from kvd.net.admission import ledger
+from kvd.net.admission import memory_ledger
 from kvd.store.bbolt.export import export_database
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.mvcc import messages as pb
@@ -32,22 +32,22 @@ class Store(ServiceHarness):
     def __init__(self):
         super().__init__(quota_backend_bytes=QUOTA_BYTES)
         service = Keys(self.context, Quota(self.context), self.authorization)
-        self.rpcs = service_rpcs("etcdserverpb.KV", service)
+        self.rpcs = build_rpc_table("etcdserverpb.KV", service)
         for key in (b"a", b"b"):
             self.call("Put", pb.PutRequest(key=key))
 
     def take_all_memory(self):
         """Make ranges wait until the returned reservation is released."""
         ledger = self.context.admission.ledger
-        memory = ledger.reserve(self.scheduler.flow, None, is_response=True)
+        memory = ledger.reserve(self.scheduler.current_flow, None, is_response=True)
         memory.acquire(ledger.budget_bytes // 2)
         return memory
 
     def hold_steps(self):
         """Simulate a long scheduler queue; return the list of the tasks that wait."""
         queued = []
-        self.scheduler.later = lambda task, _flow=None: queued.append(task)
-        self.scheduler.has_time = lambda _size=0: False
+        self.scheduler.queue_task = lambda task, _flow=None: queued.append(task)
+        self.scheduler.has_time_left = lambda _size=0: False
         return queued
 
     def overwrite_and_compact(self, megabytes):
@@ -74,7 +74,7 @@ def run(queued):
 
 @pytest.fixture
 def store(monkeypatch):
-    for module in (long_responses, ledger):
+    for module in (long_responses, memory_ledger):
         monkeypatch.setattr(module, "SMALL_BYTES", 1)
     gc.disable()  # the revision must be released without a garbage collection
     yield Store()
@@ -135,7 +135,7 @@ def test_error_for_an_aborted_transaction_says_that_its_writes_were_applied(stor
 
 
 class Outlet:
-    blocked = False
+    is_blocked = False
 
     def __init__(self, outcome):
         self.end = outcome.append
@@ -150,7 +150,7 @@ def test_read_that_holds_its_revision_while_queued_too_long_for_cpu_is_aborted(
     if method == "RangeStream":
         outcome = []
         rpc = store.rpcs["/etcdserverpb.KV/RangeStream"]
-        rpc.open(Caller(), Outlet(outcome)).received(request)
+        rpc.open(Caller(), Outlet(outcome)).on_request(request)
     else:
         txn = pb.TxnRequest(success=[READ])
         outcome = store.start(method, txn if method == "Txn" else request)
@@ -170,8 +170,8 @@ def test_read_that_waits_for_memory_holds_no_revision_and_is_not_aborted(store, 
         outcome = []
         rpc = store.rpcs["/etcdserverpb.KV/RangeStream"]
         outlet = Outlet(outcome)
-        outlet.blocked = True
-        rpc.open(Caller(), outlet).received(EVERYTHING)
+        outlet.is_blocked = True
+        rpc.open(Caller(), outlet).on_request(EVERYTHING)
     else:
         txn = pb.TxnRequest(success=[READ])
         outcome = store.start(method, txn if method == "Txn" else EVERYTHING)
@@ -188,12 +188,12 @@ def test_read_that_waits_for_memory_holds_no_revision_and_is_not_aborted(store, 
 def test_unread_snapshot_download_is_aborted_only_if_the_quota_is_nearly_full(store):
     outcome = []
     outlet = Outlet(outcome)
-    outlet.blocked = True
+    outlet.is_blocked = True
     maintenance = Maintenance(
         store.context,
         lambda: export_database(store.v3, ClusterMachine(), index=1, term=1),
     )
-    maintenance.snapshot(Caller(), outlet).received(pb.SnapshotRequest())
+    maintenance.snapshot(Caller(), outlet).on_request(pb.SnapshotRequest())
     store.overwrite_and_compact(1)
     store.clock.pump([0, CHECK_SECONDS, 10 * GRACE_SECONDS])
     assert not outcome

@@ -4,7 +4,7 @@ import pytest
 from twisted.internet.defer import CancelledError
 
 from kvd.errors import Unavailable, UnavailableReason
-from kvd.frontend.v3.calls import Caller, service_rpcs
+from kvd.frontend.v3.calls import Caller, build_rpc_table
 from kvd.frontend.v3.keys import Keys
 from kvd.frontend.v3.quota import Quota, put_cost, txn_cost, watcher_history_bytes_max
 from kvd.store.mvcc import messages as pb
@@ -19,7 +19,7 @@ PUT = pb.PutRequest(key=b"a", value=b"v" * 1000)
 def make_harness(quota_bytes):
     harness = ServiceHarness(quota_backend_bytes=quota_bytes)
     quota = Quota(harness.context)
-    harness.rpcs = service_rpcs(
+    harness.rpcs = build_rpc_table(
         "etcdserverpb.KV", Keys(harness.context, quota, harness.authorization)
     )
     harness.check_lease = quota.check_lease
@@ -126,7 +126,7 @@ def test_in_flight_puts_reserve_quota_even_after_cancellation():
     harness = make_harness(3000)
     put = harness.rpcs["/etcdserverpb.KV/Put"].unary
     for _ in range(2):
-        response = put(Caller(), PUT).deferred()
+        response = put(Caller(), PUT).as_deferred()
         response.addErrback(lambda failure: failure.trap(CancelledError))
         response.cancel()
     with pytest.raises(rpc_errors.RequestRejected, match="space exceeded"):

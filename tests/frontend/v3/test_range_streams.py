@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvd.frontend.v3.calls import Caller, service_rpcs
+from kvd.frontend.v3.calls import Caller, build_rpc_table
 from kvd.frontend.v3.keys import Keys
 from kvd.frontend.v3.quota import Quota
 from kvd.store.mvcc import messages as pb
@@ -15,7 +15,7 @@ EVERYTHING = {"key": b"\0", "range_end": b"\0"}
 
 class Outlet:
     def __init__(self):
-        self.blocked = False
+        self.is_blocked = False
         self.chunks, self.ends = [], []
 
     def send(self, response):
@@ -29,7 +29,7 @@ class Outlet:
 def harness():
     harness = ServiceHarness(max_request_bytes=4000)
     service = Keys(harness.context, Quota(harness.context), harness.authorization)
-    harness.rpcs = service_rpcs("etcdserverpb.KV", service)
+    harness.rpcs = build_rpc_table("etcdserverpb.KV", service)
     for number in range(100):
         harness.call("Put", pb.PutRequest(key=b"%03d" % number, value=b"v" * 100))
     return harness
@@ -37,8 +37,8 @@ def harness():
 
 def stream(harness, outlet, **request):
     call = harness.rpcs["/etcdserverpb.KV/RangeStream"].open(Caller(), outlet)
-    call.received(pb.RangeRequest(**EVERYTHING, **request))
-    call.half_closed()
+    call.on_request(pb.RangeRequest(**EVERYTHING, **request))
+    call.on_half_close()
     return call
 
 
@@ -85,14 +85,14 @@ def test_all_chunks_show_one_revision_despite_concurrent_writes(harness):
     call = stream(harness, outlet)
     harness.member.iterate()
     harness.clock.advance(0)
-    outlet.blocked = True
+    outlet.is_blocked = True
     run(harness)
     sent = len(outlet.chunks)
     harness.call("DeleteRange", pb.DeleteRangeRequest(**EVERYTHING))
     harness.call("Compact", pb.CompactionRequest(revision=102, physical=True))
     run(harness)
     assert len(outlet.chunks) == sent, "the client is not reading"
-    outlet.blocked = False
+    outlet.is_blocked = False
     call.resume()
     run(harness)
     assert len(merged(outlet.chunks).kvs) == merged(outlet.chunks).count == 100

@@ -48,12 +48,12 @@ def retained_bytes(action):
 
 def test_a_watcher_keeps_no_reference_to_its_request(member):
     class Outlet:
-        blocked = False
+        is_blocked = False
 
         def send(self, response): ...
 
     stream = member.api.watches.watch(Caller(), Outlet())
-    stream.received(pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"a")))
+    stream.on_request(pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"a")))
     (watcher,) = stream._watchers.values()
     assert not any(isinstance(value, pb.Message) for value in vars(watcher).values())
 

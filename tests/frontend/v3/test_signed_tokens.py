@@ -88,12 +88,12 @@ def test_members_with_the_same_keys_verify_each_others_tokens(keys, method):
     clock, issuer = make_tokens(method, private)
     token = issue(issuer)
     _, other = make_tokens(method, "" if public else private, public)
-    assert issuer.find(token) == other.find(token) == ANN
-    assert issuer.find(token[:-9] + "AAAAAAAAA") is None
+    assert issuer.verify(token) == other.find(token) == ANN
+    assert issuer.verify(token[:-9] + "AAAAAAAAA") is None
     clock.seconds += 299
-    assert issuer.find(token)
+    assert issuer.verify(token)
     clock.seconds += 1
-    assert issuer.find(token) is None
+    assert issuer.verify(token) is None
 
 
 def test_member_with_only_a_public_key_cannot_issue_tokens(keys):
@@ -131,17 +131,17 @@ def test_token_with_missing_or_invalid_claims_is_rejected(keys, claims):
         "aud": "x",
         "sub": 5,
     }
-    assert tokens.find(jwt.encode(complete, key, "RS256")) == ANN
-    assert tokens.find(jwt.encode(claims, key, "RS256")) is None
+    assert tokens.verify(jwt.encode(complete, key, "RS256")) == ANN
+    assert tokens.verify(jwt.encode(claims, key, "RS256")) is None
 
 
 def test_token_signed_with_another_algorithm_is_rejected(keys):
     private, _ = keys["RS"]
     _, tokens = make_tokens("RS256", private)
     _, other = make_tokens("RS512", private)
-    assert tokens.find(issue(other)) is None
-    assert tokens.find(jwt.encode({"username": "ann"}, None, "none")) is None
-    assert tokens.find("") is None
+    assert tokens.verify(issue(other)) is None
+    assert tokens.verify(jwt.encode({"username": "ann"}, None, "none")) is None
+    assert tokens.verify("") is None
 
 
 def test_unreadable_key_file_is_named_in_the_config_error(tmp_path):
@@ -167,7 +167,7 @@ def test_mismatched_keys_are_detected_at_startup(keys, tmp_path):
         with pytest.raises(ConfigError, match=problem):
             make_tokens(method, signing, checking)
     _, tokens = make_tokens("RS256", private, private)
-    assert tokens.find(issue(tokens)) == ANN, "a private key has a public part"
+    assert tokens.verify(issue(tokens)) == ANN, "a private key has a public part"
 
 
 def test_certificate_is_accepted_as_the_public_key(tmp_path):
@@ -177,7 +177,7 @@ def test_certificate_is_accepted_as_the_public_key(tmp_path):
         (tmp_path / name).write_bytes(data)
     _, signer = make_tokens("ES256", f"{tmp_path}/key", f"{tmp_path}/own")
     _, verifier = make_tokens("ES256", public=f"{tmp_path}/own")
-    assert verifier.find(Deferred.fromCoroutine(signer.issue(ANN)).result) == ANN
+    assert verifier.verify(Deferred.fromCoroutine(signer.issue(ANN)).result) == ANN
     with pytest.raises(ConfigError, match="public key that matches"):
         make_tokens("ES256", f"{tmp_path}/key", f"{tmp_path}/other")
     with pytest.raises(ConfigError, match="private key"):

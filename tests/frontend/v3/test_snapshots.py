@@ -80,7 +80,7 @@ class Outlet:
         self.responses, self.ended = [], []
 
     @property
-    def blocked(self):
+    def is_blocked(self):
         return len(self.responses) >= self.capacity
 
     def send(self, response):
@@ -121,8 +121,8 @@ def put(harness, key, value=b"", lease=0):
 def start_snapshot(harness, outlet=None):
     outlet = outlet or Outlet()
     call = harness.rpcs[SNAPSHOT].open(Caller(), outlet)
-    call.received(pb.SnapshotRequest())
-    call.half_closed()
+    call.on_request(pb.SnapshotRequest())
+    call.on_half_close()
     return outlet, call
 
 

@@ -6,7 +6,7 @@ from functools import partial
 
 import pytest
 
-from kvd.frontend.v3.calls import Caller, service_rpcs
+from kvd.frontend.v3.calls import Caller, build_rpc_table
 from kvd.frontend.v3.keys import Keys
 from kvd.frontend.v3.quota import Quota
 from kvd.replica.node.interfaces import AppliedResult
@@ -33,7 +33,7 @@ def make_harness(cost_seconds=None):
     """A store with 200 keys under the prefix, and 200 other keys that came later."""
     harness = ServiceHarness(cost_seconds)
     service = Keys(harness.context, Quota(harness.context), harness.authorization)
-    harness.rpcs = service_rpcs("etcdserverpb.KV", service)
+    harness.rpcs = build_rpc_table("etcdserverpb.KV", service)
     for prefix in (b"a", b"x"):
         puts = [pb.PutRequest(key=b"%b%d" % (prefix, number)) for number in range(200)]
         apply(harness, txn=txn_of([pb.RequestOp(request_put=put) for put in puts]))

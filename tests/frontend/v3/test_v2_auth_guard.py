@@ -32,7 +32,7 @@ class GuardedMethods:
             SimpleNamespace(enabled=v2),
             authenticate_root or (lambda proof, _: "root" if proof == ROOT else None),
         )
-        self.rpcs = users.protect(
+        self.rpcs = users.wrap_rpcs(
             {
                 path: Rpc(path, unary=lambda _, __, path=path: path.encode())
                 for path in METHODS
@@ -92,7 +92,7 @@ def test_streaming_methods_do_not_require_the_v2_root_user():
     path = "/etcdserverpb.Lease/LeaseKeepAlive"
     rpc = Rpc(path, open_=lambda *_: None)
     users = V2AuthGuard(None, None, None)
-    assert users.protect({path: rpc})[path] is rpc
+    assert users.wrap_rpcs({path: rpc})[path] is rpc
 
 
 def test_v2_root_can_authenticate_and_use_the_token():

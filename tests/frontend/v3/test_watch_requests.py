@@ -9,7 +9,7 @@ from tests.frontend.v3.harness import ServiceHarness
 
 
 class Outlet:
-    blocked = False
+    is_blocked = False
 
     def __init__(self):
         self.notified = []
@@ -30,7 +30,7 @@ def test_watchers_without_an_id_are_assigned_consecutive_ids(harness):
     call = harness.watches.watch(Caller(), outlet)
     for _ in range(3):
         create = pb.WatchCreateRequest(key=b"a")
-        call.received(pb.WatchRequest(create_request=create))
+        call.on_request(pb.WatchRequest(create_request=create))
     assert [notified.watch_id for notified in outlet.notified] == [0, 1, 2]
     assert not any(notified.canceled for notified in outlet.notified)
 
@@ -40,7 +40,7 @@ def test_a_new_store_can_be_watched_from_its_first_revision(harness):
     outlet = Outlet()
     call = harness.watches.watch(Caller(), outlet)
     create = pb.WatchCreateRequest(key=b"a", start_revision=1)
-    call.received(pb.WatchRequest(create_request=create))
+    call.on_request(pb.WatchRequest(create_request=create))
     put = pb.Request(put=pb.PutRequest(key=b"a")).SerializeToString()
     for _ in range(3):
         harness.clock.advance(0)

@@ -28,7 +28,7 @@ class Outlet:
     """
 
     def __init__(self):
-        self.blocked = False
+        self.is_blocked = False
         self.notified = []
         self.ended = []
 
@@ -57,7 +57,7 @@ class WatchHarness:
         return outlet, self.service.watch(Caller(), outlet)
 
     def send(self, **request):
-        return self.call.received(pb.WatchRequest(**request))
+        return self.call.on_request(pb.WatchRequest(**request))
 
     def watch(self, key=b"a", end=b"", **more):
         create = pb.WatchCreateRequest(key=key, range_end=end, **more)
@@ -206,13 +206,13 @@ def test_progress_response_follows_the_events_of_all_watchers(harness):
 def test_progress_response_is_delayed_while_the_client_is_not_reading(harness):
     harness.watch(b"a")
     harness.take_responses()
-    harness.outlet.blocked = True
+    harness.outlet.is_blocked = True
     harness.put(b"a")
     assert harness.take_responses() == []
     harness.request_progress()
     harness.clock.advance(1)
     assert harness.take_responses() == []
-    harness.outlet.blocked = False
+    harness.outlet.is_blocked = False
     harness.call.resume()
     received = harness.take_responses()
     harness.clock.advance(1)
@@ -243,14 +243,14 @@ def test_event_postpones_the_next_progress_notification(harness):
 def test_slow_watcher_is_canceled_when_its_unsent_revisions_are_compacted(harness):
     harness.watch()
     harness.take_responses()
-    harness.outlet.blocked = True
+    harness.outlet.is_blocked = True
     for _ in range(5):
         harness.put(b"a")
         harness.iterate()
     harness.compact(5)
     harness.expire_stalled_watchers()
     harness.iterate()
-    harness.outlet.blocked = False
+    harness.outlet.is_blocked = False
     harness.call.resume()
     assert harness.take_responses() == [(0, "canceled 5")]
     harness.put(b"a")
@@ -261,14 +261,14 @@ def test_each_compacted_watcher_is_canceled_exactly_once(harness):
     for _ in range(600):
         harness.watch()
     harness.take_responses()
-    harness.outlet.blocked = True
+    harness.outlet.is_blocked = True
     harness.put(b"a")
     harness.put(b"a")
     harness.iterate()
     harness.compact(3)
     harness.expire_stalled_watchers()
     harness.iterate()
-    harness.outlet.blocked = False
+    harness.outlet.is_blocked = False
     harness.call.resume()
     assert sorted(harness.take_responses()) == [
         (number, "canceled 3") for number in range(600)
@@ -582,19 +582,19 @@ def test_client_that_stops_reading_while_events_are_encoded_still_gets_them_all(
     while harness.v3.publish():
         pass
     harness.call.resume()  # during the encoding
-    harness.outlet.blocked = True
+    harness.outlet.is_blocked = True
     assert harness.take_responses() == [(0, "+a2 +b2 +c2")]
-    harness.outlet.blocked = False
+    harness.outlet.is_blocked = False
     harness.call.resume()
     assert harness.take_responses() == [(0, "+a3")]
 
 
 def test_watch_requests_are_not_read_while_the_client_reads_no_responses(harness):
     """Otherwise every response would be buffered without limit."""
-    harness.outlet.blocked = True
+    harness.outlet.is_blocked = True
     next_ = harness.request_progress()
     assert not next_.called
-    harness.outlet.blocked = False
+    harness.outlet.is_blocked = False
     harness.call.resume()
     assert next_.called
     assert harness.request_progress() is None
@@ -615,7 +615,7 @@ def test_watcher_count_is_limited():
 def test_watch_stream_whose_keys_exceed_the_memory_budget_is_ended():
     harness = WatchHarness(client_memory_bytes=1 << 20)
     outlet, other = harness.open()
-    other.received(pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"a")))
+    other.on_request(pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"a")))
     for _ in range(10):
         harness.watch(b"x" * 50_000)
     harness.iterate()
@@ -635,7 +635,7 @@ def test_one_client_address_can_use_only_half_of_the_remaining_watcher_capacity(
         call = harness.service.watch(Caller(Client(address)), outlet)
         create = pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"a"))
         for _ in range(400):
-            call.received(create)
+            call.on_request(create)
         created = sum(not item.canceled for item in outlet.notified)
         assert created == count
         if not count:
@@ -660,7 +660,7 @@ def test_closing_a_watch_call_releases_its_watchers(harness):
 def test_internal_error_ends_only_the_affected_watch_call(harness, logged_failures):
     other, call = harness.open()
     harness.watch()
-    call.received(pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"a")))
+    call.on_request(pb.WatchRequest(create_request=pb.WatchCreateRequest(key=b"a")))
     harness.take_responses()
     harness.take_responses(other)
     harness.outlet.notified = None
@@ -705,7 +705,7 @@ def test_internal_error_while_sending_past_events_ends_the_affected_watch_stream
     assert failure.check(WatchersFailed)
     logged_failures.clear()
     create = pb.WatchCreateRequest(key=b"a", start_revision=2)
-    call.received(pb.WatchRequest(create_request=create))
+    call.on_request(pb.WatchRequest(create_request=create))
     assert harness.take_responses(other) == [(0, "created"), (0, "+a2")]
 
 
@@ -783,10 +783,10 @@ def test_progress_response_waits_for_a_watcher_that_falls_behind_in_the_meantime
     harness.request_progress()
     harness.clock.advance(PROGRESS_SECONDS)
     assert checks == [5, 4]
-    harness.outlet.blocked = True
+    harness.outlet.is_blocked = True
     harness.put(b"a")
     harness.iterate()
-    harness.outlet.blocked = False
+    harness.outlet.is_blocked = False
     for _ in range(9):
         harness.clock.advance(PROGRESS_SECONDS)
     assert harness.take_responses() == []

@@ -48,7 +48,7 @@ class Harness:
 
     def queue(self, flow, label, count, seconds=0.001):
         for _ in range(count):
-            self.scheduler.later(self.task(label, seconds), flow)
+            self.scheduler.queue_task(self.task(label, seconds), flow)
 
     def reserve(self, flow, label, size=0, **options):
         reservation = self.ledger.reserve(

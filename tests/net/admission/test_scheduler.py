@@ -6,13 +6,13 @@ import weakref
 import pytest
 from twisted.internet.defer import CancelledError, Deferred
 
-from kvd.net.admission.ledger import BACKLOG_BYTES_MAX
+from kvd.net.admission.memory_ledger import BACKLOG_BYTES_MAX
 from kvd.net.admission.scheduler import QUANTUM_SECONDS, SHORT_BYTES, STEP_BYTES
 
 
 def test_uncontended_request_runs_at_once_without_a_timer(member):
     flow = member.flow("10.0.0.1")
-    member.scheduler.start(flow, member.task("a"))
+    member.scheduler.run_or_queue_request(flow, member.task("a"))
     assert member.ran == ["a"]
     assert flow.principal.cpu_seconds == pytest.approx(0.001)
     assert not member.clock.getDelayedCalls()
@@ -20,8 +20,8 @@ def test_uncontended_request_runs_at_once_without_a_timer(member):
 
 def test_requests_are_queued_once_the_time_slice_is_used_up(member):
     flow = member.flow("10.0.0.1")
-    member.scheduler.start(flow, member.task("long", QUANTUM_SECONDS))
-    member.scheduler.start(flow, member.task("next"))
+    member.scheduler.run_or_queue_request(flow, member.task("long", QUANTUM_SECONDS))
+    member.scheduler.run_or_queue_request(flow, member.task("next"))
     assert member.ran == ["long"]
     member.iterate()
     assert member.ran == ["long", "next"]
@@ -29,8 +29,10 @@ def test_requests_are_queued_once_the_time_slice_is_used_up(member):
 
 def test_next_reactor_poll_starts_a_new_time_slice(member):
     flow = member.flow("10.0.0.1")
-    member.scheduler.start(flow, member.task("long", QUANTUM_SECONDS))
-    member.after_reading.read(lambda: member.scheduler.start(flow, member.task("next")))
+    member.scheduler.run_or_queue_request(flow, member.task("long", QUANTUM_SECONDS))
+    member.after_reading.read(
+        lambda: member.scheduler.run_or_queue_request(flow, member.task("next"))
+    )
     assert member.ran == ["long", "next"]
 
 
@@ -76,7 +78,7 @@ def test_new_request_runs_before_the_queued_requests_of_another_connection(
     member.queue(member.flow("10.0.0.1"), "busy", 1000)
     member.iterate(10)
     member.ran.clear()
-    member.scheduler.start(member.flow(address), member.task("new"))
+    member.scheduler.run_or_queue_request(member.flow(address), member.task("new"))
     member.iterate()
     assert member.ran[0] == "new"
 
@@ -94,12 +96,14 @@ def test_after_login_a_connections_cpu_and_memory_use_count_against_its_user(mem
     flow = member.flow("10.0.0.1", needs_user=True)
     before = flow.principal
     member.reserve(flow, "body", 1000)
-    member.scheduler.later(lambda: member.control.identify(flow, "app"), flow)
+    member.scheduler.queue_task(
+        lambda: member.control.attribute_to_user(flow, "app"), flow
+    )
     member.queue(flow, "after", 2)
     member.iterate(2)
     assert member.ran == ["after", "after"]
     assert (flow.principal.name, flow.principal.reserved_bytes) == ("user app", 1000)
-    assert before.reserved_bytes == before.account.reserved_bytes == 0
+    assert before.reserved_bytes == before.memory_limit_owner.reserved_bytes == 0
     assert flow.principal.cpu_seconds == pytest.approx(0.002, rel=0.05)
 
 
@@ -107,7 +111,9 @@ def test_client_that_was_busy_alone_does_not_starve_when_another_arrives(member)
     early = member.flow("10.0.0.1")
     for _ in range(100):
         member.after_reading.read(
-            lambda: member.scheduler.start(early, member.task("alone", 1.0))
+            lambda: member.scheduler.run_or_queue_request(
+                early, member.task("alone", 1.0)
+            )
         )
     member.queue(member.flow("10.0.0.2"), "late", 1000)
     member.queue(early, "early", 1000)
@@ -117,7 +123,7 @@ def test_client_that_was_busy_alone_does_not_starve_when_another_arrives(member)
 
 def test_time_to_apply_a_write_counts_against_the_cpu_share_of_its_client(member):
     writer, reader = member.flow("10.0.0.1"), member.flow("10.0.0.2")
-    member.scheduler.switch(member.scheduler.switch(writer, 0.05))
+    member.scheduler.switch_flow(member.scheduler.switch_flow(writer, 0.05))
     member.queue(writer, "writer", 100)
     member.queue(reader, "reader", 100)
     member.iterate(10)
@@ -126,14 +132,16 @@ def test_time_to_apply_a_write_counts_against_the_cpu_share_of_its_client(member
 
 def test_cpu_time_of_a_queued_task_counts_against_the_connection_that_queued_it(member):
     flow = member.flow("10.0.0.1")
-    member.scheduler.start(flow, lambda: member.scheduler.later(member.task("a", 0.5)))
+    member.scheduler.run_or_queue_request(
+        flow, lambda: member.scheduler.queue_task(member.task("a", 0.5))
+    )
     member.iterate()
     assert flow.cpu_seconds == pytest.approx(0.5, rel=0.01)
 
 
 def test_failing_task_is_logged_and_the_others_still_run(member, logged_failures):
     flow = member.flow("10.0.0.1")
-    member.scheduler.later(lambda: 1 / 0, flow)
+    member.scheduler.queue_task(lambda: 1 / 0, flow)
     member.queue(flow, "next", 1)
     member.iterate()
     assert member.ran == ["next"]
@@ -145,29 +153,29 @@ def test_only_small_inputs_are_processed_inline_after_the_time_slice_is_used_up(
     responses = []
 
     def work():
-        responses.append(member.scheduler.has_time(STEP_BYTES + 1))
-        responses.append(member.scheduler.has_time())
+        responses.append(member.scheduler.has_time_left(STEP_BYTES + 1))
+        responses.append(member.scheduler.has_time_left())
         member.cost += QUANTUM_SECONDS
-        responses.append(member.scheduler.has_time())
-        responses.append(member.scheduler.has_time(SHORT_BYTES))
+        responses.append(member.scheduler.has_time_left())
+        responses.append(member.scheduler.has_time_left(SHORT_BYTES))
 
-    member.scheduler.start(member.flow("10.0.0.1"), work)
+    member.scheduler.run_or_queue_request(member.flow("10.0.0.1"), work)
     assert responses == [False, True, False, True]
 
 
 def test_work_not_tied_to_a_connection_gets_one_time_slice_per_iteration(member):
-    assert member.scheduler.has_time()
+    assert member.scheduler.has_time_left()
     member.cost += QUANTUM_SECONDS
-    assert not member.scheduler.has_time()
+    assert not member.scheduler.has_time_left()
     member.iterate()
-    assert member.scheduler.has_time()
+    assert member.scheduler.has_time_left()
 
 
 def test_connection_starts_no_request_while_too_many_responses_are_unsent(member):
     flow = member.flow("10.0.0.1")
     unsent = member.reserve(flow, "unsent", BACKLOG_BYTES_MAX + 1, is_backlog=True)
-    member.scheduler.start(flow, member.task("first"))
-    member.scheduler.start(flow, member.task("second"))
+    member.scheduler.run_or_queue_request(flow, member.task("first"))
+    member.scheduler.run_or_queue_request(flow, member.task("second"))
     member.queue(flow, "step", 1)
     member.iterate(3)
     assert member.ran == ["step"]
@@ -182,14 +190,14 @@ def test_limit_on_unsent_responses_is_checked_before_each_queued_request_starts(
     def respond():
         member.reserve(flow, "unsent", BACKLOG_BYTES_MAX + 1, is_backlog=True)
 
-    member.scheduler.start_later(flow, respond)
-    member.scheduler.start_later(flow, member.task("second"))
+    member.scheduler.queue_request(flow, respond)
+    member.scheduler.queue_request(flow, member.task("second"))
     member.iterate(3)
     assert member.ran == []
 
 
 def test_canceling_a_wait_for_cpu_time_leaves_no_task_queued_for_the_connection(member):
-    waiting = member.scheduler.wait()
+    waiting = member.scheduler.wait_to_start_request()
     waiting.addErrback(lambda failure: failure.trap(CancelledError)).cancel()
     assert not member.scheduler.background.held
     member.iterate()
@@ -203,12 +211,12 @@ def steps(member, count, result="done"):
 
 
 def test_short_generator_task_completes_without_yielding_to_the_reactor(member):
-    assert member.scheduler.run(steps(member, 0)) == "done"
+    assert member.scheduler.run_generator(steps(member, 0)) == "done"
 
 
 def test_long_generator_task_continues_in_later_reactor_iterations(member):
     results = []
-    running = member.scheduler.run(steps(member, 10))
+    running = member.scheduler.run_generator(steps(member, 10))
     assert isinstance(running, Deferred)
     running.addCallback(results.append)
     member.iterate(5)
@@ -219,7 +227,9 @@ def test_long_generator_task_continues_in_later_reactor_iterations(member):
 
 def test_exception_in_a_scheduled_generator_fails_its_deferred(member):
     failures = []
-    member.scheduler.run_later(1 / 0 for _ in range(1)).addErrback(failures.append)
+    member.scheduler.queue_generator(1 / 0 for _ in range(1)).addErrback(
+        failures.append
+    )
     member.iterate()
     assert failures[0].check(ZeroDivisionError)
 
@@ -227,7 +237,7 @@ def test_exception_in_a_scheduled_generator_fails_its_deferred(member):
 def test_canceled_generator_is_freed_without_garbage_collection(member):
     generator = steps(member, 10)
     reference = weakref.ref(generator)
-    running = member.scheduler.run_later(generator)
+    running = member.scheduler.queue_generator(generator)
     del generator
     gc.disable()
     try:

@@ -8,7 +8,7 @@ from twisted.internet.defer import Deferred
 from twisted.web.server import Request
 
 from kvd.frontend.v2.audit import Audit
-from kvd.frontend.v3.calls import Rpc, service_rpcs
+from kvd.frontend.v3.calls import Rpc, build_rpc_table
 from kvd.frontend.v3.health import Health
 from kvd.net.http.exchange import Response
 from kvd.net.http.resources import default_errors, endpoint, parsed
@@ -130,7 +130,7 @@ def test_route_mounted_in_another_twisted_site_receives_that_sites_request_objec
 
 @pytest.mark.parametrize("path", ["/v2/keys/a", "/v3/kv/range"])
 def test_only_the_client_port_bypasses_klein_routing_for_v2_key_requests(example, path):
-    outer = MountedMember(rpcs=service_rpcs("grpc.health.v1.Health", Health()))
+    outer = MountedMember(rpcs=build_rpc_table("grpc.health.v1.Health", Health()))
     own, site = outer.request_both("GET", path)
     assert b"404 page not found" not in own
     assert b"404 page not found" in site  # The example application has no such route.

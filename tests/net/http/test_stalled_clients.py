@@ -7,7 +7,7 @@ import tracemalloc
 import pytest
 
 from kvd.config import Config
-from kvd.net.admission.ledger import SCARCE_PROGRESS_SECONDS
+from kvd.net.admission.memory_ledger import SCARCE_PROGRESS_SECONDS
 from kvd.store.v2.commands import Command, Op, encode_command
 
 FORM = "Content-Type: application/x-www-form-urlencoded\r\n"

@@ -10,13 +10,13 @@ from twisted.internet.task import Clock
 from kvd.net.http2 import frames
 from kvd.net.http2.frame_layer import FrameLayer
 from kvd.net.http2.frames import HeaderFrame
-from kvd.net.http2.header_encoder import block
+from kvd.net.http2.header_encoder import encode_header_block
 from kvd.net.http2.request_headers import RequestHeaders
 from kvd.net.http2.stream import Stream, StreamReceiver
 from tests.admission import admission_control
 from tests.net.http2.wire import read_frames
 
-EMPTY = HeaderFrame(block(200, []), ends_stream=True)
+EMPTY = HeaderFrame(encode_header_block(200, []), ends_stream=True)
 
 
 class RecordingReceiver(StreamReceiver):
@@ -28,11 +28,11 @@ class RecordingReceiver(StreamReceiver):
         self.ended: list[int] = []
         self.lost: list[int] = []
 
-    def route(self, head: RequestHeaders) -> None:
-        head.receiver = self
+    def route(self, headers: RequestHeaders) -> None:
+        headers.receiver = self
 
     def on_open(self, stream: Stream) -> None:
-        self.header_blocks.append(stream.head)
+        self.header_blocks.append(stream.headers)
         self.bodies[stream.id] = b""
 
     def on_data(self, stream: Stream, data: bytes, ended: bool) -> None:

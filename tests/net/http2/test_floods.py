@@ -7,7 +7,7 @@ import gc
 import pytest
 
 from kvd.frontend.v3.calls import ChunkedMessage
-from kvd.net.admission.ledger import BACKLOG_BYTES_MAX, SCARCE_PROGRESS_SECONDS
+from kvd.net.admission.memory_ledger import BACKLOG_BYTES_MAX, SCARCE_PROGRESS_SECONDS
 from kvd.net.admission.scheduler import QUANTUM_SECONDS
 from kvd.net.http2 import frames
 from kvd.net.http2.connection import WAITING_FRAMES_MAX
@@ -38,7 +38,7 @@ def is_enhance_your_calm(output: list) -> bool:
 
 def open_and_reset(number: int) -> bytes:
     stream_id = 2 * number + 1
-    return headers(stream_id, WAIT) + frames.reset(stream_id, frames.CANCEL)
+    return headers(stream_id, WAIT) + frames.rst_stream(stream_id, frames.CANCEL)
 
 
 @pytest.mark.parametrize(
@@ -106,7 +106,7 @@ def test_concurrent_streams_are_limited(make_port):
     client.send(b"".join([headers(2 * item + 1, WAIT) for item in range(100)]))
     (rejected,) = client.send(headers(201))
     assert rejected.content[3] == frames.REFUSED_STREAM
-    client.send(frames.reset(1, frames.CANCEL))
+    client.send(frames.rst_stream(1, frames.CANCEL))
     assert client.send(headers(203))[0].kind == frames.HEADERS
 
 
@@ -180,7 +180,7 @@ def test_no_request_starts_while_client_leaves_responses_unread():
         body = frame(frames.DATA, frames.END_STREAM, stream_id, bytes(5))
         client.send(headers(stream_id, CALL, flags=END_HEADERS) + body)
     assert len(port.requests) == started
-    client.send(frames.reset(2 * count - 1, frames.CANCEL))
+    client.send(frames.rst_stream(2 * count - 1, frames.CANCEL))
     # Each response that the client reads lets another request start.
     client.send(window_update(0, 1 << 30))
     client.send(window_update(1, 1 << 24))
@@ -205,7 +205,7 @@ def test_unread_responses_of_all_clients_share_a_memory_budget():
     for client in clients[:-1]:
         client.client.lose()
     port.settle()
-    clients[-1].send(frames.reset(1, frames.CANCEL))
+    clients[-1].send(frames.rst_stream(1, frames.CANCEL))
     assert len(port.requests) == started + 8
 
 
@@ -316,7 +316,7 @@ def test_streams_reset_while_queued_are_freed(held):
     before = streams_in_memory()
     for stream_id in range(3, 2003, 2):
         body = frame(frames.DATA, frames.END_STREAM, stream_id, bytes(5))
-        reset = frames.reset(stream_id, frames.CANCEL)
+        reset = frames.rst_stream(stream_id, frames.CANCEL)
         client.send(headers(stream_id, CALL, flags=END_HEADERS) + body + reset)
     assert client.end == "open"
     assert streams_in_memory() - before < 100
@@ -348,7 +348,7 @@ def test_full_send_buffer_blocks_all_streams_of_a_connection_until_the_client_re
     event = b"x" * 60_000
     blocked = []
     for item in port.watches:
-        if item.outlet.blocked:
+        if item.outlet.is_blocked:
             blocked.append(item)
         else:
             item.outlet.send(event)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from kvd.net.admission.ledger import SCARCE_PROGRESS_SECONDS
+from kvd.net.admission.memory_ledger import SCARCE_PROGRESS_SECONDS
 from kvd.net.admission.scheduler import QUANTUM_SECONDS
 from kvd.net.http2 import frames
 from kvd.net.http2.frames import END_HEADERS, PREFACE, frame, settings
@@ -57,7 +57,7 @@ def test_large_messages_of_all_clients_share_a_memory_budget():
     assert window_growth(start_rpc(waiting, 3, MIB, 5), 3) == 0
     for client, was_granted in zip(clients, granted, strict=True):
         if was_granted:
-            client.send(frames.reset(1, frames.CANCEL))
+            client.send(frames.rst_stream(1, frames.CANCEL))
     assert window_growth(waiting.output, 1) > 0
 
 
@@ -319,10 +319,10 @@ def test_large_response_chunk_counts_against_memory_until_fully_sent():
     )
     head.receiver = StreamReceiver()
     stream = Stream(None, 1, head, 0, 0)
-    stream.put(iter([bytes(MIB), b"x"]), MIB + 1)
-    assert stream.held_bytes < MIB
-    stream.take(1)
-    assert stream.held_bytes >= MIB
-    stream.take(MIB - 1)
-    stream.take(1)
-    assert stream.held_bytes == 0
+    stream.enqueue_data(iter([bytes(MIB), b"x"]), MIB + 1)
+    assert stream.buffered_bytes < MIB
+    stream.dequeue_data(1)
+    assert stream.buffered_bytes >= MIB
+    stream.dequeue_data(MIB - 1)
+    stream.dequeue_data(1)
+    assert stream.buffered_bytes == 0

@@ -23,7 +23,7 @@ from tests.net.http2.wire import REQUEST, RawClient, block, headers
 HEAD = headers(1, flags=END_HEADERS)  # a body follows
 LONG = frame(frames.DATA, 0, 1, b"x" * 16_385)
 OPEN = headers(1, flags=0)  # a header block that awaits CONTINUATION
-RESET = frames.reset(1, frames.CANCEL)
+RESET = frames.rst_stream(1, frames.CANCEL)
 
 
 def fields(*others: tuple[str, str], without: str = "") -> list[tuple[str, str]]:
@@ -64,7 +64,7 @@ FAULTS = [
     ),
     ("6.2 another frame before the end", [OPEN, headers(3)], frames.PROTOCOL_ERROR),
     ("6.3 priority of stream 0", [frame(2, 0, 0, bytes(5))], frames.PROTOCOL_ERROR),
-    ("6.4 reset of stream 0", [frames.reset(0, 0)], frames.PROTOCOL_ERROR),
+    ("6.4 reset of stream 0", [frames.rst_stream(0, 0)], frames.PROTOCOL_ERROR),
     ("6.4 size", [HEAD, frame(3, 0, 1, b"abc")], frames.FRAME_SIZE_ERROR),
     ("6.5 ack with content", [frame(4, 1, 0, bytes(6))], frames.FRAME_SIZE_ERROR),
     (

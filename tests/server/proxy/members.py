@@ -126,7 +126,7 @@ class RecordingOutlet:
     def __init__(self) -> None:
         self.pieces: list[bytes] = []
         self.end_seen = "open"
-        self.blocked = False
+        self.is_blocked = False
 
     def send(self, chunk: bytes) -> None:
         assert self.end_seen == "open"

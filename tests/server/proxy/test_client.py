@@ -367,7 +367,7 @@ def test_paused_response_body_is_not_read_from_the_member(members):
     taken = RecordingOutlet()
     source = got[0].begin(taken)
     assert members.last.reading
-    taken.blocked = True
+    taken.is_blocked = True
     members.last.respond(b"1\r\na\r\n")
     assert not members.last.reading
     source.resume()
@@ -406,7 +406,7 @@ def test_stalled_response_body_times_out_unless_the_proxy_paused_reading_it(log_
     for _ in range(3):
         members.clock.advance(1.9)
         members.last.respond(b"1\r\na\r\n")
-    taken.blocked = True
+    taken.is_blocked = True
     members.last.respond(b"1\r\na\r\n")
     members.clock.advance(100)
     assert taken.end_seen == "open"

@@ -19,7 +19,7 @@ from kvd.store.mvcc.rpc_errors import Rejection
 
 
 @attrs.define(eq=False, slots=False)
-class StepStream:
+class IncrementalResponseStream:
     """
     A ``RequestStream`` that serves one request with backpressure from the client.
 
@@ -40,7 +40,7 @@ class StepStream:
         self._is_closed = False
 
     # The request type depends on the method.
-    def prepare(self, request: Any) -> Deferred[Iterator[None]]:  # noqa: ANN401
+    def prepare_responses(self, request: Any) -> Deferred[Iterator[None]]:  # noqa: ANN401
         """
         Return a Deferred that fires with an iterator whose steps each send some
         responses.
@@ -50,20 +50,20 @@ class StepStream:
         raise NotImplementedError
 
     # The type depends on the method.
-    def received(self, request: Any) -> None:  # noqa: ANN401
+    def on_request(self, request: Any) -> None:  # noqa: ANN401
         """Start serving the call's only request."""
-        self._preparing = self.prepare(request).addCallbacks(
-            self._start_steps, self._failed
+        self._preparing = self.prepare_responses(request).addCallbacks(
+            self._start_sending, self._on_failure
         )
 
-    def half_closed(self) -> None:
+    def on_half_close(self) -> None:
         """Do nothing, because the client continues to read responses."""
 
     def resume(self) -> None:
         """Schedule the next responses, now that the client is reading again."""
-        if not (self._steps is None or self._is_scheduled or self._outlet.blocked):
+        if not (self._steps is None or self._is_scheduled or self._outlet.is_blocked):
             self._is_scheduled = True
-            self._scheduler.later(self._run_step)
+            self._scheduler.queue_task(self._send_next_responses)
 
     def stop(self) -> None:
         """
@@ -79,24 +79,24 @@ class StepStream:
         self.stop()
         self._outlet.end(rejection)
 
-    def _start_steps(self, steps: Iterator[None]) -> None:
+    def _start_sending(self, steps: Iterator[None]) -> None:
         self._steps = steps
         self.resume()
 
-    def _run_step(self) -> None:
+    def _send_next_responses(self) -> None:
         self._is_scheduled = False
         # Other streams may have filled the connection since this step was queued.
-        if self._steps is None or self._outlet.blocked:
+        if self._steps is None or self._outlet.is_blocked:
             return
         try:
             next(self._steps)
         except StopIteration:
             self.end()
         except Exception:  # noqa: BLE001 -- any error fails the call
-            self._failed(Failure())
+            self._on_failure(Failure())
         else:
             self.resume()
 
-    def _failed(self, failure: Failure) -> None:
+    def _on_failure(self, failure: Failure) -> None:
         if not self._is_closed:
             self.end(translate_failure(failure, "streaming a response"))

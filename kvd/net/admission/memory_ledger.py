@@ -67,7 +67,7 @@ _PROGRESS_DIVISOR: Final = 128
 _PROGRESS_BYTES_MAX: Final = 64 << 10
 
 
-class Reservation:
+class MemoryReservation:
     """
     Memory that counts against a client's memory budget, for one stream or connection.
 
@@ -88,7 +88,7 @@ class Reservation:
 
     def __init__(
         self,
-        ledger: Ledger,
+        ledger: MemoryLedger,
         flow: Flow,
         cancel: Cancel | None,
         is_backlog: bool,
@@ -131,7 +131,7 @@ class Reservation:
             granted.callback(None)
         return granted
 
-    def notify(self) -> None:
+    def notify_granted(self) -> None:
         """
         Tell the requester that its memory was granted, unless it has given up since.
         """
@@ -139,14 +139,14 @@ class Reservation:
         if granted is not None:
             granted()
 
-    def await_client(self) -> None:
+    def start_stall_timer(self) -> None:
         """
         Start timing how long the client stalls, unless that is already being timed.
         """
         if self.progress_at is None:
             self._ledger.start_stall_timer(self)
 
-    def note_progress(self, size: int, of_bytes: int = 0) -> None:
+    def record_bytes_transferred(self, size: int, of_bytes: int = 0) -> None:
         """
         Record that the client has sent or received ``size`` bytes.
 
@@ -160,7 +160,7 @@ class Reservation:
             if self.progress_at is not None:
                 self._ledger.start_stall_timer(self)
 
-    def stop_awaiting(self) -> None:
+    def stop_stall_timer(self) -> None:
         """
         Stop the stalled-client timeout, because the client now waits for the server.
         """
@@ -186,7 +186,7 @@ class Reservation:
         self._ledger.release(self)
 
 
-class Ledger:
+class MemoryLedger:
     """
     Tracks all memory that a member holds for its clients, and enforces the budget.
 
@@ -209,17 +209,17 @@ class Ledger:
         self.budget_bytes: Final = budget_bytes
         self._progress_seconds: Final = progress_seconds
         self._report: Final = report
-        self._by_flow: dict[Flow, dict[Reservation, None]] = {}
+        self._by_flow: dict[Flow, dict[MemoryReservation, None]] = {}
         # Pending requests for memory, grouped by client and kind, and then by
         # connection. The connections in a group are served round-robin.
-        self._waiting: dict[_Queue, dict[Flow, dict[Reservation, _Request]]] = {}
+        self._waiting: dict[_Queue, dict[Flow, dict[MemoryReservation, _Request]]] = {}
         # Maps each reservation that has requested memory to the wait queue that it
         # used.
-        self._requesters: dict[Reservation, _Queue] = {}
+        self._requesters: dict[MemoryReservation, _Queue] = {}
         self._granted_counts: dict[_Queue, int] = {}
         # Memory reservations whose client has yet to send or read data, longest wait
         # first.
-        self._watched: dict[Reservation, None] = {}
+        self._watched: dict[MemoryReservation, None] = {}
         self._sweep_call: IDelayedCall | None = None
         self._is_shedding = False
         self._released_bytes = 0  # bytes released since the last gc run
@@ -230,7 +230,7 @@ class Ledger:
         return self._root.reserved_bytes
 
     @property
-    def is_scarce(self) -> bool:
+    def is_memory_scarce(self) -> bool:
         """Whether more than half of the client memory budget is in use."""
         return 2 * self._root.reserved_bytes > self.budget_bytes
 
@@ -241,11 +241,11 @@ class Ledger:
         *,
         is_backlog: bool = False,
         is_response: bool = False,
-    ) -> Reservation:
-        """Create a memory :class:`Reservation` of zero bytes for a connection."""
-        return Reservation(self, flow, cancel, is_backlog, is_response)
+    ) -> MemoryReservation:
+        """Create a memory :class:`MemoryReservation` of zero bytes for a connection."""
+        return MemoryReservation(self, flow, cancel, is_backlog, is_response)
 
-    def resize(self, reservation: Reservation, size: int) -> None:
+    def resize(self, reservation: MemoryReservation, size: int) -> None:
         """Set a reservation's size, and start freeing memory if over budget."""
         flow, change = reservation.flow, size - reservation.size
         if not reservation.size:
@@ -255,17 +255,19 @@ class Ledger:
             if not self._by_flow[flow]:
                 del self._by_flow[flow]
         reservation.size = size
-        flow.add_bytes(change)
+        flow.add_reserved_bytes(change)
         used = self._root.reserved_bytes
         if reservation.is_backlog:
             flow.backlog_bytes += change
-            limit = SCARCE_BACKLOG_BYTES_MAX if self.is_scarce else BACKLOG_BYTES_MAX
+            limit = (
+                SCARCE_BACKLOG_BYTES_MAX if self.is_memory_scarce else BACKLOG_BYTES_MAX
+            )
             was_full, flow.is_full = flow.is_full, flow.backlog_bytes > limit
             if was_full and not flow.is_full:
-                self._scheduler.resume(flow)
+                self._scheduler.resume_delayed_requests(flow)
         if used > self.budget_bytes and change > 0 and not self._is_shedding:
             self._is_shedding = True
-            self._clock.callLater(0, self._shed_top_consumers)
+            self._clock.callLater(0, self._cancel_largest_memory_users)
         elif change < 0:
             self._released_bytes -= change
             if 4 * self._released_bytes > self.budget_bytes:
@@ -282,23 +284,23 @@ class Ledger:
         if gc.isenabled():
             gc.collect(1)
 
-    def release(self, reservation: Reservation) -> None:
+    def release(self, reservation: MemoryReservation) -> None:
         """Free a reservation's memory, and grant waiting requests that now fit."""
         reservation.granted = None
-        reservation.stop_awaiting()
+        reservation.stop_stall_timer()
         reservation.resize(0)
         queue = self._requesters.pop(reservation, None)
         if queue is None:
             return
-        if not self._withdraw_request(queue, reservation):
+        if not self._dequeue_memory_request(queue, reservation):
             self._granted_counts[queue] -= 1
             if not self._granted_counts[queue]:
                 del self._granted_counts[queue]
-        self._grant_waiting(queue)
+        self._grant_waiting_requests(queue)
 
     # -- Backpressure ------------------------------------------------------------------
 
-    def request(self, reservation: Reservation, size: int, granted: Task) -> bool:
+    def request(self, reservation: MemoryReservation, size: int, granted: Task) -> bool:
         """
         Grant ``size`` bytes and return True, or queue the request and return False.
         """
@@ -333,10 +335,12 @@ class Ledger:
         # queued.
         return (
             queue not in self._granted_counts
-            or flow.principal.account.reserved_bytes + size <= free_bytes
+            or flow.principal.memory_limit_owner.reserved_bytes + size <= free_bytes
         )
 
-    def _withdraw_request(self, queue: _Queue, reservation: Reservation) -> bool:
+    def _dequeue_memory_request(
+        self, queue: _Queue, reservation: MemoryReservation
+    ) -> bool:
         """Remove a pending request for memory. Return False if there was none."""
         flows = self._waiting.get(queue, {})
         requests = flows.get(reservation.flow, {})
@@ -348,7 +352,7 @@ class Ledger:
                 del self._waiting[queue]
         return True
 
-    def _grant_waiting(self, queue: _Queue) -> None:
+    def _grant_waiting_requests(self, queue: _Queue) -> None:
         while flows := self._waiting.get(queue):
             flow = next(iter(flows))
             reservation, (size, granted) = next(iter(flows[flow].items()))
@@ -357,15 +361,15 @@ class Ledger:
             # Move this connection to the back of the wait queue, so that memory is
             # granted round-robin.
             flows[flow] = flows.pop(flow)
-            self._withdraw_request(queue, reservation)
+            self._dequeue_memory_request(queue, reservation)
             self._granted_counts[queue] = self._granted_counts.get(queue, 0) + 1
             reservation.resize(max(size, reservation.size))
             reservation.granted = granted
-            self._scheduler.later(reservation.notify, flow)
+            self._scheduler.queue_task(reservation.notify_granted, flow)
 
     # -- Progress ----------------------------------------------------------------------
 
-    def start_stall_timer(self, reservation: Reservation) -> None:
+    def start_stall_timer(self, reservation: MemoryReservation) -> None:
         """Start or restart timing how long a reservation's client stalls."""
         self._watched.pop(reservation, None)
         self._watched[reservation] = None
@@ -374,14 +378,16 @@ class Ledger:
 
     def _schedule_stall_check(self, seconds: float) -> None:
         if self._watched and self._sweep_call is None:
-            self._sweep_call = self._clock.callLater(seconds, self._cancel_stalled)
+            self._sweep_call = self._clock.callLater(
+                seconds, self._cancel_stalled_requests
+            )
 
-    def stop_stall_timer(self, reservation: Reservation) -> None:
+    def stop_stall_timer(self, reservation: MemoryReservation) -> None:
         """Stop timing how long a reservation's client stalls."""
         del self._watched[reservation]
         reservation.progress_at = None
 
-    def _cancel_stalled(self) -> None:
+    def _cancel_stalled_requests(self) -> None:
         self._sweep_call = None
         now = self._clock.seconds()
         until = now + _CANCEL_SECONDS
@@ -395,21 +401,21 @@ class Ledger:
                 break
         self._schedule_stall_check(pause)
 
-    def _stalled_reservations(self, now: float) -> list[Reservation]:
+    def _stalled_reservations(self, now: float) -> list[MemoryReservation]:
         """
         List the reservations whose clients may have stalled too long, oldest first.
         """
         seconds = self._progress_seconds
-        if self._waiting or self.is_scarce:
+        if self._waiting or self.is_memory_scarce:
             seconds = min(seconds, SCARCE_PROGRESS_SECONDS)
-        stalled: list[Reservation] = []
+        stalled: list[MemoryReservation] = []
         for reservation in self._watched:
             if now - (reservation.progress_at or 0.0) < seconds:
                 break
             stalled.append(reservation)
         return stalled
 
-    def _has_stalled_too_long(self, reservation: Reservation, now: float) -> bool:
+    def _has_stalled_too_long(self, reservation: MemoryReservation, now: float) -> bool:
         """
         Return whether a reservation's client has stalled for too long.
 
@@ -421,7 +427,7 @@ class Ledger:
             return False
         principal, waiting = reservation.flow.principal, self._waiting
         is_needed = (
-            self.is_scarce
+            self.is_memory_scarce
             or (principal, False) in waiting
             or (principal, True) in waiting
             # The request for memory may be queued under the client's previous identity,
@@ -442,7 +448,7 @@ class Ledger:
 
     # -- Shedding ----------------------------------------------------------------------
 
-    def _shed_top_consumers(self) -> None:
+    def _cancel_largest_memory_users(self) -> None:
         """
         Cancel the top memory users' requests until an eighth of the budget is free.
         """
@@ -453,7 +459,9 @@ class Ledger:
         flows = sorted(self._by_flow, key=_memory_usage, reverse=True)
         until = self._clock.seconds() + _CANCEL_SECONDS
         for flow in flows:
-            for reservation in sorted(self._by_flow.get(flow, ()), key=_shed_order):
+            for reservation in sorted(
+                self._by_flow.get(flow, ()), key=_cancellation_sort_key
+            ):
                 if reservation.cancel is None:
                     # This reservation's request cannot be canceled, but will finish
                     # soon. Count its memory as freed, so that smaller requests are not
@@ -465,10 +473,12 @@ class Ledger:
                     return
                 if self._clock.seconds() >= until:
                     self._is_shedding = True
-                    self._clock.callLater(0, self._shed_top_consumers)
+                    self._clock.callLater(0, self._cancel_largest_memory_users)
                     return
 
-    def _cancel_reservation(self, reservation: Reservation, *, is_shed: bool) -> None:
+    def _cancel_reservation(
+        self, reservation: MemoryReservation, *, is_shed: bool
+    ) -> None:
         cancel = reservation.cancel
         self.release(reservation)
         if cancel is not None:
@@ -479,11 +489,11 @@ class Ledger:
 def _memory_usage(flow: Flow) -> tuple[int, int, int]:
     principal = flow.principal
     return (
-        principal.account.reserved_bytes,
+        principal.memory_limit_owner.reserved_bytes,
         principal.reserved_bytes,
         flow.reserved_bytes,
     )
 
 
-def _shed_order(reservation: Reservation) -> tuple[bool, int]:
+def _cancellation_sort_key(reservation: MemoryReservation) -> tuple[bool, int]:
     return reservation.closes_flow, -reservation.size

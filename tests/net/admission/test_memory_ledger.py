@@ -6,7 +6,7 @@ import weakref
 
 import pytest
 
-from kvd.net.admission.ledger import SCARCE_PROGRESS_SECONDS, SMALL_BYTES
+from kvd.net.admission.memory_ledger import SCARCE_PROGRESS_SECONDS, SMALL_BYTES
 from tests.net.admission.harness import BUDGET, MIB, PROGRESS_SECONDS
 
 
@@ -110,27 +110,27 @@ def test_client_using_little_memory_is_kept_even_if_the_largest_cannot_be_droppe
 
 def test_stalled_stream_is_canceled_while_another_on_its_connection_progresses(member):
     flow = member.flow("10.0.0.1")
-    member.reserve(flow, "stalled", MIB).await_client()
+    member.reserve(flow, "stalled", MIB).start_stall_timer()
     reading = member.reserve(flow, "reading", MIB)
-    reading.await_client()
+    reading.start_stall_timer()
     for _ in range(int(PROGRESS_SECONDS) + 2):
-        reading.note_progress(MIB // 64)
+        reading.record_bytes_transferred(MIB // 64)
         member.wait(1)
     assert member.canceled == [("stalled", False)]
 
 
 def test_client_that_trickles_single_bytes_is_canceled_as_stalled(member):
     trickle = member.reserve(member.flow("10.0.0.1"), "trickle", MIB)
-    trickle.await_client()
+    trickle.start_stall_timer()
     for _ in range(int(PROGRESS_SECONDS) + 2):
-        trickle.note_progress(1)
+        trickle.record_bytes_transferred(1)
         member.wait(1)
     assert member.canceled == [("trickle", False)]
 
 
 def test_stalled_client_is_canceled_sooner_while_other_requests_wait_for_memory(member):
     flow = member.flow("10.0.0.1")
-    request(member, flow, "stalled", BUDGET // 2).await_client()
+    request(member, flow, "stalled", BUDGET // 2).start_stall_timer()
     request(member, flow, "waiting", MIB)
     member.wait(int(SCARCE_PROGRESS_SECONDS) + 1)
     assert member.canceled == [("stalled", False)]
@@ -141,9 +141,9 @@ def test_stalled_client_is_canceled_sooner_while_other_requests_wait_for_memory(
 def test_client_over_its_memory_share_does_not_make_others_time_out_sooner(
     member, is_scarce
 ):
-    member.reserve(member.flow("10.0.0.2"), "other", MIB).await_client()
+    member.reserve(member.flow("10.0.0.2"), "other", MIB).start_stall_timer()
     flow = member.flow("10.0.0.1")
-    member.reserve(flow, "own", MIB).await_client()
+    member.reserve(flow, "own", MIB).start_stall_timer()
     request(member, flow, "granted", BUDGET // 2 if is_scarce else MIB)
     request(member, flow, "waiting", BUDGET // 2)
     member.wait(int(SCARCE_PROGRESS_SECONDS) + 1)
@@ -154,8 +154,8 @@ def test_client_over_its_memory_share_does_not_make_others_time_out_sooner(
 
 def test_stream_waiting_on_the_server_is_never_canceled_as_stalled(member):
     reservation = member.reserve(member.flow("10.0.0.1"), "complete", MIB)
-    reservation.await_client()
-    reservation.stop_awaiting()
+    reservation.start_stall_timer()
+    reservation.stop_stall_timer()
     member.wait(2 * int(PROGRESS_SECONDS))
     assert member.canceled == []
     assert not member.clock.getDelayedCalls()
@@ -179,7 +179,7 @@ def test_random_operations_leak_no_reserved_memory_and_no_waiting_request(member
         elif action < 0.5:
             live.append(member.reserve(flow, number, size, is_backlog=True))
         elif action < 0.6:
-            member.control.identify(flow, chance.choice("abc"))
+            member.control.attribute_to_user(flow, chance.choice("abc"))
         elif live:
             reservation = live.pop(chance.randrange(len(live)))
             waiting.discard(reservation)
@@ -200,7 +200,7 @@ def test_random_operations_leak_no_reserved_memory_and_no_waiting_request(member
 def test_memory_limit_holds_when_a_connection_authenticates_while_requests_wait(member):
     flow = member.flow("10.0.0.1", needs_user=True)
     reservations = [request(member, flow, number, MIB) for number in range(100)]
-    member.control.identify(flow, "app")
+    member.control.attribute_to_user(flow, "app")
     reservations[0].release()
     assert member.ledger.used_bytes == BUDGET // 2
 

@@ -10,7 +10,7 @@ from twisted.internet.defer import Deferred
 from kvd.net.admission.principals import Flow, Principal
 from kvd.net.admission.scheduler import Scheduler
 
-LOG_SECONDS: Final = 0.01
+APPLY_BUDGET_SECONDS: Final = 0.01
 """Maximum total expected apply time of the unapplied expensive Raft entries."""
 
 _ENTRIES_MAX: Final = 16
@@ -19,7 +19,7 @@ _ENTRIES_MAX: Final = 16
 _DECAY: Final = 0.9
 
 
-class LogBudget:
+class ApplyTimeBudget:
     """
     Limits the unapplied Raft entries that may be slow to apply despite a small size.
 
@@ -39,10 +39,10 @@ class LogBudget:
         self._report: Final = report
         # Maps the permit (ticket) of each expensive Raft entry in flight to the entry's
         # expected apply time.
-        self._admitted: dict[LogTicket, float] = {}
-        self._waiting: dict[Principal, dict[LogTicket, None]] = {}
+        self._admitted: dict[ProposalPermit, float] = {}
+        self._waiting: dict[Principal, dict[ProposalPermit, None]] = {}
 
-    def acquire(self, least_seconds: float) -> Deferred[LogTicket]:
+    def acquire(self, least_seconds: float) -> Deferred[ProposalPermit]:
         """
         Wait until the current connection may propose an expensive Raft entry.
 
@@ -51,70 +51,77 @@ class LogBudget:
             entry has been applied or has failed. Canceling the Deferred leaves the
             queue.
         """
-        flow = self.scheduler.flow
-        ticket = LogTicket(self, flow, max(least_seconds, LOG_SECONDS / _ENTRIES_MAX))
-        if not self._waiting and self._try_admit_ticket(ticket):
-            ticket.notify()
+        flow = self.scheduler.current_flow
+        permit = ProposalPermit(
+            self, flow, max(least_seconds, APPLY_BUDGET_SECONDS / _ENTRIES_MAX)
+        )
+        if not self._waiting and self._try_grant_permit(permit):
+            permit.notify_granted()
         else:
-            self._waiting.setdefault(ticket.principal, {})[ticket] = None
-            self._report(ticket.principal, "throttled")
-        return ticket.admitted
+            self._waiting.setdefault(permit.principal, {})[permit] = None
+            self._report(permit.principal, "throttled")
+        return permit.admitted
 
-    def release(self, ticket: LogTicket) -> None:
+    def release(self, permit: ProposalPermit) -> None:
         """
         Stop counting a Raft entry's apply time, and admit waiting entries that fit.
         """
-        self._admitted.pop(ticket, None)
-        self._dequeue_ticket(ticket)
+        self._admitted.pop(permit, None)
+        self._dequeue_permit(permit)
         while self._waiting:
             principal = next(iter(self._waiting))
-            ticket = next(iter(self._waiting[principal]))
-            if not self._try_admit_ticket(ticket):
+            permit = next(iter(self._waiting[principal]))
+            if not self._try_grant_permit(permit):
                 return
             self._waiting[principal] = self._waiting.pop(principal)
-            self._dequeue_ticket(ticket)
+            self._dequeue_permit(permit)
             # Wake the admitted request from the background task queue. Its own
             # connection's queue may be long, and other clients' expensive entries would
             # have to wait meanwhile.
-            self.scheduler.later(ticket.notify, self.scheduler.background)
+            self.scheduler.queue_task(permit.notify_granted, self.scheduler.background)
 
-    def _try_admit_ticket(self, ticket: LogTicket) -> bool:
-        seconds = max(ticket.least_seconds, ticket.principal.entry_seconds)
-        if self._admitted and sum(self._admitted.values()) + seconds > LOG_SECONDS:
+    def _try_grant_permit(self, permit: ProposalPermit) -> bool:
+        seconds = max(permit.least_seconds, permit.principal.entry_seconds)
+        if (
+            self._admitted
+            and sum(self._admitted.values()) + seconds > APPLY_BUDGET_SECONDS
+        ):
             return False
-        self._admitted[ticket] = seconds
+        self._admitted[permit] = seconds
         return True
 
-    def _dequeue_ticket(self, ticket: LogTicket) -> None:
-        tickets = self._waiting.get(ticket.principal)
-        if tickets is not None:
-            tickets.pop(ticket, None)
-            if not tickets:
-                del self._waiting[ticket.principal]
+    def _dequeue_permit(self, permit: ProposalPermit) -> None:
+        permits = self._waiting.get(permit.principal)
+        if permits is not None:
+            permits.pop(permit, None)
+            if not permits:
+                del self._waiting[permit.principal]
 
 
-class LogTicket:
+class ProposalPermit:
     """A permit to propose one Raft entry that may be slow to apply."""
 
-    def __init__(self, budget: LogBudget, flow: Flow, least_seconds: float) -> None:
+    def __init__(
+        self, budget: ApplyTimeBudget, flow: Flow, least_seconds: float
+    ) -> None:
         self._budget: Final = budget
         self.flow: Final = flow
         self.principal: Final = flow.principal
         self.least_seconds: Final = least_seconds
-        self.admitted: Final[Deferred[LogTicket]] = Deferred(self._on_cancel)
+        self.admitted: Final[Deferred[ProposalPermit]] = Deferred(self._on_cancel)
 
-    def _on_cancel(self, _: Deferred[LogTicket]) -> None:
+    def _on_cancel(self, _: Deferred[ProposalPermit]) -> None:
         self._budget.release(self)
 
-    def notify(self) -> None:
+    def notify_granted(self) -> None:
         """
         Tell the waiting request that it may propose its Raft entry, unless canceled.
         """
         if not self.admitted.called:
             scheduler = self._budget.scheduler
-            previous = scheduler.switch(self.flow)
+            previous = scheduler.switch_flow(self.flow)
             self.admitted.callback(self)
-            scheduler.switch(previous)
+            scheduler.switch_flow(previous)
 
     def release(self) -> None:
         """Record how long the Raft entry took to apply, and admit waiting entries."""

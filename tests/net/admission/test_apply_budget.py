@@ -2,13 +2,13 @@
 
 from twisted.internet.defer import CancelledError
 
-from kvd.net.admission.log_budget import LOG_SECONDS
+from kvd.net.admission.apply_budget import APPLY_BUDGET_SECONDS
 
 
 def acquire(member, flow, tickets, count=1, least_seconds=0.0):
-    previous = member.scheduler.switch(flow)
-    waiting = [member.control.log_budget.acquire(least_seconds) for _ in range(count)]
-    member.scheduler.switch(previous)
+    previous = member.scheduler.switch_flow(flow)
+    waiting = [member.control.apply_budget.acquire(least_seconds) for _ in range(count)]
+    member.scheduler.switch_flow(previous)
     return [deferred.addCallback(tickets.append) for deferred in waiting]
 
 
@@ -24,7 +24,13 @@ def test_entry_too_slow_for_the_apply_time_limit_is_proposed_with_no_other_in_fl
     member,
 ):
     tickets = []
-    acquire(member, member.flow("10.0.0.1"), tickets, 3, least_seconds=10 * LOG_SECONDS)
+    acquire(
+        member,
+        member.flow("10.0.0.1"),
+        tickets,
+        3,
+        least_seconds=10 * APPLY_BUDGET_SECONDS,
+    )
     assert len(tickets) == 1
     tickets.pop().release()
     member.iterate()
@@ -34,7 +40,7 @@ def test_entry_too_slow_for_the_apply_time_limit_is_proposed_with_no_other_in_fl
 def test_slow_measured_apply_time_reduces_the_number_of_entries_in_flight(member):
     flow, tickets = member.flow("10.0.0.1"), []
     acquire(member, flow, tickets, 100)
-    flow.apply_seconds = LOG_SECONDS
+    flow.apply_seconds = APPLY_BUDGET_SECONDS
     while tickets:
         tickets.pop().release()
     member.iterate()
@@ -43,8 +49,8 @@ def test_slow_measured_apply_time_reduces_the_number_of_entries_in_flight(member
 
 def test_clients_are_admitted_to_the_raft_log_round_robin(member):
     heavy, light, tickets = member.flow("10.0.0.1"), member.flow("10.0.0.2"), []
-    acquire(member, heavy, tickets, 100, LOG_SECONDS)
-    acquire(member, light, tickets, 1, LOG_SECONDS)
+    acquire(member, heavy, tickets, 100, APPLY_BUDGET_SECONDS)
+    acquire(member, light, tickets, 1, APPLY_BUDGET_SECONDS)
     for _ in range(2):
         tickets.pop().release()
         member.iterate()
@@ -53,7 +59,7 @@ def test_clients_are_admitted_to_the_raft_log_round_robin(member):
 
 def test_canceled_request_lets_the_next_waiting_request_into_the_raft_log(member):
     flow, tickets = member.flow("10.0.0.1"), []
-    _, second, _ = acquire(member, flow, tickets, 3, LOG_SECONDS)
+    _, second, _ = acquire(member, flow, tickets, 3, APPLY_BUDGET_SECONDS)
     tickets.pop().release()
     second.addErrback(lambda failure: failure.trap(CancelledError)).cancel()
     member.iterate()
