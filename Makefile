@@ -32,7 +32,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help run compiled native quick test tools format lint types imports unit simulation conformance \
 	integration browser on-native fresh docs deb release picture tables proto news bench bench-check \
-	bench-neighbors soak s3 kubernetes fuzz fuzz-planted spelling constraints clean
+	bench-neighbors soak s3 upgrade kubernetes fuzz fuzz-planted spelling constraints clean
 
 help: ## show this list of targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
@@ -139,7 +139,7 @@ unit: $(TESTS) ## run unit tests; the core packages need 100 % branch coverage
 	@$(PYTEST) -n $(WORKERS) $(COMPLETE:%=--ignore=tests/%) \
 		--ignore=tests/simulation --ignore=tests/conformance --ignore=tests/integration \
 		--ignore=tests/browser --ignore=tests/fresh --ignore=tests/s3 \
-		--ignore=tests/kubernetes
+		--ignore=tests/kubernetes --ignore=tests/upgrade
 
 simulation: $(TESTS) ## run whole clusters on a simulated clock, network and disk
 	@$(PYTEST) -n $(WORKERS) tests/simulation $(ELSEWHERE)
@@ -170,6 +170,10 @@ on-native: compiled ## test the native build; choose tests with ON_NATIVE="tests
 # the network.
 fresh: $(TESTS) ## follow the installation and recovery guides on a clean Debian 12 and 13
 	@$(PYTEST) -x tests/fresh
+
+# Not part of make test, because it needs the Git history.
+upgrade: $(TESTS) ## upgrade a cluster of the previous release under load, member by member
+	@$(PYTEST) tests/upgrade
 
 # Not part of make test, because Debian has no S3 server. conda-forge has seaweedfs.
 s3: $(TESTS) ## test continuous backup against SeaweedFS; needs weed in PATH

@@ -1,8 +1,9 @@
 """
 Tests that data directories written by earlier releases can be opened.
 
-``data/0.1.tar.gz`` holds a snapshot and the WAL after it. It was written by commit
-2da07360, the last 0.1.0 commit without v3 users.
+Each archive in ``data`` holds a snapshot and the WAL after it, with the same keys.
+``0.1`` was written by commit 2da07360, the last 0.1.0 commit without v3 users, and
+``1.0.0`` by that release.
 """
 
 from __future__ import annotations
@@ -32,16 +33,16 @@ def value(member: MemberProcess, key: bytes, **fields: object) -> bytes:
     return b64decode(request_json(member, "/v3/kv/range", **fields)["kvs"][0]["value"])
 
 
-@pytest.mark.parametrize("release", ["0.1"])
+@pytest.mark.parametrize(("release", "motto_index"), [("0.1", 12), ("1.0.0", 17)])
 def test_data_directory_written_by_an_earlier_release_is_fully_readable(
-    tmp_path, release
+    tmp_path, release, motto_index
 ):
     unpack = ["tar", "-xz", "--no-same-owner", "-C", tmp_path, "-f"]
     subprocess.run([*unpack, DATA / f"{release}.tar.gz"], check=True)
 
     with MemberProcess(directory=tmp_path) as member:
         motto = request_json(member, "/v2/keys/motto")["node"]
-        assert (motto["value"], motto["createdIndex"]) == ("after", 12)
+        assert (motto["value"], motto["createdIndex"]) == ("after", motto_index)
         assert [
             user["user"] for user in request_json(member, "/v2/auth/users")["users"]
         ] == ["ann"]

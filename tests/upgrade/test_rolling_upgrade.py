@@ -1,0 +1,194 @@
+"""
+A rolling upgrade from the previous release, under load. Run it with ``make upgrade``.
+
+The previous release is taken from the Git history, and runs with today's dependencies.
+"""
+
+from __future__ import annotations
+
+import itertools
+import json
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Self
+
+import pytest
+
+from kvd.client import ClientError
+from kvd.client.sync import Client
+from kvd.client.v3 import prefix
+from tests.servers import Implementation, Server, cluster, kill_all, start_all
+
+ROOT = Path(__file__).parents[2]
+PREVIOUS_COMMIT = "4b0cdd1bf3c257c2e2949f8935ad503342aefd82"  # 1.0.0
+PREVIOUS_MAIN = "kvd.command"
+PREVIOUS_FEATURE_LEVEL = 4
+# Enough for the previous release to compact its log while a member is stopped.
+WRITES_PER_STEP = 150
+SNAPSHOT_OPTIONS = {"snapshot-count": 50, "snapshot-catchup-entries": 10}
+
+
+class VersionedServer(Server):
+    """A member that runs the source in ``previous``, or else the current code."""
+
+    previous: Path | None = None
+
+    def _command(self, file: Path) -> list[str]:
+        if self.previous is None:
+            return super()._command(file)
+        program = f"import sys; sys.path.insert(0, {str(self.previous)!r}); "
+        program += f"from {PREVIOUS_MAIN} import main; main()"
+        return [sys.executable, "-c", program, "--config-file", str(file)]
+
+    def metric(self, name: str) -> float | None:
+        for line in self.fetch("/metrics")[2].decode().splitlines():
+            if line.startswith(f"{name} "):
+                return float(line.split()[1])
+        return None
+
+
+def wait_until(condition: Callable[[], object]) -> None:
+    for _ in range(3000):
+        if condition():
+            return
+        time.sleep(0.05)
+    raise AssertionError("the condition never became true")
+
+
+class Load:
+    """
+    Writes new keys through both APIs and all members, until it is stopped.
+
+    :ivar revisions: the revision of each acknowledged v3 write, in order.
+    :ivar indexes: the index of each acknowledged v2 write, in order.
+    """
+
+    def __init__(self, servers: list[VersionedServer]) -> None:
+        self._servers = servers
+        self._stopping = threading.Event()
+        self._thread = threading.Thread(target=self._write)
+        self.revisions: dict[str, int] = {}
+        self.indexes: dict[str, int] = {}
+
+    def __enter__(self) -> Self:
+        self._thread.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._stopping.set()
+        self._thread.join()
+
+    def _write(self) -> None:
+        with Client([server.url for server in self._servers]) as client:
+            for number, server in enumerate(itertools.cycle(self._servers)):
+                if self._stopping.is_set():
+                    return
+                key = f"/load/{number}"
+                status, _, body = server.fetch(f"/v2/keys{key}", "PUT", "value=v")
+                if status == 201:
+                    self.indexes[key] = json.loads(body)["node"]["modifiedIndex"]
+                try:
+                    self.revisions[key] = client.put(key, "v")
+                except ClientError:
+                    continue  # The write was in flight on the member that was stopped.
+
+    def wait_for_more_writes(self) -> None:
+        goal = len(self.revisions) + WRITES_PER_STEP
+        wait_until(lambda: len(self.revisions) >= goal)
+
+
+@pytest.fixture
+def previous(tmp_path) -> Path:
+    """The source of the previous release."""
+    command = ["git", "-C", ROOT, "archive", PREVIOUS_COMMIT, "kvd", "twisted"]
+    archive = subprocess.run(command, stdout=subprocess.PIPE, check=True).stdout
+    directory = tmp_path / "previous"
+    directory.mkdir()
+    subprocess.run(["tar", "-x", "-C", directory], input=archive, check=True)
+    return directory
+
+
+@pytest.fixture
+def servers(tmp_path, previous) -> Iterator[list[VersionedServer]]:
+    """A running cluster of three members of the previous release."""
+    servers = [
+        VersionedServer(server.implementation, server.location, server.options)
+        for server in cluster(Implementation.KVD, tmp_path, 3, **SNAPSHOT_OPTIONS)
+    ]
+    for server in servers:
+        server.previous = previous
+    start_all(servers)
+    yield servers
+    kill_all(servers)
+
+
+def restart(server: VersionedServer, previous: Path | None, load: Load) -> None:
+    """Restart a member with another version, after the others have moved far ahead."""
+    assert server.stop() == 0
+    load.wait_for_more_writes()
+    server.previous = previous
+    server.start()
+    server.wait_ready(index=max(load.indexes.values()))
+    load.wait_for_more_writes()
+
+
+def feature_levels(servers: list[VersionedServer]) -> set[float | None]:
+    return {server.metric("kvd_feature_level") for server in servers}
+
+
+def assert_has_every_write(server: VersionedServer, load: Load) -> None:
+    with Client([server.url]) as client:
+        stored = {kv.name: kv.mod_revision for kv in client.scan(prefix("/load/"))}
+    assert load.revisions.items() <= stored.items()
+    nodes = json.loads(server.fetch("/v2/keys/load?quorum=true")[2])["node"]["nodes"]
+    stored = {node["key"]: node["modifiedIndex"] for node in nodes}
+    assert load.indexes.items() <= stored.items()
+
+
+@pytest.mark.parametrize("leader_first", [False, True])
+def test_rolling_upgrade_under_load_loses_no_write_watch_event_or_lease(
+    servers, previous, leader_first
+):
+    """One member is also rolled back, which must work until the last is upgraded."""
+    leader = servers[0].leader_name()
+    first, second, last = sorted(
+        servers, key=lambda server: server.name == leader, reverse=leader_first
+    )
+    with Client([server.url for server in servers]) as client:
+        lease = client.lease(15)
+        client.put("/session", "alive", lease=lease)
+        watch = client.watch(prefix("/load/"), relist=False)
+        with Load(servers) as load:
+            load.wait_for_more_writes()
+            for server, version in [
+                (first, None),
+                (second, None),
+                (first, previous),
+                (first, None),
+            ]:
+                restart(server, version, load)
+                assert feature_levels(servers) == {PREVIOUS_FEATURE_LEVEL}
+            restart(last, None, load)
+            newest = last.metric("kvd_feature_level_max")
+            assert newest > PREVIOUS_FEATURE_LEVEL
+            wait_until(lambda: feature_levels(servers) == {newest})
+            load.wait_for_more_writes()
+
+        for numbers in (load.revisions.values(), load.indexes.values()):
+            assert list(numbers) == sorted(set(numbers))
+        first_revision, final = (
+            min(load.revisions.values()),
+            client.put("/load/end", ""),
+        )
+        watched = [watch.next(60).revision for _ in range(first_revision, final + 1)]
+        assert watched == list(range(first_revision, final + 1))
+        assert client.get("/session").text == "alive"
+
+    kill_all(servers)
+    start_all(servers)
+    for server in servers:
+        assert_has_every_write(server, load)
