@@ -13,6 +13,7 @@ peer traffic and timers run between quanta.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Generator
 from functools import partial
 from heapq import heappop, heappush
@@ -36,6 +37,13 @@ QUANTUM_SECONDS: Final = 0.003
 The CPU time that all clients together may use in one reactor iteration.
 
 A write takes two iterations, so another busy client delays it by about twice this time.
+"""
+
+TURN_SECONDS: Final = 0.001
+"""
+The CPU time after which a task should yield if other clients are waiting.
+
+A request waits for about one such turn of each busy client.
 """
 
 STEP_BYTES: Final = 32 << 10
@@ -97,6 +105,7 @@ class Scheduler:
         self._read_count = 0
         self._background_until = 0.0
         self._is_scheduled = False
+        self._cleanups: Final[deque[tuple[Task, Flow]]] = deque()
         # A sequence number that orders queued clients and connections whose
         # fair-queuing virtual times are equal.
         self._sequence = 0
@@ -188,7 +197,10 @@ class Scheduler:
             return size <= SHORT_BYTES
         now = self._seconds()
         if self.current is not None:
-            return now - self.since < self._left_seconds
+            seconds = now - self.since
+            return seconds < self._left_seconds and (
+                seconds < TURN_SECONDS or not self.root.queue
+            )
         if not self._background_until:
             self._background_until = now + QUANTUM_SECONDS
             self._schedule_time_slice()
@@ -217,6 +229,16 @@ class Scheduler:
             flow.ready_at = self._seconds()
         flow.tasks.append(task)
         self._enqueue(flow)
+        self._schedule_time_slice()
+
+    def queue_cleanup(self, task: Task, flow: Flow) -> None:
+        """
+        Queue a task that frees the memory of a closed connection.
+
+        These tasks have a time slice of their own. In the fair queue, they would wait
+        while other connections keep allocating the memory that they are about to free.
+        """
+        self._cleanups.append((task, flow))
         self._schedule_time_slice()
 
     def queue_request(self, flow: Flow, task: Task) -> None:
@@ -270,9 +292,9 @@ class Scheduler:
         :returns: a Deferred that fires with the generator's result. Canceling it drops
             the generator.
         """
-        result: Deferred[T] = Deferred()
-        self.queue_task(_GeneratorTask(self, steps, result).step, flow)
-        return result
+        task = _GeneratorTask(self, steps)
+        self.queue_task(task.step, flow)
+        return task.result
 
     def run_generator(self, steps: Generator[None, None, T]) -> T | Deferred[T]:
         """
@@ -314,6 +336,9 @@ class Scheduler:
 
     def _run_time_slice(self) -> None:
         self._left_seconds = QUANTUM_SECONDS
+        while self._cleanups and self._left_seconds > 0:
+            self._run_task(*self._cleanups.popleft())
+        self._left_seconds = QUANTUM_SECONDS
         self._read_count = self._after_reading.read_count
         self._background_until = 0.0
         while self.root.queue and self._left_seconds > 0:
@@ -321,7 +346,7 @@ class Scheduler:
         self._is_scheduled = False
         if self.root.queue:
             self.contended_seconds += QUANTUM_SECONDS - self._left_seconds
-        if self.root.queue or self._background_until:
+        if self.root.queue or self._cleanups or self._background_until:
             self._schedule_time_slice()
 
     def _run_next_task(self) -> None:
@@ -334,7 +359,15 @@ class Scheduler:
             path.append(child)
             share = child
         flow = cast(Flow, share)
-        task = flow.tasks.popleft()
+        self._run_task(flow.tasks.popleft(), flow)
+        # Requeue the task's connection and its ancestors only now, so that their queue
+        # positions include the CPU time of this task.
+        for share in reversed(path):
+            share.is_queued = False
+            if share.queue or (share is flow and flow.tasks):
+                self._enqueue(share)
+
+    def _run_task(self, task: Task, flow: Flow) -> None:
         previous = self.switch_flow(flow)
         self.waited_seconds = max(self.since - flow.ready_at, 0.0)
         self.since -= _TASK_SECONDS_MIN
@@ -344,12 +377,6 @@ class Scheduler:
             _log.failure("internal error in a background task")
         self.switch_flow(previous)
         self.waited_seconds, flow.ready_at = 0.0, self.since
-        # Requeue the task's connection and its ancestors only now, so that their queue
-        # positions include the CPU time of this task.
-        for share in reversed(path):
-            share.is_queued = False
-            if share.queue or (share is flow and flow.tasks):
-                self._enqueue(share)
 
 
 def _advance_virtual_time(flow: Flow, seconds: float) -> None:
@@ -364,25 +391,32 @@ class _GeneratorTask(Generic[T]):
     """
     A generator that runs as a series of tasks.
 
-    Only the queue refers to it. After a cancellation, reference counting therefore
-    frees what the generator holds, such as a pinned revision.
+    :ivar result: fires with the generator's result. Canceling it drops the generator
+        at once, which frees what it holds, such as a pinned revision.
     """
 
-    def __init__(
-        self, scheduler: Scheduler, steps: Generator[None, None, T], result: Deferred[T]
-    ) -> None:
+    def __init__(self, scheduler: Scheduler, steps: Generator[None, None, T]) -> None:
         self._scheduler = scheduler
-        self._steps = steps
-        self._result = result
+        self._steps: Generator[None, None, T] | None = steps
+        self.result: Final[Deferred[T]] = Deferred(self._drop_generator)
+
+    def _drop_generator(self, _result: object) -> None:
+        self._steps = None
 
     def step(self) -> None:
-        if self._result.called:
+        steps = self._steps
+        if steps is None:
             return
         try:
-            next(self._steps)
+            next(steps)
         except StopIteration as end:
-            self._result.callback(end.value)
+            self._finish(end.value)
         except Exception:  # noqa: BLE001 -- reported, and other work continues
-            self._result.errback(Failure())
+            self._finish(Failure())
         else:
             self._scheduler.queue_task(self.step)
+
+    def _finish(self, outcome: T | Failure) -> None:
+        # The generator's last step may have caused its own cancellation.
+        if not self.result.called:
+            self.result.callback(outcome)

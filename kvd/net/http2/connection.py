@@ -310,15 +310,28 @@ class Http2Connection:
                 action(stream)
             if streams and not self._scheduler.has_time_left():
                 rest = partial(self._apply_to_remaining_streams, streams, action)
-                self._scheduler.queue_task(rest, self._flow)
+                if self._closing:
+                    self._scheduler.queue_cleanup(rest, self._flow)
+                else:
+                    self._scheduler.queue_task(rest, self._flow)
                 break
         self.flush()
 
     def _drop_streams(self) -> None:
         layer = self._layer
         layer.close()
-        self._stream_memory.close()
-        self._for_each_stream(list(layer.streams.values()), layer.drop_stream)
+        # The streams stay counted against the memory budget until they are dropped.
+        self._stream_memory.cancel = None
+        self._for_each_stream(list(layer.streams.values()), self._drop_stream)
+        self._count_stream_memory()
+
+    def _drop_stream(self, stream: Stream) -> None:
+        self._layer.drop_stream(stream)
+        self._count_stream_memory()
+
+    def _count_stream_memory(self) -> None:
+        size = self._layer.stream_bytes // _CHARGE_BYTES * _CHARGE_BYTES
+        self._stream_memory.resize(size)
 
     # -- Keepalive ---------------------------------------------------------------------
 
@@ -376,9 +389,8 @@ class Http2Connection:
         layer = self._layer
         if self._closing:
             return
-        size = layer.stream_bytes // _CHARGE_BYTES * _CHARGE_BYTES
-        if size != self._stream_memory.size:
-            self._stream_memory.resize(size)
+        if layer.stream_bytes >= _CHARGE_BYTES or self._stream_memory.size:
+            self._count_stream_memory()
         if layer.is_blocked:
             if layer.unsent_frame_count > WAITING_FRAMES_MAX:
                 # Abort later, because a stream may be in the middle of writing.

@@ -27,7 +27,7 @@ _CONNECTION_FIELDS: Final = frozenset(
     )
 )
 _LENGTH_DIGITS_MAX: Final = 18
-STREAM_BYTES: Final = 2 << 10
+STREAM_BYTES: Final = 3 << 10
 """Approximate memory of an open stream and its call, without the request itself."""
 
 

@@ -254,3 +254,40 @@ def test_state_of_clients_without_connections_is_eventually_dropped(member):
         member.flow(f"10.1.{host >> 8}.{host & 255}").close()
     assert len(member.control.principals) < 2000
     assert kept.principal in member.control.principals
+
+
+def test_canceled_generator_is_freed_before_its_next_turn_in_the_queue(member):
+    steps = (None for _ in range(10))
+    result = member.scheduler.queue_generator(steps, member.flow("10.0.0.1"))
+    freed = weakref.ref(steps)
+    del steps
+    result.addErrback(lambda failure: failure.trap(CancelledError)).cancel()
+    assert freed() is None
+    member.iterate()
+
+
+@pytest.mark.parametrize(("others", "steps"), [(0, 12), (1, 4)])
+def test_task_gets_a_shorter_turn_while_other_clients_are_waiting(
+    member, others, steps
+):
+    def work():
+        while member.scheduler.has_time_left():
+            member.task("step", QUANTUM_SECONDS / 12)()
+
+    member.scheduler.queue_task(work, member.flow("10.0.0.1"))
+    member.queue(member.flow("10.0.0.2"), "other", others)
+    member.iterate()
+    assert member.ran.count("step") == steps
+
+
+def test_cleanup_does_not_wait_for_queued_requests_nor_starve_them(member):
+    flow = member.flow("10.0.0.1")
+    for number in range(50):
+        member.queue(member.flow(f"10.0.1.{number}"), "request", 10)
+    for _ in range(10):
+        member.scheduler.queue_cleanup(member.task("cleanup"), flow)
+    member.iterate()
+    assert member.ran == ["cleanup"] * 3 + ["request"] * 3
+    member.iterate(3)
+    assert member.ran.count("cleanup") == 10
+    assert flow.cpu_seconds == pytest.approx(0.01, rel=0.05)
