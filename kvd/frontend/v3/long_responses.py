@@ -78,7 +78,12 @@ class LongResponses:
             Deferred.
         """
         if size <= SMALL_BYTES:
-            return self._run_incrementally(begin, track)
+            result = self._run_incrementally(begin, track)
+            if isinstance(result, Deferred):
+                # Thousands of small responses can be paused at the same time.
+                error = unsendable_response_error(written or 0, SHED_ERROR)
+                return self._reserve_until(size, result, error)
+            return result
         return self.evaluate_within_budget(size, begin, track, written).addCallback(
             attach_memory
         )
@@ -127,9 +132,14 @@ class LongResponses:
         """
         if size <= SMALL_BYTES:
             return result
+        return self._reserve_until(size, result, SHED_ERROR)
+
+    def _reserve_until(
+        self, size: int, result: Deferred[T], error: Rejection
+    ) -> Deferred[T]:
         memory = self._ledger.reserve(self._scheduler.current_flow, None)
         memory.resize(size)
-        _abort_on_memory_pressure(memory, result, SHED_ERROR)
+        _abort_on_memory_pressure(memory, result, error)
         return result.addBoth(partial(_release_memory, memory))
 
     def _pair_result_with_memory(

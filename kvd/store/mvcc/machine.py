@@ -769,7 +769,7 @@ class V3:
         return self._store.live.range_items(*key_range, limit)
 
     def estimate_range_size(self, request: RangeRequest) -> int:
-        """Estimate how many records a range request returns, without reading them."""
+        """Estimate the memory that a range request needs, in ``ITEM_BYTES``."""
         return estimate_range_size(self._store, request)
 
     def evaluate_small_range(self, request: RangeRequest) -> RangeResult | None:

@@ -51,6 +51,9 @@ ITEM_BYTES: Final = 16
 # A range request inside a transaction copies the transaction's earlier changes. This is
 # the most that it copies between two yields.
 _STEP_CHANGES: Final = 8192
+# The memory of a record that is being sorted, in ITEM_BYTES: a tuple, its sort key, and
+# the pointers to them.
+_SORTED_RECORD_UNITS: Final = 7
 _UNCHANGED: Final = ChangeMap()
 # Roughly the largest value that max-request-bytes allows.
 _VALUE_BYTES_MAX: Final = 2 << 20
@@ -77,7 +80,11 @@ class RangeResult(ValueClass):
 
 
 def estimate_range_size(store: Store, request: RangeRequest) -> int:
-    """Estimate how many records a range request returns, without reading them."""
+    """
+    Estimate the memory that a range request needs, in units of ``ITEM_BYTES``.
+
+    That is one unit for each record that it returns, plus any working memory.
+    """
     if not request.range_end:
         return 1
     if request.count_only:
@@ -86,14 +93,15 @@ def estimate_range_size(store: Store, request: RangeRequest) -> int:
     size = store.live.count(start, end)
     if request.revision > 0:
         size += store.histories.count(start, end)
+    limit, is_sorted = request.limit, needs_sorting(request)
+    units = _SORTED_RECORD_UNITS if is_sorted else 1
     if request.sort_target == _VALUE and size > 1:
-        # Sorting by value makes a copy of each value. Add the memory for those copies
-        # to the estimate, expressed as an equivalent number of records.
-        return size + min(store.size, size * _VALUE_BYTES_MAX) // ITEM_BYTES
-    limit = request.limit
-    if 0 < limit < size and (limit <= STEP_KEYS or not needs_sorting(request)):
-        return limit
-    return size
+        # Sorting by value also makes a copy of each value.
+        return units * size + min(store.size, size * _VALUE_BYTES_MAX) // ITEM_BYTES
+    if 0 < limit < size and (limit <= STEP_KEYS or not is_sorted):
+        # Between two steps, the evaluation also holds a batch of keys and records.
+        return units * limit + 2 * min(size, STEP_KEYS)
+    return units * size
 
 
 def evaluate_small_range(store: Store, request: RangeRequest) -> RangeResult | None:
@@ -283,12 +291,12 @@ def _record_at(
 
 
 def _filter_by_revision(
-    iter_record_batches: Iterator[list[bytes]], request: RangeRequest
+    batches: Iterator[list[bytes]], request: RangeRequest
 ) -> Iterator[list[bytes]]:
     min_mod, min_create = request.min_mod_revision, request.min_create_revision
     max_mod = request.max_mod_revision or 1 << 63
     max_create = request.max_create_revision or 1 << 63
-    for batch in iter_record_batches:
+    for batch in batches:
         found = []
         for record in batch:
             created, modified, _ = revisions_and_version(record)
@@ -301,24 +309,31 @@ def _filter_by_revision(
 
 
 def _sort_records(
-    iter_record_batches: Iterator[list[bytes]], request: RangeRequest, count: int
+    batches: Iterator[list[bytes]], request: RangeRequest, count: int
 ) -> Generator[None, None, RangeResult]:
-    order = _ORDERS[request.sort_target]
+    order = _ORDERS.get(request.sort_target)
     descending = request.sort_order == _DESCEND
     limit = max(request.limit, 0)
     # Sorted runs of (sort key, record). Each sort key is computed once, because it may
     # be a copy of a long value.
     runs: list[list[tuple[bytes | int, bytes]]] = []
     seen = 0
-    for batch in chain.from_iterable(map(_split_into_batches, iter_record_batches)):
+    for batch in chain.from_iterable(map(_split_into_batches, batches)):
+        run: list[tuple[bytes | int, bytes]]
+        if order is None:
+            # Records arrive in key order, so their position saves copying the key.
+            run = list(enumerate(batch, seen))
+        else:
+            run = [(order(record), record) for record in batch]
         seen += len(batch)
-        run = [(order(record), record) for record in batch]
         if 0 < limit <= STEP_KEYS and runs:
             # Keep only the first ``limit`` records in sort order, so that a request
             # with a small limit needs little memory.
             run = runs.pop() + run
         run.sort(key=_FIRST, reverse=descending)
-        runs.append(run[:limit] if limit else run)
+        if limit:
+            del run[limit:]
+        runs.append(run)
         yield
     found: list[bytes] = []
     best = islice(merge(*runs, key=_FIRST, reverse=descending), limit or None)
@@ -343,7 +358,6 @@ def _split_into_batches(records: Iterable[bytes]) -> Iterator[list[bytes]]:
 
 
 _ORDERS: Final[dict[int, Callable[[bytes], bytes | int]]] = {
-    _KEY: key_of,
     _VERSION: lambda record: revisions_and_version(record)[2],
     _CREATE: lambda record: revisions_and_version(record)[0],
     _MOD: mod_revision_of,

@@ -236,3 +236,32 @@ def test_unread_backup_download_is_aborted_before_its_history_fills_the_quota(
     attacker.lose()
     member.wait(1)
     assert member.v3.size < 2 * MIB
+
+
+@pytest.mark.parametrize(
+    ("method", "options", "count"),
+    [
+        ("Range", {"sort_target": "CREATE", "limit": 1}, 40),
+        ("Txn", {"sort_target": "CREATE", "limit": 1}, 40),
+        ("Range", {"sort_target": "MOD"}, 10),
+        ("Range", {"sort_order": "DESCEND"}, 10),
+    ],
+)
+def test_working_memory_of_paused_sorts_counts_against_the_memory_budget(
+    start_member, method, options, count
+):
+    member = start_member()
+    member.fill(3000)
+    request = pb.RangeRequest(**EVERYTHING, **options)
+    if method == "Txn":
+        request = pb.TxnRequest(success=[pb.RequestOp(request_range=request)])
+    attacker = member.connect("attacker", keeps_data=False)
+    tracemalloc.start()
+    try:
+        calls = [attacker.start(method, request) for _ in range(count)]
+        member.settle()
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert {call.status for call in calls} == {0}
+    assert peak_bytes < 2 * member.peak_bytes

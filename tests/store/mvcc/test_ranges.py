@@ -226,7 +226,9 @@ def test_response_size_of_a_range_request_is_known_before_it_is_evaluated(subjec
     assert size(**everything, count_only=True) == 0
     assert size(**everything) == 6
     assert size(**everything, revision=3) == 7, "includes superseded records"
-    assert size(**everything, limit=2) == 2
+    assert size(**everything, limit=2) == 2 + 2 * min(6, ranges.STEP_KEYS), (
+        "and a batch"
+    )
     assert size(**everything, limit=9) == 6
 
 
