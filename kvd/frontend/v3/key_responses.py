@@ -217,9 +217,5 @@ def concatenate_fields(fields: list[Encoded], copied_max: int = SHORT_BYTES) -> 
     )
 
 
-def _iter_chunks(encode_message_field: Encoded) -> Iterable[bytes]:
-    return (
-        (encode_message_field,)
-        if isinstance(encode_message_field, bytes)
-        else encode_message_field.chunks
-    )
+def _iter_chunks(field: Encoded) -> Iterable[bytes]:
+    return (field,) if isinstance(field, bytes) else field.chunks

@@ -86,7 +86,7 @@ def test_expiring_call_may_remove_the_deadline_of_another_call():
 
     class Killer(Call):
         def on_deadline_exceeded(self) -> None:
-            super().expire()
+            super().on_deadline_exceeded()
             deadlines.remove(victim)
 
     victim = Call(clock)

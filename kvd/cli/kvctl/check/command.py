@@ -168,9 +168,9 @@ def _sample_member_clocks(
                     taken.append(clocks.DateSample(sent_at, time.time(), date))
         return taken
 
-    host_names = {member.member_id: member.display_name for member in found.members}
+    names = {member.member_id: member.display_name for member in found.members}
     seen = jobs.map(sample_clock, found.endpoints.values())
-    members = (host_names.get(member_id, member_id) for member_id in found.endpoints)
+    members = (names.get(member_id, member_id) for member_id in found.endpoints)
     return dict(zip(members, seen, strict=True))
 
 
