@@ -55,9 +55,9 @@ SHORT_BYTES: Final = 64 << 10
 Maximum size of the changes that are encoded in one step. Each watcher gets a copy.
 """
 
-SHORT_PREVIOUS: Final = 8
+PREVIOUS_COST_BYTES: Final = 128
 """
-Maximum number of changes encoded in one step with ``prev_kv``, which may be large.
+The CPU time to encode an event with ``prev_kv``, in bytes for ``has_time_left``.
 """
 
 PROGRESS_SECONDS: Final = 0.01
@@ -77,6 +77,15 @@ A progress request is handled immediately if its call has at most this many watc
 """
 
 _TOO_MANY: Final = "etcdserver: too many watchers"
+
+
+class _EncodedEvents:
+    """Changes, their ``events`` fields, and the start of the history at that time."""
+
+    def __init__(self) -> None:
+        self.changes: list[bytes] = []
+        self.events = b""
+        self.first_revision = 0
 
 
 class Watches:
@@ -109,9 +118,10 @@ class Watches:
         # oldest first.
         self._last_sent: dict[_OpenWatcher, float] = {}
         self._notify_timer: IDelayedCall | None = None
-        # The last single change and its encoded event, which the next watcher often
-        # needs too.
-        self._last_change = self._last_event = b""
+        # The latest result of encode_events(), without and with ``prev_kv``. The next
+        # watcher often needs the same events.
+        self._last_encoded = _EncodedEvents()
+        self._last_encoded_with_previous = _EncodedEvents()
 
     def watch(self, caller: Caller, outlet: ResponseOutlet) -> WatchCall:
         """Open a watch call, which initially has no watchers."""
@@ -160,12 +170,15 @@ class Watches:
 
         :param previous: whether to include ``prev_kv``.
         """
-        if len(changes) == 1 and not previous and len(changes[0]) <= SHORT_BYTES:
-            if changes[0] is not self._last_change:
-                self._last_event = encode_event(changes[0], None)
-                self._last_change = changes[0]
-            return self._last_event
-        if len(changes) > (SHORT_PREVIOUS if previous else SHORT_CHANGES):
+        last = self._last_encoded_with_previous if previous else self._last_encoded
+        # A compaction may have removed a previous record since it was encoded.
+        first_revision = self.store.oldest_watchable_revision if previous else 0
+        if changes == last.changes and first_revision == last.first_revision:
+            return last.events
+        if len(changes) > SHORT_CHANGES or (
+            previous
+            and not self.scheduler.has_time_left(len(changes) * PREVIOUS_COST_BYTES)
+        ):
             return None
         events = []
         left = SHORT_BYTES
@@ -175,7 +188,9 @@ class Watches:
             if left < 0:
                 return None
             events.append(encode_event(change, before))
-        return b"".join(events)
+        last.changes, last.first_revision = changes, first_revision
+        last.events = b"".join(events)
+        return last.events
 
     # -- progress ----------------------------------------------------------------------
 

@@ -14,6 +14,7 @@ replay a long history::
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Callable, Iterator
 from itertools import islice
 from typing import Final, TypeAlias
@@ -42,6 +43,17 @@ NEVER: Final = 1 << 62
 
 MATCHES_MAX: Final = 2_000
 """Work limit for one batch of watch events: changes examined plus watchers matched."""
+
+SHARED_CHANGES: Final = 64
+"""
+Number of changes that a batch may hold for an interval, however many watchers it has.
+
+Both the member and its clients spend far more on a response than on an event in it, so
+these changes count against ``MATCHES_MAX`` only once. Later ones count per watcher.
+"""
+
+SHARED_BYTES: Final = 8 << 10
+"""Maximum total size of the :data:`SHARED_CHANGES`."""
 
 PREFIX_LENGTHS_MAX: Final = 64
 """
@@ -144,21 +156,19 @@ class _WatcherIndex:
                 self._others.remove(key_range)
         return True
 
-    def watchers_for_key(self, key: bytes) -> list[dict[Watcher, None]]:
-        """Return the sets of watchers whose intervals contain a key."""
+    def intervals_containing(self, key: bytes) -> list[Interval]:
+        """Return the watched intervals that contain a key."""
         found = []
         key_range = self._keys.get(key)
         if key_range is not None:
-            found.append(self._groups[key_range])
+            found.append(key_range)
         size = len(key)
         for length, prefixes in self._prefixes.items():
             if length <= size:
                 key_range = prefixes.get(key[:length])
                 if key_range is not None:
-                    found.append(self._groups[key_range])
-        found += [
-            self._groups[other] for other in self._others.intervals_containing(key)
-        ]
+                    found.append(key_range)
+        found += self._others.intervals_containing(key)
         return found
 
     def watchers_of_interval(self, key_range: Interval) -> dict[Watcher, None]:
@@ -167,6 +177,23 @@ class _WatcherIndex:
 
     def all(self) -> list[Watcher]:
         return [watcher for group in self._groups.values() for watcher in group]
+
+
+class _Delivery:
+    """
+    The changes of one batch in one interval. All watchers of the interval share them.
+
+    :ivar size: the total size of the changes, in bytes.
+    :ivar watchers: those that have yet to be notified, last one first. It is None until
+        the delivery starts.
+    """
+
+    __slots__ = ("changes", "size", "watchers")
+
+    def __init__(self) -> None:
+        self.changes: list[bytes] = []
+        self.size = 0
+        self.watchers: list[Watcher] | None = None
 
 
 class WatcherGroup:
@@ -184,13 +211,10 @@ class WatcherGroup:
         self._matches_max: Final = matches_max
         self.first_undelivered = NEVER
         self._index = _WatcherIndex()
-        self._queued: dict[Watcher, list[bytes]] = {}
+        self._queued: dict[Interval, _Delivery] = {}
         # The changes still to be matched against the watchers, if the last batch ended
         # in the middle of a revision.
         self._unmatched_changes: Iterator[bytes] | None = None
-        # For a revision with very many changes, maps each watched key interval to the
-        # changes matched so far. The interval's watchers share that list.
-        self._shared: dict[Interval, list[bytes]] | None = None
         self._first_queued = position
 
     @property
@@ -223,8 +247,7 @@ class WatcherGroup:
         self._index.add(watcher)
 
     def remove(self, watcher: Watcher) -> bool:
-        """Remove a watcher and its pending changes; return False if it is absent."""
-        self._queued.pop(watcher, None)
+        """Remove a canceled watcher; return False if it is absent."""
         return self._index.remove(watcher)
 
     def all(self) -> list[Watcher]:
@@ -239,7 +262,7 @@ class WatcherGroup:
             return
         for watcher in self.all():
             if watcher.position < first:
-                self._queued[watcher] = []
+                self._queued[watcher.key_range] = _Delivery()
         self.position = self._first_queued = first
 
     def reset_after_failure(self) -> list[Watcher]:
@@ -252,7 +275,7 @@ class WatcherGroup:
         # Skip the rest of a partly processed revision. No watcher misses those changes:
         # the group is now empty, and watchers can join only between revisions.
         self.position += self._unmatched_changes is not None
-        self._unmatched_changes = self._shared = None
+        self._unmatched_changes = None
         return watchers
 
     def copy_unprocessed_changes(self) -> None:
@@ -270,7 +293,7 @@ class WatcherGroup:
         """
         if not self._index.size:
             self._queued.clear()
-            self._unmatched_changes = self._shared = None
+            self._unmatched_changes = None
             self.position = store.revision + 1
             return False
         if self._unmatched_changes is not None or not self._queued:
@@ -285,6 +308,8 @@ class WatcherGroup:
         Queue the next revisions' changes for their watchers, up to ``matches_max``.
         """
         budget = self._matches_max
+        # A revision that spans several steps completes its batch.
+        is_finishing = self._unmatched_changes is not None
         while budget > 0:
             unmatched = self._unmatched_changes
             if unmatched is None:
@@ -292,97 +317,88 @@ class WatcherGroup:
                     return
                 changes = store.log.at(self.position)
                 if isinstance(changes, bytes):
-                    budget -= self._queue_for_watchers(changes)
+                    budget -= self._queue_change(changes, is_required=False)
                     self.position += 1
                     continue
-                if len(changes) > self._matches_max:
-                    if self._queued:
-                        # The next revision has very many changes. Deliver the changes
-                        # that are already queued for watchers before processing it.
-                        return
-                    self._shared = {}
+                if len(changes) > self._matches_max and self._queued:
+                    # The next revision has very many changes. Deliver the changes that
+                    # are already queued for watchers before processing it.
+                    return
                 unmatched = self._unmatched_changes = iter(changes.values())
             change = next(unmatched, None)
-            if change is None:
-                self._unmatched_changes = None
-                if self._shared is not None:
-                    self._queue_large_revision(self._shared)
-                    return
-                self.position += 1
-            elif self._shared is not None:
-                budget -= self._queue_change_by_interval(self._shared, change)
-            else:
-                budget -= self._queue_for_watchers(change)
+            if change is not None:
+                budget -= self._queue_change(change, is_required=is_finishing)
+                continue
+            self._unmatched_changes = None
+            self.position += 1
+            if is_finishing:
+                return
 
-    def _queue_change_by_interval(
-        self, shared: dict[Interval, list[bytes]], change: bytes
-    ) -> int:
+    def _queue_change(self, change: bytes, *, is_required: bool) -> int:
         """
-        Queue one change of a very large revision, in one list per watched interval.
-
-        Watchers of the same interval share the list. With a list per watcher, a
-        thousand watchers of a million keys would delay all other watchers for minutes.
-        """
-        groups = self._index.watchers_for_key(key_of(change))
-        for group in groups:
-            key_range = next(iter(group)).key_range
-            changes = shared.get(key_range)
-            if changes is None:
-                shared[key_range] = [change]
-            else:
-                changes.append(change)
-        return 1 + len(groups)
-
-    def _queue_large_revision(self, shared: dict[Interval, list[bytes]]) -> None:
-        """Queue the shared change lists of a very large revision for their watchers."""
-        for key_range, changes in shared.items():
-            for watcher in self._index.watchers_of_interval(key_range):
-                if watcher.position <= self.position:
-                    self._queued[watcher] = changes
-        self._shared = None
-        self.position += 1
-
-    def _queue_for_watchers(self, change: bytes) -> int:
-        """
-        Queue a change for the watchers of its key, and return the units of work done.
+        Queue a change for the intervals that contain it; return the units of work.
 
         Each KiB of the change counts as a unit, which limits the bytes that a watcher
         gets at once.
+
+        :param is_required: whether the batch is already full, but needs this change to
+            complete its last revision. The number of watchers is then irrelevant.
         """
-        cost = 1 + (len(change) >> 10)
-        queued = self._queued
-        for group in self._index.watchers_for_key(key_of(change)):
-            for watcher in group:
-                if watcher.position <= self.position:
-                    changes = queued.get(watcher)
-                    if changes is None:
-                        queued[watcher] = [change]
-                    else:
-                        changes.append(change)
-            cost += len(group)
+        size = len(change)
+        cost = 1 + (size >> 10)
+        for key_range in self._index.intervals_containing(key_of(change)):
+            delivery = self._queued.get(key_range)
+            if delivery is None:
+                delivery = self._queued[key_range] = _Delivery()
+            delivery.changes.append(change)
+            delivery.size += size
+            if is_required or (
+                len(delivery.changes) < SHARED_CHANGES and delivery.size < SHARED_BYTES
+            ):
+                cost += 1
+            else:
+                cost += len(self._index.watchers_of_interval(key_range))
         return cost
 
     def _deliver_queued_changes(self) -> None:
-        queued = self._queued
-        revision = self.position - 1
-        budget = DELIVERY_BUDGET
-        for watcher in list(islice(queued, CALLBACKS_MAX)):
+        """Notify watchers of the queued changes, until a work limit is reached."""
+        budget, callbacks = DELIVERY_BUDGET, CALLBACKS_MAX
+        for key_range, delivery in list(islice(self._queued.items(), CALLBACKS_MAX)):
             if budget <= 0:
                 return
-            changes = queued.pop(watcher, None)
-            # A callback that ran earlier in this loop removed this watcher from the
-            # group.
-            if changes is None:
-                continue
-            if len(changes) <= self._matches_max:
-                budget -= len(changes) + (sum(len(change) for change in changes) >> 10)
-            callback = watcher.callback
-            if not changes:
-                self._index.remove(watcher)
-            if callback is not None and not callback(changes, revision) and changes:
-                watcher.position = mod_revision_of(changes[0])
-                self.first_undelivered = min(self.first_undelivered, watcher.position)
-                self._index.remove(watcher)
+            watchers = delivery.watchers
+            if watchers is None:
+                group = self._index.watchers_of_interval(key_range)
+                watchers = [item for item in group if item.position < self.position]
+                watchers.reverse()
+                delivery.watchers = watchers
+                budget -= len(group) - len(watchers)
+            count = len(delivery.changes)
+            cost = count + (delivery.size >> 10) if count <= self._matches_max else 0
+            while watchers:
+                if budget <= 0 or not callbacks:
+                    return
+                budget -= cost
+                callbacks -= 1
+                self._notify(watchers.pop(), delivery.changes)
+            del self._queued[key_range]
+
+    def _notify(self, watcher: Watcher, changes: list[bytes]) -> None:
+        """Offer changes to a watcher, and remove it from the group if it declines."""
+        callback = watcher.callback
+        if callback is None:  # canceled since the delivery started
+            return
+        if not changes:
+            self._index.remove(watcher)
+        elif watcher.position > self._first_queued:
+            first = bisect_left(changes, watcher.position, key=mod_revision_of)
+            if first == len(changes):
+                return
+            changes = changes[first:] if first else changes
+        if not callback(changes, self.position - 1) and changes:
+            watcher.position = mod_revision_of(changes[0])
+            self.first_undelivered = min(self.first_undelivered, watcher.position)
+            self._index.remove(watcher)
 
 
 class UnsyncedWatchers:

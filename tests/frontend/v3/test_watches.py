@@ -10,7 +10,7 @@ from kvd.errors import WatchersFailed
 from kvd.frontend.v3 import watch_responses, watches
 from kvd.frontend.v3.calls import Caller, ChunkedMessage, encoded_size, join_chunks
 from kvd.frontend.v3.long_responses import SHED_ERROR
-from kvd.frontend.v3.watches import PROGRESS_SECONDS, SHORT_PREVIOUS, Watches
+from kvd.frontend.v3.watches import PROGRESS_SECONDS, Watches
 from kvd.net.http.exchange import Client
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc import rpc_errors
@@ -379,7 +379,7 @@ def test_prev_kv_is_delivered_even_if_a_compaction_follows(
     """
     The events are encoded in later iterations, after the compaction could have run.
     """
-    keys = [b"a%d" % item for item in range(SHORT_PREVIOUS + 1)]
+    keys = [b"a%d" % item for item in range(300)]
     harness.put(*keys, value=b"1")
     harness.watch(b"a", b"b", prev_kv=True)
     harness.iterate()
@@ -394,6 +394,45 @@ def test_prev_kv_is_delivered_even_if_a_compaction_follows(
     assert before == [b"1"] * len(keys) + [b"2"] * len(keys)
     harness.iterate()
     assert harness.v3.size == harness.v3.live_size
+
+
+def test_events_are_encoded_once_for_all_watchers_with_and_without_prev_kv(
+    harness, monkeypatch
+):
+    harness.put(b"a", value=b"0")
+    for number in range(30):
+        harness.watch(prev_kv=bool(number % 2), filters=["NODELETE"] * (number % 3))
+    harness.take_responses()
+    encoded = []
+    monkeypatch.setattr(
+        watches,
+        "encode_event",
+        lambda *args: encoded.append(args) or watch_responses.encode_event(*args),
+    )
+    for number in range(1, 21):
+        harness.put(b"a", value=b"%d" % number)
+    harness.iterate()
+    assert len(encoded) == 2 * 20
+    assert len(harness.outlet.notified) == 30
+    for response in harness.outlet.notified:
+        values = [b"%d" % number for number in range(21)]
+        assert [event.kv.value for event in response.events] == values[1:]
+        before = values[:-1] if response.watch_id % 2 else [b""] * 20
+        assert [event.prev_kv.value for event in response.events] == before
+
+
+def test_cached_watch_event_does_not_reveal_a_compacted_prev_kv(harness):
+    harness.put(b"a", value=b"1")
+    harness.watch(prev_kv=True)
+    harness.put(b"a", value=b"2")
+    harness.iterate()
+    assert harness.outlet.notified[-1].events[0].prev_kv.value == b"1"
+    harness.compact(3)
+    harness.iterate()
+    harness.watch(prev_kv=True, start_revision=3)
+    harness.iterate()
+    (event,) = harness.outlet.notified[-1].events
+    assert (event.kv.value, event.HasField("prev_kv")) == (b"2", False)
 
 
 def test_noput_and_nodelete_filters_omit_events(harness):
@@ -493,7 +532,7 @@ def test_large_prev_kv_values_are_sent_in_valid_chunks(harness):
 
 def test_large_key_values_are_shared_between_watchers_instead_of_copied(harness):
     """Each of 20 watchers receives eight deletions with ``prev_kv``."""
-    keys = [b"a%d" % number for number in range(SHORT_PREVIOUS)]
+    keys = [b"a%d" % number for number in range(8)]
     for key in keys:
         harness.put(key, value=b"x" * 300_000)
     for _ in range(20):

@@ -230,6 +230,72 @@ def test_many_watchers_are_notified_once_each_over_several_delivery_batches(
     assert [item.received for item in recorders] == [["+a2", "+a3"]] * 5
 
 
+def record_deliveries(subject, count, *, position=2):
+    """Add watchers of one key, and return the list of changes of each delivery."""
+    deliveries = []
+    for _ in range(count):
+        subject.v3.watch(
+            interval(b"a", b""),
+            position=position,
+            callback=lambda changes, _: deliveries.append(changes) or True,
+        )
+    return deliveries
+
+
+@pytest.mark.parametrize("is_synced", [True, False])
+def test_thousands_of_watchers_of_a_key_share_one_list_of_several_revisions(
+    subject, is_synced
+):
+    count = watchers.MATCHES_MAX + 1
+    deliveries = record_deliveries(subject, count) if is_synced else None
+    for _ in range(10):
+        subject.put(b"a")
+    if not is_synced:
+        deliveries = record_deliveries(subject, count)
+    deliver_all(subject)
+    assert len(deliveries) == count
+    assert all(changes is deliveries[0] for changes in deliveries)
+    assert [mod_revision_of(item) for item in deliveries[0]] == list(range(2, 12))
+
+
+@pytest.mark.parametrize(("size", "expected"), [(0, 64), (1000, 9), (10_000, 1)])
+def test_changes_sent_to_thousands_of_watchers_at_once_are_few_and_small(
+    subject, size, expected
+):
+    deliveries = record_deliveries(subject, watchers.MATCHES_MAX)
+    for _ in range(80):
+        subject.put(b"a", b"x" * size)
+    assert subject.v3.publish()
+    assert len(deliveries[0]) == expected
+
+
+def test_few_watchers_of_a_key_receive_hundreds_of_revisions_at_once(subject):
+    deliveries = record_deliveries(subject, 2)
+    for _ in range(300):
+        subject.put(b"a", b"x" * 1000)
+    assert not subject.v3.publish()
+    assert [len(changes) for changes in deliveries] == [300, 300]
+
+
+def test_watchers_of_one_key_each_start_at_their_own_revision(subject):
+    recorders = [RecordingWatcher(subject, b"a", position=at) for at in range(2, 8)]
+    for key in (b"b", b"a", b"b", b"a", b"b"):
+        subject.put(key)
+    deliver_all(subject)
+    expected = [["+a3", "+a5"]] * 2 + [["+a5"]] * 2 + [[]] * 2
+    assert [item.received for item in recorders] == expected
+
+
+def test_changes_are_delivered_even_if_every_step_ends_inside_a_revision():
+    subject = Subject(matches_max=7)
+    recorder = RecordingWatcher(subject, b"a", b"\0")
+    for _ in range(20):
+        put(subject, b"a", b"b", b"c", b"d", b"e")
+    assert subject.v3.publish()
+    assert subject.v3.publish()
+    assert recorder.received == ["+a2", "+b2", "+c2", "+d2", "+e2"]
+
+
 @pytest.mark.parametrize(("count", "size"), [(100, 0), (1, 100_000)])
 def test_each_batch_of_watch_deliveries_is_limited_in_changes_and_bytes(
     subject, monkeypatch, count, size
@@ -250,13 +316,14 @@ def test_each_delivery_batch_iterates_over_the_pending_watchers_only_once(subjec
     searches = []
 
     class Gathered(dict):
-        def __iter__(self):
+        def items(self):
             searches.append(len(self))
-            return super().__iter__()
+            return super().items()
 
     subject.v3._live._queued = Gathered()
     recorders = [
-        RecordingWatcher(subject, b"a") for _ in range(watchers.CALLBACKS_MAX + 1)
+        RecordingWatcher(subject, b"a", b"b%d" % number)
+        for number in range(watchers.CALLBACKS_MAX + 1)
     ]
     put(subject, b"a")
     deliver_all(subject)
@@ -295,7 +362,7 @@ def test_slightly_lagging_watcher_does_not_wait_for_far_lagging_ones(monkeypatch
     for _ in range(4):
         assert subject.v3.notify_unsynced()
     assert near.received == ["+a299", "+a300", "+a301"]
-    assert len(far[0].received) < 10
+    assert len(far[0].received) < 30
     subject.v3.cancel(far.pop().watcher)
     deliver_all(subject)
     assert {len(item.received) for item in far} == {300}
