@@ -172,11 +172,13 @@ class StateMachine(Protocol):
         The v2 state machine advances its index and statistics. The others do nothing.
         """
 
-    def publish(self) -> bool:
+    def publish(self, is_paused: bool = False) -> bool:
         """
         Notify as many watchers as fit in one reactor iteration.
 
-        :returns: True if more notifications are pending.
+        :param is_paused: whether a state machine that can merge several events into one
+            notification should hold them back. A call without it follows shortly.
+        :returns: True if more notifications are pending, other than those held back.
         """
 
     def due_requests(self, *, time_ns: int) -> Sequence[bytes]:
@@ -227,8 +229,9 @@ class V2WriteSourceBase:
         Ignore member and auth changes, which only the v2 store mirrors as etcd does.
         """
 
-    def publish(self) -> bool:
+    def publish(self, is_paused: bool = False) -> bool:
         """Do nothing, because this state machine has no watchers."""
+        del is_paused
         return False
 
     def due_requests(self, *, time_ns: int) -> Sequence[bytes]:

@@ -51,7 +51,7 @@ class Ledger:
     def emulate_v2_writes(self, writes: Sequence[EmulatedV2Write]) -> None:
         self._writes += len(writes)
 
-    def publish(self) -> bool:
+    def publish(self, is_paused: bool = False) -> bool:
         """Publish nothing: the ledger has no watchers."""
         return False
 

@@ -52,10 +52,10 @@ class ObservedApplier:
         self._applied(entry, outcome)
         return outcome
 
-    def deliver_watch_events(self) -> bool:
+    def deliver_watch_events(self, is_paused: bool = False) -> bool:
         """Notify watchers, and re-raise any error that a real member would only log."""
         try:
-            return self._inner.deliver_watch_events()
+            return self._inner.deliver_watch_events(is_paused)
         except WatchersFailed as failed:
             raise failed.__cause__ or failed from None
 

@@ -184,17 +184,18 @@ class Applier:
             for machine in self._machines.values():
                 machine.emulate_v2_writes(writes)
 
-    def deliver_watch_events(self) -> bool:
+    def deliver_watch_events(self, is_paused: bool = False) -> bool:
         """
         Deliver pending events to the watchers of all state machines.
 
         Call this between batches of entries, never in the middle of one.
 
+        :param is_paused: see :meth:`kvd.store.state_machine.StateMachine.publish`.
         :returns: whether some watchers have to wait for the next call.
         """
         is_publishing = False
         for machine in self._machines.values():
-            is_publishing |= machine.publish()
+            is_publishing |= machine.publish(is_paused)
         return is_publishing
 
     def due_requests(self, time_ns: int) -> list[tuple[str, bytes]]:

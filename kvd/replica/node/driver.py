@@ -79,6 +79,20 @@ UNPUBLISHED_ENTRIES_MAX: Final = 500
 UNPUBLISHED_BYTES_MAX: Final = 8 << 20
 """The size limit of the applied entries whose watch events are not delivered yet."""
 
+FAN_OUT_SECONDS_PER_ENTRY: Final = 0.002
+"""
+The pause after a delivery to many watchers, for each Raft entry that it covered.
+
+Writes continue meanwhile, so each watcher then gets several events in one response. The
+pause keeps growing only if writes arrive faster than one per this interval.
+"""
+
+FAN_OUT_SECONDS_MAX: Final = 0.03
+"""The longest pause after a delivery to many watchers."""
+
+FAN_OUT_ENTRIES_MAX: Final = 48
+"""That pause ends early once this many entries have been applied during it."""
+
 COMPACTED_BYTES_MAX: Final = 16 << 20
 """
 The most bytes of compacted Raft entries that are freed in one reactor iteration.
@@ -166,6 +180,8 @@ class Driver:
         # The number of entries that took more than _SLOW_APPLY_SECONDS to apply.
         self.slow_applies = 0
         self._has_pending_events = False
+        # The timer that ends the pause after a delivery that took several iterations.
+        self._fan_out_pause: IDelayedCall | None = None
         # Watchers have received all events up to this Raft index.
         self._notified_index = 0
         # The last time at which every committed entry had been applied.
@@ -222,6 +238,7 @@ class Driver:
     def stop(self) -> Deferred[None]:
         """Stop the driver. Fires once no WAL write or snapshot restore is in flight."""
         self.stopped = True
+        self._end_fan_out_pause()
         if self._iteration_call is not None:
             self._iteration_call.cancel()
             self._iteration_call = None
@@ -437,7 +454,10 @@ class Driver:
         # Deliver at most one batch of watch events per reactor iteration. If there was
         # a backlog, that batch was already delivered at the start of this iteration.
         if not self._has_pending_events:
-            self._notify_watchers()
+            self._notify_watchers(
+                self._fan_out_pause is not None
+                and last.index - self._notified_index < FAN_OUT_ENTRIES_MAX
+            )
 
     def _apply_entry(self, entry: Entry) -> ApplyResult | None:
         """
@@ -460,23 +480,40 @@ class Driver:
         except StopIteration as done:
             return ApplyResult(outcome.request, done.value)
 
-    def _notify_watchers(self) -> None:
-        """Deliver one batch of watch events, and schedule the rest for later."""
+    def _notify_watchers(self, is_paused: bool = False) -> None:
+        """
+        Deliver one batch of watch events, and schedule the rest for later.
+
+        :param is_paused: whether to hold back events that can merge with later ones.
+        """
+        is_continuing = self._has_pending_events
+        if self._fan_out_pause is not None and not is_paused:
+            self._end_fan_out_pause()
         try:
-            self._has_pending_events = self._applier.deliver_watch_events()
+            self._has_pending_events = self._applier.deliver_watch_events(is_paused)
         except WatchersFailed:
             _log.failure(
                 "internal error while sending events to watchers; their watches were "
                 "canceled",
                 level=LogLevel.error,
             )
-            self._has_pending_events = (
-                True  # Other watchers may still have pending events.
-            )
+            # Other watchers may still have pending events.
+            self._has_pending_events = True
         if self._has_pending_events:
             self._schedule_iteration()
-        else:
+        elif not is_paused:
+            entries = self.raft.applied_index - self._notified_index
             self._notified_index = self.raft.applied_index
+            if is_continuing and not self.stopped:
+                seconds = min(entries * FAN_OUT_SECONDS_PER_ENTRY, FAN_OUT_SECONDS_MAX)
+                self._fan_out_pause = self._clock.callLater(
+                    seconds, self.run_guarded, self._notify_watchers
+                )
+
+    def _end_fan_out_pause(self) -> None:
+        pause, self._fan_out_pause = self._fan_out_pause, None
+        if pause is not None and pause.active():
+            pause.cancel()
 
     def _must_wait_for_watchers(self) -> bool:
         """

@@ -879,16 +879,19 @@ class V3:
 
     # -- Watchers ----------------------------------------------------------------------
 
-    def publish(self) -> bool:
+    def publish(self, is_paused: bool = False) -> bool:
         """
         Deliver one batch of new changes to the synced watchers.
 
-        :returns: True if more changes remain to be delivered.
+        :param is_paused: whether to leave the changes for a later call.
+        :returns: True if more changes remain to be delivered at once.
         :raises WatchersFailed: see :meth:`_deliver_to_watchers`.
         """
         self._stores_with_pending_ranges.clear()
         store, live = self._store, self._live
-        if live.position > store.revision and not live.has_pending_changes:
+        if is_paused or (
+            live.position > store.revision and not live.has_pending_changes
+        ):
             return False
         is_publishing = self._deliver_to_watchers(live)
         self.collect_garbage(GC_STEP_CHANGES)

@@ -169,7 +169,8 @@ class V2:
         """True while watchers have yet to receive events that were applied."""
         return self._store.hub.is_publishing
 
-    def publish(self) -> bool:
+    def publish(self, is_paused: bool = False) -> bool:
+        del is_paused  # v2 events cannot be merged, and their queue is bounded
         self._store.disposal.free(FREED_AT_PUBLISH)
         return self._store.hub.publish()
 

@@ -44,7 +44,7 @@ class NewerMachine:
     def emulate_v2_writes(self, writes):
         self.writes += len(writes)
 
-    def publish(self):
+    def publish(self, is_paused):
         return False
 
     def due_requests(self, *, time_ns):

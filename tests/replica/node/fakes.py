@@ -254,6 +254,7 @@ class FakeMember:
         self.disk = MemoryDisk(world.clock)
         self.settings = settings
         self.feature_level_max = 1
+        self.more_machines = []
         self.running = False
         self.remotes = ()  # The member list that a joining member received.
         self.fatal: list[BaseException] = []
@@ -263,7 +264,9 @@ class FakeMember:
         world, disk = self.world, self.disk
         self.v2 = V2()
         self.cluster = ClusterMachine(feature_level_max=self.feature_level_max)
-        self.applier = Applier([self.v2, self.cluster], self.cluster)
+        self.applier = Applier(
+            [self.v2, self.cluster, *self.more_machines], self.cluster
+        )
         snapshot = disk.snapshot[0] if disk.snapshot else None
         first = snapshot.index + 1 if snapshot else 1
         raft = Raft(

@@ -499,10 +499,10 @@ def test_exception_while_notifying_watchers_is_not_fatal(logged_failures):
     publish = world[1].v2.publish
     failures = [WatchersFailed(), WatchersFailed()]
 
-    def fail_at_first() -> bool:
+    def fail_at_first(is_paused: bool) -> bool:
         if failures:
             raise failures.pop()
-        return publish()
+        return publish(is_paused)
 
     received = []
     world[1].v2.watch(
