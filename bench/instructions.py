@@ -23,6 +23,7 @@ import tempfile
 from collections.abc import Callable
 from pathlib import Path
 
+import v3_loads
 from baseline import Baseline, Comparison
 from conditions import use_build
 from loads import VALUE, Clients, fan_out, path_of
@@ -114,11 +115,27 @@ def send_in_lockstep(
         clients.close()
 
 
+def send_grpc(server: Server, call: str) -> None:
+    """Repeat a gRPC call with as many streams as the other loads have connections."""
+    v3_loads.run_h2load(
+        server,
+        server.location.directory,
+        call,
+        connections=1,
+        streams=CONNECTIONS,
+        limit=f"--requests={CONNECTIONS * ROUNDS}",
+    )
+
+
 PATHS: dict[str, Callable[[Server], object]] = {
     "PUT": lambda server: send_in_lockstep(server, "PUT", body=f"value={VALUE}"),
     "GET": lambda server: send_in_lockstep(server, "GET"),
     "quorum GET": lambda server: send_in_lockstep(server, "GET", "?quorum=true"),
     "event": lambda server: fan_out(server, CONNECTIONS, ROUNDS),
+    "v3 Put": lambda server: send_grpc(server, "Put"),
+    "v3 Range": lambda server: send_grpc(server, "Range of one key"),
+    "v3 Txn": lambda server: send_grpc(server, "Txn"),
+    "v3 event": lambda server: v3_loads.fan_out(server, CONNECTIONS, ROUNDS),
 }
 
 
@@ -153,7 +170,7 @@ def main() -> int:
         help="measure the native build in this directory instead of the source",
     )
     arguments = parser.parse_args()
-    missing = missing_tools("valgrind", "vgdb")
+    missing = missing_tools("valgrind", "vgdb", "h2load")
     if missing:
         print(f"not installed: {', '.join(missing)}", file=sys.stderr)
         return 2

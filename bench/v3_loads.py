@@ -27,6 +27,7 @@ KEYS = 10_000
 PREFIX, PREFIX_END = b"/bench/", b"/bench0"
 LEASE = 77
 _CALLS_IN_FLIGHT = 50
+_H2LOAD_SECONDS_MAX = 300
 PUTS_IN_TXN = 100
 _RATE = re.compile(r"finished in [^,]+, ([\d.]+) req/s")
 _OF_ALL_WATCHERS = pb.WatchResponse(watch_id=-1).SerializeToString()
@@ -73,21 +74,39 @@ def h2load(
 
     :param streams: the number of concurrent streams, on up to eight connections.
     """
+    connections = min(streams, 8)
+    return run_h2load(
+        server, directory, call, connections, streams, f"--duration={seconds}"
+    )
+
+
+def run_h2load(
+    server: Server,
+    directory: Path,
+    call: str,
+    connections: int,
+    streams: int,
+    limit: str,
+) -> Measurement:
+    """Run h2load until ``limit``, which is its flag for a duration or a count."""
     path, request = CALLS[call]
     data = request.SerializeToString()
     body = directory / f"{call.replace(' ', '-')}.grpc"
     body.write_bytes(b"\0" + len(data).to_bytes(4) + data)
-    connections = min(streams, 8)
     command = [
         "h2load", "--clients", str(connections),
         "--max-concurrent-streams", str(streams // connections),
-        "--duration", str(seconds), "--data", str(body),
+        limit, "--data", str(body),
         "--header", "content-type: application/grpc", "--header", "te: trailers",
         f"http://{HOST}:{server.port}/etcdserverpb.{path}",
     ]  # fmt: skip
     before, started = os.times(), time.perf_counter()
     done = subprocess.run(
-        command, capture_output=True, text=True, timeout=seconds + 60, check=False
+        command,
+        capture_output=True,
+        text=True,
+        timeout=_H2LOAD_SECONDS_MAX,
+        check=False,
     )
     spent, after = time.perf_counter() - started, os.times()
     rate, outcome = _RATE.search(done.stdout), _DONE.search(done.stdout)
