@@ -214,9 +214,11 @@ news: $(TESTS) ## preview the release notes of the next release
 	@$(BIN)/towncrier build --draft --version next
 
 # ETCD="/usr/bin /opt/etcd-3.5" compares with these releases. LARGE=yes uses a million
-# keys.
-bench: $(TESTS) tools ## benchmark kvd against etcd; options: LARGE=yes, ETCD=DIRECTORIES
-	@$(BIN)/python bench/run.py --build '$(CURRENT)' $(ETCD:%=--etcd %) $(LARGE:%=--large)
+# keys. BENCHMARK=/opt/etcd/benchmark runs the workloads of etcd's own tool instead.
+# FLAGS="--quick --only watch" is passed on.
+bench: $(TESTS) tools ## benchmark kvd against etcd; options: LARGE=yes, ETCD=DIRECTORIES, BENCHMARK=PATH
+	@$(BIN)/python $(if $(BENCHMARK),bench/official.py $(BENCHMARK),bench/run.py $(LARGE:%=--large)) \
+		--build '$(CURRENT)' $(ETCD:%=--etcd %) $(FLAGS)
 
 bench-check: $(TESTS) ## compare instructions per request with the baseline; needs valgrind
 	@$(BIN)/python bench/instructions.py --build '$(CURRENT)'
