@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left
+from math import inf
 
 
 class Histogram:
@@ -16,20 +17,30 @@ class Histogram:
         larger values.
     """
 
-    __slots__ = ("bounds", "counts", "total")
+    __slots__ = ("_at", "_lower", "_upper", "bounds", "counts", "total")
 
     def __init__(self, bounds: tuple[float, ...]) -> None:
         self.bounds = bounds
         self.counts = [0] * (len(bounds) + 1)
         self.total = 0.0
+        # The position and bounds of the latest value's bucket. The next value is
+        # usually in the same one, which saves the search.
+        self._at, self._lower, self._upper = 0, -inf, bounds[0]
 
     def observe(self, value: float) -> None:
         """Add a value to its bucket and to the total."""
-        bounds, counts = self.bounds, self.counts
-        at = 0 if value <= bounds[0] else bisect_left(bounds, value)
+        if not self._lower < value <= self._upper:
+            self._find_bucket(value)
+        counts, at = self.counts, self._at
         # mypyc compiles += on a list item to a slower generic call.
         counts[at] = counts[at] + 1
         self.total += value
+
+    def _find_bucket(self, value: float) -> None:
+        bounds = self.bounds
+        at = self._at = bisect_left(bounds, value)
+        self._lower = bounds[at - 1] if at else -inf
+        self._upper = bounds[at] if at < len(bounds) else inf
 
 
 class Peak:

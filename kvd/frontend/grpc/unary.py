@@ -99,7 +99,8 @@ class UnaryMethod(StreamReceiver):
         layer, caller = stream.layer, cast(Caller, stream.headers.context)
         layer.flow.requests += 1
         scheduler = layer.scheduler
-        timing = RequestTiming(layer.flow, self.seconds() - scheduler.waited_seconds)
+        # The request had arrived when this unit of work started, so reuse that time.
+        timing = RequestTiming(layer.flow, scheduler.since - scheduler.waited_seconds)
         try:
             ready: Deferred[Any] | None = self._rpc.check_credentials(caller, len(body))
             if ready is None and layer.flow.is_full:
