@@ -279,7 +279,7 @@ class SimulatedTransport:
         network.counts.delivered += 1
         if network.observer is not None:
             network.observer(message)
-        deliver = partial(target.events.received, message)
+        deliver = partial(target.events.message_received, message)
         target.process.run(target.after_reading.read, deliver)
 
     def _unreachable(self, member_id: int) -> None:

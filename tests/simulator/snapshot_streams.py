@@ -110,7 +110,7 @@ class Stream:
         final = InstallSnapshot(
             to=message.to, sender=message.sender, term=message.term, meta=meta
         )
-        target.process.run(target.events.received, final)
+        target.process.run(target.events.message_received, final)
         await self._hop(there=False)
         self.end(ok=True)
 
