@@ -41,12 +41,15 @@ TOTAL = re.compile(r"^(?:summary|totals): (\d+)", re.MULTILINE)
 # GET, and per-iteration deadlines would shrink batches from hundreds of requests to a
 # few. This launcher therefore slows the member's clock a hundredfold, using only
 # builtins so that reading it costs the same. SIGUSR1 postpones all periodic work.
+# A member whose ticks stop for a request timeout rejects writes, so that is raised.
 PROGRAM = """
 import itertools, operator, signal, time
 from functools import partial
 from kvd.base.process import host
 slow = map(operator.mul, iter(time.monotonic, None), itertools.repeat(0.01))
 host.use_monotonic_clock = partial(host.use_monotonic_clock, monotonic=slow.__next__)
+from kvd.server import components
+components._REQUEST_SECONDS *= 1000
 def put_off(*_):
     from twisted.internet import reactor
     reactor.callFromThread(
