@@ -24,8 +24,8 @@ A message is a header and a body (``docs/design/peer-protocol.rst``)::
     Propose            count:4, count x length:4, count x kind:1, all data
     ReadIndexRequest   context:8
     ReadIndexResponse  index:8 context:8
-    TransferRequest    target:8
-    ChangeRejected     reason:1 (zero-based position in ChangeRejection), the change
+    LeadershipTransferRequest    target:8
+    ConfigChangeRejected     reason:1 (zero-based position in ConfigChangeRejection), the change
 
 The decoders raise :class:`PeerError`, and no other exception, for malformed input.
 """
@@ -43,8 +43,8 @@ from kvd.raft import messages as m
 from kvd.raft.messages import (
     ENTRIES_MAX,
     NOBODY,
-    ChangeKind,
     ConfigChange,
+    ConfigChangeKind,
     Configuration,
     Entry,
     EntryKind,
@@ -68,8 +68,8 @@ _SINGLE_ENTRY_HEADER: Final = struct.Struct(">QIB")
 _COUNT: Final = struct.Struct(">I")
 
 _KINDS: Final = tuple(EntryKind)
-_CHANGES: Final = tuple(ChangeKind)
-_REJECTIONS: Final = tuple(m.ChangeRejection)
+_CHANGES: Final = tuple(ConfigChangeKind)
+_REJECTIONS: Final = tuple(m.ConfigChangeRejection)
 _append: Final = cast("partial[Message]", partial(tuple.__new__, m.AppendEntries))
 _kind: Final = _KINDS.__getitem__
 
@@ -99,12 +99,12 @@ def _check_int63(value: int) -> int:
     return value
 
 
-def encode_change(change: ConfigChange) -> bytes:
+def encode_config_change(change: ConfigChange) -> bytes:
     """Encode a membership change as the payload of a CHANGE log entry."""
     return _CHANGE.pack(_VERSION, change.kind, change.member_id) + change.context
 
 
-def decode_change(data: bytes) -> ConfigChange:
+def decode_config_change(data: bytes) -> ConfigChange:
     """
     Decode a membership change.
 
@@ -335,11 +335,11 @@ def _decode_propose(
             "a forwarded proposal is a no-op entry, which only a leader creates",
         )
         if kind is EntryKind.CHANGE:
-            decode_change(body)
+            decode_config_change(body)
     return m.Propose(to, sender, term, tuple(zip(kinds, payloads, strict=True))), offset
 
 
-def _encode_change_rejected(message: m.ChangeRejected) -> bytes:
+def _encode_change_rejected(message: m.ConfigChangeRejected) -> bytes:
     return _REJECTION.pack(_REJECTIONS.index(message.reason)) + message.change
 
 
@@ -351,8 +351,10 @@ def _decode_change_rejected(
         number < len(_REJECTIONS), "unknown reason for rejecting a membership change"
     )
     change = bytes(data[offset + _REJECTION.size :])
-    decode_change(change)
-    return m.ChangeRejected(to, sender, term, _REJECTIONS[number], change), len(data)
+    decode_config_change(change)
+    return m.ConfigChangeRejected(to, sender, term, _REJECTIONS[number], change), len(
+        data
+    )
 
 
 def _make_fixed_size_codec(
@@ -419,8 +421,8 @@ _CODECS: Final[
     (m.Propose, _encode_propose, _decode_propose),
     _make_fixed_size_codec(m.ReadIndexRequest),
     _make_fixed_size_codec(m.ReadIndexResponse),
-    _make_fixed_size_codec(m.TransferRequest, limited=False),
-    (m.ChangeRejected, _encode_change_rejected, _decode_change_rejected),
+    _make_fixed_size_codec(m.LeadershipTransferRequest, limited=False),
+    (m.ConfigChangeRejected, _encode_change_rejected, _decode_change_rejected),
 )
 _ENCODERS: Final = {
     layout[0]: (number, layout[1]) for number, layout in enumerate(_CODECS, 1)

@@ -22,12 +22,12 @@ from kvd.raft import (
 )
 from kvd.raft.messages import (
     NOBODY,
-    ChangeRejection,
     ConfigChange,
+    ConfigChangeRejection,
     Configuration,
     EntryKind,
     Message,
-    Persist,
+    PersistRequest,
     Propose,
     Ready,
     Role,
@@ -131,7 +131,7 @@ class Raft(State):
             return True
         if self.role is Role.LEADER:
             return replication.propose(self, proposals)
-        if self.leader == NOBODY or membership.is_leader_leaving(self):
+        if self.leader == NOBODY or membership.is_leader_being_removed(self):
             return False
         normal = EntryKind.NORMAL
         self.messages.append(
@@ -141,7 +141,7 @@ class Raft(State):
         )
         return True
 
-    def propose_change(self, change: ConfigChange) -> ChangeRejection | None:
+    def propose_change(self, change: ConfigChange) -> ConfigChangeRejection | None:
         """
         Append a membership change to the Raft log, or forward it to the leader.
 
@@ -183,7 +183,7 @@ class Raft(State):
 
     # -- Completion reports from the driver --------------------------------------------
 
-    def report_persisted(self, persist: Persist) -> None:
+    def report_persisted(self, persist: PersistRequest) -> None:
         """
         Record that the disk write ``persist`` is durable.
 

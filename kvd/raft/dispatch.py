@@ -27,11 +27,12 @@ from kvd.raft.messages import (
     NOBODY,
     AppendEntries,
     AppendResponse,
-    ChangeRejected,
+    ConfigChangeRejected,
     EntryKind,
     Heartbeat,
     HeartbeatResponse,
     InstallSnapshot,
+    LeadershipTransferRequest,
     Message,
     Propose,
     ReadIndexRequest,
@@ -39,7 +40,6 @@ from kvd.raft.messages import (
     RequestVote,
     Role,
     TimeoutNow,
-    TransferRequest,
     VoteResponse,
 )
 from kvd.raft.state import State
@@ -67,10 +67,10 @@ def step(state: State, message: Message) -> None:
         return
     match message:
         case AppendResponse():
-            if _is_current_response(state, message):
+            if _is_current_term_response(state, message):
                 replication.handle_append_response(state, message)
         case HeartbeatResponse():
-            if _is_current_response(state, message):
+            if _is_current_term_response(state, message):
                 replication.handle_heartbeat_response(state, message)
                 reads.record_heartbeat_ack(state, message)
                 membership.advance_established_index(state)
@@ -82,15 +82,15 @@ def step(state: State, message: Message) -> None:
                 replication.handle_heartbeat(state, message)
         case InstallSnapshot():
             if _is_from_leader(state, message):
-                snapshots.handle_install(state, message)
+                snapshots.handle_install_snapshot(state, message)
         case RequestVote():
-            if _accept_election_term(state, message):
+            if _check_election_message_term(state, message):
                 election.handle_request_vote(state, message)
         case VoteResponse():
-            if _accept_election_term(state, message):
+            if _check_election_message_term(state, message):
                 election.handle_vote_response(state, message)
         case TimeoutNow():
-            if _accept_election_term(state, message):
+            if _check_election_message_term(state, message):
                 election.handle_timeout_now(state, message)
         case Propose():
             _handle_propose(state, message)
@@ -98,10 +98,10 @@ def step(state: State, message: Message) -> None:
             reads.handle_read_index_request(state, message)
         case ReadIndexResponse():
             reads.handle_read_index_response(state, message)
-        case TransferRequest():
+        case LeadershipTransferRequest():
             transfer.handle_transfer_request(state, message)
-        case ChangeRejected():
-            # Raft itself ignores a ChangeRejected message. The node that drives Raft
+        case ConfigChangeRejected():
+            # Raft itself ignores a ConfigChangeRejected message. The node that drives Raft
             # handles it, because the node tracks the client request that is waiting.
             pass
         case _:
@@ -125,7 +125,7 @@ def _log_implausible_term(state: State, message: Message) -> None:
         )
 
 
-def _is_current_response(
+def _is_current_term_response(
     state: State, message: AppendResponse | HeartbeatResponse
 ) -> bool:
     """
@@ -164,7 +164,7 @@ def _is_from_leader(
     return True
 
 
-def _accept_election_term(
+def _check_election_message_term(
     state: State, message: RequestVote | VoteResponse | TimeoutNow
 ) -> bool:
     """
@@ -180,9 +180,9 @@ def _accept_election_term(
         return False
     if message.term > state.term:
         if isinstance(message, RequestVote):
-            if election.has_live_leader(state) and not election.is_transfer_vote(
-                state, message
-            ):
+            if election.has_live_leader(
+                state
+            ) and not election.is_leadership_transfer_vote(state, message):
                 return False
             real = not message.pre
         elif isinstance(message, VoteResponse):

@@ -225,7 +225,7 @@ def adopt_commit_index(state: State, message: RequestVote | VoteResponse) -> Non
         roles.become_follower(state, state.term, NOBODY)
 
 
-def is_transfer_vote(state: State, message: RequestVote) -> bool:
+def is_leadership_transfer_vote(state: State, message: RequestVote) -> bool:
     """
     True if a vote request plausibly results from a leadership transfer.
 

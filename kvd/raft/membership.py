@@ -12,13 +12,13 @@ from collections.abc import Mapping
 from typing import assert_never
 
 from kvd.raft import reads, replication, roles, transfer
-from kvd.raft.codec import decode_change, encode_change
+from kvd.raft.codec import decode_config_change, encode_config_change
 from kvd.raft.messages import (
     NOBODY,
-    ChangeKind,
-    ChangeRejected,
-    ChangeRejection,
     ConfigChange,
+    ConfigChangeKind,
+    ConfigChangeRejected,
+    ConfigChangeRejection,
     Configuration,
     EntryKind,
     Propose,
@@ -26,7 +26,7 @@ from kvd.raft.messages import (
     TimeoutNow,
 )
 from kvd.raft.progress import Progress, ProgressState
-from kvd.raft.quorum import majority, quorum_value
+from kvd.raft.quorum import highest_value_on_quorum, majority
 from kvd.raft.state import State
 
 LAG_MAX = 1000
@@ -37,36 +37,36 @@ Under heavy load, this is less than a second of writes.
 """
 
 
-def configuration_after(
+def configuration_after_change(
     configuration: Configuration, change: ConfigChange
 ) -> Configuration:
     """Return the configuration that results from a membership change."""
     voters, learners = configuration.voters, configuration.learners
     who = frozenset((change.member_id,))
     match change.kind:
-        case ChangeKind.ADD_VOTER:
+        case ConfigChangeKind.ADD_VOTER:
             return Configuration(voters | who, learners - who)
-        case ChangeKind.ADD_LEARNER:
+        case ConfigChangeKind.ADD_LEARNER:
             return Configuration(voters - who, learners | who)
-        case ChangeKind.REMOVE:
+        case ConfigChangeKind.REMOVE:
             return Configuration(voters - who, learners - who)
-        case ChangeKind.UPDATE:
+        case ConfigChangeKind.UPDATE:
             return configuration
         case _:
             assert_never(change.kind)
 
 
-def propose(state: State, change: ConfigChange) -> ChangeRejection | None:
+def propose(state: State, change: ConfigChange) -> ConfigChangeRejection | None:
     """
     Append a membership change, or forward it to the leader.
 
     :returns: the reason if the change was rejected, otherwise None.
     """
     if state.leader == NOBODY:
-        return ChangeRejection.NO_LEADER
+        return ConfigChangeRejection.NO_LEADER
     if state.has_unapplied_change:
-        return ChangeRejection.PENDING
-    data = encode_change(change)
+        return ConfigChangeRejection.PENDING
+    data = encode_config_change(change)
     if state.role is not Role.LEADER:
         proposals = ((EntryKind.CHANGE, data),)
         state.messages.append(Propose(state.leader, state.me, 0, proposals))
@@ -85,12 +85,14 @@ def handle_forwarded_change(state: State, sender: int, data: bytes) -> None:
     The change is never forwarded again and duplicates are ignored, so a rejection is
     final (``docs/design/raft.rst``).
     """
-    rejection: ChangeRejection | None = ChangeRejection.NO_LEADER
+    rejection: ConfigChangeRejection | None = ConfigChangeRejection.NO_LEADER
     if state.role is Role.LEADER:
-        rejection = propose(state, decode_change(data))
+        rejection = propose(state, decode_config_change(data))
     if rejection is not None:
         state.notice("change_rejected", reason=rejection.value)
-        state.messages.append(ChangeRejected(sender, state.me, 0, rejection, data))
+        state.messages.append(
+            ConfigChangeRejected(sender, state.me, 0, rejection, data)
+        )
 
 
 def _detect_own_removal(state: State) -> None:
@@ -110,11 +112,11 @@ def _pending_configuration(state: State) -> Configuration:
     if not state.has_unapplied_change:
         return state.configuration
     index = state.log.changes[-1]
-    change = decode_change(state.log.slice(index, index)[0].data)
-    return configuration_after(state.configuration, change)
+    change = decode_config_change(state.log.slice(index, index)[0].data)
+    return configuration_after_change(state.configuration, change)
 
 
-def is_leader_leaving(state: State) -> bool:
+def is_leader_being_removed(state: State) -> bool:
     """
     True if the leader is being removed or demoted, and so rejects proposals.
 
@@ -129,30 +131,30 @@ def on_elected_leader(state: State) -> None:
         _detect_own_removal(state)
 
 
-def validate_change(state: State, change: ConfigChange) -> ChangeRejection | None:
+def validate_change(state: State, change: ConfigChange) -> ConfigChangeRejection | None:
     """Return the leader's reason to reject a membership change, or None."""
     if state.transferring_to != NOBODY or state.leaving_at:
-        return ChangeRejection.TRANSFERRING
+        return ConfigChangeRejection.TRANSFERRING
     if not state.has_committed_in_term:
-        return ChangeRejection.NOT_READY
+        return ConfigChangeRejection.NOT_READY
     if not replication.has_uncommitted_capacity(state, len(change.context)):
-        return ChangeRejection.TOO_MUCH_UNCOMMITTED
-    after = configuration_after(state.configuration, change)
+        return ConfigChangeRejection.TOO_MUCH_UNCOMMITTED
+    after = configuration_after_change(state.configuration, change)
     if not after.voters:
-        return ChangeRejection.LAST_VOTER
+        return ConfigChangeRejection.LAST_VOTER
     if after.voters == state.configuration.voters:
         return None
     progress = state.progress.get(change.member_id)
     if (
-        change.kind is ChangeKind.ADD_VOTER
+        change.kind is ConfigChangeKind.ADD_VOTER
         and progress is not None
         and not _is_learner_caught_up(state, progress)
     ):
-        return ChangeRejection.NOT_CAUGHT_UP
+        return ConfigChangeRejection.NOT_CAUGHT_UP
     if state.config.strict_reconfig and not _has_enough_live_voters(
         state, change, after
     ):
-        return ChangeRejection.UNHEALTHY
+        return ConfigChangeRejection.UNHEALTHY
     return None
 
 
@@ -195,7 +197,10 @@ def _has_enough_live_voters(
     if state.is_sole_voter:
         return True
     needed = majority(len(after.voters))
-    if change.kind is ChangeKind.ADD_VOTER and change.member_id not in state.progress:
+    if (
+        change.kind is ConfigChangeKind.ADD_VOTER
+        and change.member_id not in state.progress
+    ):
         needed = len(state.configuration.voters)
     reachable = sum(
         1
@@ -212,7 +217,7 @@ def _has_enough_live_voters(
 def apply(state: State, change: ConfigChange) -> Configuration:
     """Make a committed membership change take effect."""
     before = state.configuration
-    state.configuration = configuration_after(before, change)
+    state.configuration = configuration_after_change(before, change)
     state.pending_changes -= 1
     if state.configuration != before:
         state.notice(
@@ -262,7 +267,7 @@ def advance_established_index(state: State) -> None:
     no longer knows which entries were membership changes, so it waits until the index
     passes all of them.
     """
-    settled = quorum_value(
+    settled = highest_value_on_quorum(
         [
             state.settled_commit if voter == state.me else state.progress[voter].settled
             for voter in state.configuration.voters

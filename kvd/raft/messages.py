@@ -71,7 +71,7 @@ class Configuration:
     learners: frozenset[int] = frozenset()
 
 
-class ChangeKind(IntEnum):
+class ConfigChangeKind(IntEnum):
     """The kinds of single-member configuration change (Raft thesis 4.1)."""
 
     ADD_VOTER = 0  # Adds a new voter, or promotes an existing learner.
@@ -89,7 +89,7 @@ class ConfigChange:
     :ivar context: the encoded member record, which is opaque to Raft.
     """
 
-    kind: ChangeKind
+    kind: ConfigChangeKind
     member_id: int
     context: bytes = b""
 
@@ -255,7 +255,7 @@ class ReadIndexResponse(NamedTuple):
     context: int
 
 
-class ChangeRejection(Enum):
+class ConfigChangeRejection(Enum):
     """The reasons for rejecting a membership change before it is appended."""
 
     NO_LEADER = "no leader"
@@ -269,7 +269,7 @@ class ChangeRejection(Enum):
     NO_SPACE = "the leader is low on disk space"
 
 
-class ChangeRejected(NamedTuple):
+class ConfigChangeRejected(NamedTuple):
     """
     Tells a follower that its forwarded membership change was rejected for good.
 
@@ -279,11 +279,11 @@ class ChangeRejected(NamedTuple):
     to: int
     sender: int
     term: int
-    reason: ChangeRejection
+    reason: ConfigChangeRejection
     change: bytes
 
 
-class TransferRequest(NamedTuple):
+class LeadershipTransferRequest(NamedTuple):
     """Asks the leader to transfer leadership to ``target``."""
 
     to: int
@@ -304,8 +304,8 @@ Message: TypeAlias = (
     | Propose
     | ReadIndexRequest
     | ReadIndexResponse
-    | TransferRequest
-    | ChangeRejected
+    | LeadershipTransferRequest
+    | ConfigChangeRejected
 )
 
 
@@ -319,7 +319,7 @@ class Role(Enum):
 
 
 @attrs.frozen
-class Read:
+class ConfirmedRead:
     """
     A linearizable read that a quorum has confirmed (ReadIndex).
 
@@ -331,7 +331,7 @@ class Read:
 
 
 @attrs.frozen
-class Notice:
+class RaftEvent:
     """
     A Raft event, such as a leader change, for the node to log or react to.
 
@@ -343,7 +343,7 @@ class Notice:
     fields: tuple[tuple[str, object], ...] = ()
 
 
-class Persist(ValueClass):
+class PersistRequest(ValueClass):
     """
     A request to write a snapshot, entries and hard state to disk, in that order.
 
@@ -390,13 +390,13 @@ class Ready(ValueClass):
 
     def __init__(
         self,
-        persist: Persist | None,
+        persist: PersistRequest | None,
         messages: tuple[Message, ...],
         restore: SnapshotMeta | None,
         committed: tuple[Entry, ...],
-        reads: tuple[Read, ...],
+        reads: tuple[ConfirmedRead, ...],
         dropped_reads: tuple[int, ...],
-        notices: tuple[Notice, ...],
+        notices: tuple[RaftEvent, ...],
     ) -> None:
         self.persist: Final = persist
         self.messages: Final = messages

@@ -19,7 +19,7 @@ def majority(count: int) -> int:
     return count // 2 + 1
 
 
-def quorum_value(values: list[int]) -> int:
+def highest_value_on_quorum(values: list[int]) -> int:
     """
     Return the highest value that a majority has reached, given one per voter.
 

@@ -12,14 +12,14 @@ from __future__ import annotations
 
 from kvd.raft.messages import (
     NOBODY,
+    ConfirmedRead,
     Heartbeat,
     HeartbeatResponse,
-    Read,
     ReadIndexRequest,
     ReadIndexResponse,
     Role,
 )
-from kvd.raft.quorum import quorum_value
+from kvd.raft.quorum import highest_value_on_quorum
 from kvd.raft.state import State
 
 
@@ -62,7 +62,7 @@ def handle_read_index_response(state: State, message: ReadIndexResponse) -> None
     if context is None:
         context = reads.older.pop(message.context, None)
     if context is not None:
-        state.confirmed.append(Read(context, message.index))
+        state.confirmed.append(ConfirmedRead(context, message.index))
 
 
 def _enqueue_read(state: State, requester: int, context: int) -> None:
@@ -74,12 +74,12 @@ def _enqueue_read(state: State, requester: int, context: int) -> None:
 
 def _deliver_read_index(state: State, requester: int, context: int, index: int) -> None:
     if requester == state.me:
-        state.confirmed.append(Read(context, index))
+        state.confirmed.append(ConfirmedRead(context, index))
     else:
         state.messages.append(ReadIndexResponse(requester, state.me, 0, index, context))
 
 
-def may_start_read_round(state: State) -> bool:
+def may_start_read_index_round(state: State) -> bool:
     """
     True if the leader can now send heartbeats to confirm its waiting reads.
 
@@ -129,7 +129,7 @@ def confirm_reads(state: State) -> None:
     """Complete the reads whose heartbeat round a majority has acknowledged."""
     voters = state.configuration.voters
     rounds = state.reads.rounds
-    acknowledged_round = quorum_value(
+    acknowledged_round = highest_value_on_quorum(
         [
             state.round if voter == state.me else state.progress[voter].round
             for voter in voters

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from kvd.errors import invariant
 from kvd.raft import election, invariants, membership, reads, replication, snapshots
-from kvd.raft.messages import NOBODY, Entry, HardState, Persist, Ready, Role
+from kvd.raft.messages import NOBODY, Entry, HardState, PersistRequest, Ready, Role
 from kvd.raft.state import State
 
 
@@ -27,7 +27,7 @@ def has_ready(state: State) -> bool:
         or state.dropped
         or state.notices
         or state.restore is not None
-        or (state.role is Role.LEADER and reads.may_start_read_round(state))
+        or (state.role is Role.LEADER and reads.may_start_read_index_round(state))
     )
 
 
@@ -36,7 +36,7 @@ def ready(state: State) -> Ready:
     if state.role is Role.LEADER:
         if state.send_wanted:
             replication.send_to_followers(state)
-        if reads.may_start_read_round(state):
+        if reads.may_start_read_index_round(state):
             reads.start_heartbeat_round(state)
     state.send_wanted = False
     invariants.check_index_order(state)
@@ -70,7 +70,7 @@ def _must_persist(state: State) -> bool:
     )
 
 
-def _next_disk_write(state: State) -> Persist | None:
+def _next_disk_write(state: State) -> PersistRequest | None:
     """
     Build the next disk write, with the messages that must wait for it.
 
@@ -93,7 +93,9 @@ def _next_disk_write(state: State) -> Persist | None:
     term, vote, commit = state.term, state.vote, state.commit
     if (handed.term, handed.vote, handed.commit) != (term, vote, commit):
         hard_state = state.submitted_state = HardState(term, vote, commit)
-    persist = Persist(hard_state, entries, state.incoming, tuple(state.after_sync))
+    persist = PersistRequest(
+        hard_state, entries, state.incoming, tuple(state.after_sync)
+    )
     log.submitted = log.last
     state.incoming = None
     state.after_sync = []
@@ -125,7 +127,7 @@ def _next_committed_entries(state: State) -> tuple[Entry, ...]:
     return state.log.slice(first, last)
 
 
-def on_persisted(state: State, persist: Persist) -> None:
+def on_persisted(state: State, persist: PersistRequest) -> None:
     """Record that a Raft disk write is durable, and act on the state that it stored."""
     invariant(
         persist is state.persisting, "the completed Persist is not the one in progress"

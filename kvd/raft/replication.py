@@ -23,7 +23,7 @@ from kvd.raft.messages import (
     InstallSnapshot,
 )
 from kvd.raft.progress import Progress, ProgressState
-from kvd.raft.quorum import quorum_value
+from kvd.raft.quorum import highest_value_on_quorum
 from kvd.raft.state import State
 
 # -- Leader: appending -----------------------------------------------------------------
@@ -76,7 +76,7 @@ def send(state: State, progress: Progress) -> None:
     """Send a follower entries, a probe, a snapshot or a new commit index."""
     last = state.log.last
     if progress.state is ProgressState.REPLICATE:
-        while progress.next <= last and not _is_window_full(state, progress):
+        while progress.next <= last and not _is_inflight_window_full(state, progress):
             if not _send_entries(state, progress):
                 return
         if progress.sent_commit < state.settled_commit:
@@ -89,7 +89,7 @@ def send(state: State, progress: Progress) -> None:
         _send_entries(state, progress)
 
 
-def _is_window_full(state: State, progress: Progress) -> bool:
+def _is_inflight_window_full(state: State, progress: Progress) -> bool:
     config = state.config
     return (
         len(progress.inflight) >= config.inflight_messages_max
@@ -142,7 +142,7 @@ def _queue_append_message(
     progress.sent_commit = commit
 
 
-def _send_and_probe(state: State, progress: Progress) -> None:
+def _send_entries_then_empty_append(state: State, progress: Progress) -> None:
     """
     Send a follower its missing entries, followed by an empty AppendEntries.
 
@@ -229,7 +229,7 @@ def handle_heartbeat_response(state: State, message: HeartbeatResponse) -> None:
     state.send_wanted = True
     if progress.match < state.log.last:
         if progress.state is ProgressState.REPLICATE:
-            _send_and_probe(state, progress)
+            _send_entries_then_empty_append(state, progress)
     else:
         transfer.maybe_send_timeout_now(state, progress)
 
@@ -242,15 +242,15 @@ def maybe_commit(state: State) -> None:
     are committed along with them (Raft paper 5.4.2).
     """
     progress = state.progress
-    index = quorum_value(
+    index = highest_value_on_quorum(
         [progress[voter].match for voter in state.configuration.voters]
     )
-    if index > state.commit and may_commit_by_counting(state, index):
+    if index > state.commit and may_commit_by_counting_replicas(state, index):
         state.commit_to(index)
         state.send_wanted = True
 
 
-def may_commit_by_counting(state: State, index: int) -> bool:
+def may_commit_by_counting_replicas(state: State, index: int) -> bool:
     """True if the entry at ``index`` is from the leader's current term."""
     return state.log.term(index) == state.term
 
@@ -297,7 +297,7 @@ def handle_append(state: State, message: AppendEntries) -> None:
             entries = _skip_existing_entries(state, message)
         if entries:
             log.append(entries)
-    commit = verified_commit_index(message, last_new)
+    commit = follower_commit_index(message, last_new)
     if commit > state.commit:
         state.commit_to(commit)
         if not message.entries:
@@ -309,7 +309,7 @@ def handle_append(state: State, message: AppendEntries) -> None:
     acknowledge_append(state, message.sender, last_new)
 
 
-def verified_commit_index(message: AppendEntries, last_new: int) -> int:
+def follower_commit_index(message: AppendEntries, last_new: int) -> int:
     """
     Return the leader's commit index, capped at the last entry known to match its log.
 

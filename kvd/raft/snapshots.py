@@ -19,7 +19,7 @@ from kvd.raft.replication import acknowledge_append
 from kvd.raft.state import State
 
 
-def handle_install(state: State, message: InstallSnapshot) -> None:
+def handle_install_snapshot(state: State, message: InstallSnapshot) -> None:
     """Accept the leader's snapshot if it is ahead of the local commit index."""
     meta = message.meta
     log = state.log

@@ -11,13 +11,13 @@ from kvd.raft.log import Log
 from kvd.raft.messages import (
     NOBODY,
     Configuration,
+    ConfirmedRead,
     Entry,
     HardState,
     Message,
-    Notice,
-    Persist,
+    PersistRequest,
     RaftConfig,
-    Read,
+    RaftEvent,
     Role,
     SnapshotMeta,
 )
@@ -141,13 +141,13 @@ class State:
 
         self.messages: list[Message] = []
         self.after_sync: list[Message] = []
-        self.confirmed: list[Read] = []
+        self.confirmed: list[ConfirmedRead] = []
         self.dropped: list[int] = []
-        self.notices: list[Notice] = []
+        self.notices: list[RaftEvent] = []
         self.writable = True
         self.send_wanted = False
         self.last_rejected_sender = NOBODY
-        self.persisting: Persist | None = None
+        self.persisting: PersistRequest | None = None
 
     def _infer_commit_from_changes(self) -> None:
         """
@@ -169,7 +169,7 @@ class State:
 
     def notice(self, kind: str, **fields: object) -> None:
         """Record a Raft event, such as a leader change, for the node to log."""
-        self.notices.append(Notice(kind, tuple(fields.items())))
+        self.notices.append(RaftEvent(kind, tuple(fields.items())))
 
     def commit_to(self, index: int) -> None:
         """Advance the commit index to ``index``."""

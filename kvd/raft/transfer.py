@@ -8,7 +8,7 @@ proposals again.
 
 from __future__ import annotations
 
-from kvd.raft.messages import NOBODY, Role, TimeoutNow, TransferRequest
+from kvd.raft.messages import NOBODY, LeadershipTransferRequest, Role, TimeoutNow
 from kvd.raft.progress import Progress
 from kvd.raft.state import State
 
@@ -24,7 +24,9 @@ def start(state: State, target: int) -> bool:
     if state.role is not Role.LEADER:
         if state.leader == NOBODY:
             return False
-        state.messages.append(TransferRequest(state.leader, state.me, 0, target))
+        state.messages.append(
+            LeadershipTransferRequest(state.leader, state.me, 0, target)
+        )
         return True
     if state.leaving_at or target not in state.configuration.voters - {state.me}:
         return False
@@ -37,7 +39,7 @@ def start(state: State, target: int) -> bool:
     return True
 
 
-def handle_transfer_request(state: State, message: TransferRequest) -> None:
+def handle_transfer_request(state: State, message: LeadershipTransferRequest) -> None:
     """
     Start the leadership transfer that a follower requested, if this is the leader.
     """

@@ -11,8 +11,8 @@ from twisted.protocols import amp
 
 from kvd.raft.codec import encode_message
 from kvd.raft.messages import RequestVote
-from kvd.replica.transport.commands import Hello, Members
-from kvd.replica.transport.message_stream import batch_box, frame
+from kvd.replica.transport.commands import Hello, MemberListRequest
+from kvd.replica.transport.message_stream import encode_batch_box, frame_message
 from kvd.replica.transport.settings import PROTOCOL_VERSION
 from kvd.store.membership.cluster_info import decode_cluster_info
 from tests.polling import until
@@ -63,7 +63,7 @@ def test_peer_port_attacker_causes_no_lasting_damage(make_cluster):
     first, second, _ = servers
     versions = {"newest": PROTOCOL_VERSION, "oldest": PROTOCOL_VERSION}
     with PeerAttacker(first) as stranger:
-        chunk = stranger.fetch(Members, **versions, start=0)["piece"]
+        chunk = stranger.fetch(MemberListRequest, **versions, start=0)["piece"]
     assert b"folder" not in chunk
     facts = decode_cluster_info(chunk)
     ids = {record.name: record.member_id for record in facts.members}
@@ -83,7 +83,7 @@ def test_peer_port_attacker_causes_no_lasting_damage(make_cluster):
     with PeerAttacker(first) as insider:
         assert not insider.fetch(Hello, **hello, folder=folder_id(second))["refusal"]
         vote = RequestVote(you, me, LAST_TERM, LAST_TERM, LAST_TERM, False, True)
-        insider.socket.sendall(batch_box(frame(encode_message(vote))))
+        insider.socket.sendall(encode_batch_box(frame_message(encode_message(vote))))
         log = first.location.directory / "log"
         until(lambda: "term rejected" in log.read_text(), first.log_tail)
     check_writable(servers, "1")

@@ -10,13 +10,18 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Iterable, Sequence
 
-from kvd.raft.codec import decode_change, decode_message, encode_change, encode_message
+from kvd.raft.codec import (
+    decode_config_change,
+    decode_message,
+    encode_config_change,
+    encode_message,
+)
 from kvd.raft.core import Raft
 from kvd.raft.log import Log
 from kvd.raft.messages import (
     AppendResponse,
-    ChangeKind,
     ConfigChange,
+    ConfigChangeKind,
     Configuration,
     Entry,
     EntryKind,
@@ -24,9 +29,9 @@ from kvd.raft.messages import (
     Heartbeat,
     InstallSnapshot,
     Message,
-    Notice,
-    Persist,
+    PersistRequest,
     RaftConfig,
+    RaftEvent,
     Role,
     SnapshotMeta,
     VoteResponse,
@@ -39,14 +44,17 @@ def normal_entry(index, term, data=b""):
 
 def change_entry(index, term, kind, member_id):
     return Entry(
-        index, term, EntryKind.CHANGE, encode_change(ConfigChange(kind, member_id))
+        index,
+        term,
+        EntryKind.CHANGE,
+        encode_config_change(ConfigChange(kind, member_id)),
     )
 
 
 def bootstrap(voters: Iterable[int]) -> tuple[HardState, list[Entry]]:
     """Return the hard state and log entries that an initial member starts with."""
     entries = [
-        change_entry(index, 1, ChangeKind.ADD_VOTER, member_id)
+        change_entry(index, 1, ConfigChangeKind.ADD_VOTER, member_id)
         for index, member_id in enumerate(sorted(voters), 1)
     ]
     return HardState(term=1, commit=len(entries)), entries
@@ -69,7 +77,7 @@ class Disk:
         self.snapshot: SnapshotMeta | None = snapshot
         self.entries: list[Entry] = list(entries)
 
-    def save(self, persist: Persist) -> None:
+    def save(self, persist: PersistRequest) -> None:
         if persist.snapshot is not None:
             self.snapshot = persist.snapshot
             self.entries = []
@@ -104,10 +112,10 @@ class Member:
 
     def start(self):
         self.up = True
-        self.saving: Persist | None = None
+        self.saving: PersistRequest | None = None
         self.reads: dict[int, int] = {}
         self.dropped: list[int] = []
-        self.notices: list[Notice] = []
+        self.notices: list[RaftEvent] = []
         self.persists = 0
         snapshot = self.disk.snapshot
         self.applied = (
@@ -171,7 +179,7 @@ class Member:
 
     def apply(self, entry):
         if entry.kind is EntryKind.CHANGE:
-            self.raft.apply_change(decode_change(entry.data))
+            self.raft.apply_change(decode_config_change(entry.data))
         self.applied.append((entry.index, entry.term, entry.data))
         self.network.note_applied(self.id, entry)
 

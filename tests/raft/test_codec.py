@@ -11,21 +11,21 @@ from kvd.raft import codec
 from kvd.raft.messages import (
     AppendEntries,
     AppendResponse,
-    ChangeKind,
     ConfigChange,
+    ConfigChangeKind,
     Configuration,
     Entry,
     EntryKind,
     Heartbeat,
     HeartbeatResponse,
     InstallSnapshot,
+    LeadershipTransferRequest,
     Propose,
     ReadIndexRequest,
     ReadIndexResponse,
     RequestVote,
     SnapshotMeta,
     TimeoutNow,
-    TransferRequest,
     VoteResponse,
 )
 
@@ -35,7 +35,7 @@ ids = st.integers(1, (1 << 64) - 1)
 numbers = st.integers(0, (1 << 63) - 1)
 flags = st.booleans()
 payloads = st.binary(max_size=40)
-changes = st.builds(ConfigChange, st.sampled_from(ChangeKind), ids, payloads)
+changes = st.builds(ConfigChange, st.sampled_from(ConfigChangeKind), ids, payloads)
 
 
 @st.composite
@@ -70,7 +70,7 @@ def appends(draw):
 
 proposals = st.lists(
     st.tuples(st.just(EntryKind.NORMAL), payloads)
-    | st.tuples(st.just(EntryKind.CHANGE), changes.map(codec.encode_change)),
+    | st.tuples(st.just(EntryKind.CHANGE), changes.map(codec.encode_config_change)),
     min_size=1,
     max_size=5,
 ).map(tuple)
@@ -102,7 +102,7 @@ messages = st.one_of(
     st.builds(Propose, ids, ids, numbers, proposals),
     st.builds(ReadIndexRequest, ids, ids, numbers, numbers),
     st.builds(ReadIndexResponse, ids, ids, numbers, numbers, numbers),
-    st.builds(TransferRequest, ids, ids, numbers, ids),
+    st.builds(LeadershipTransferRequest, ids, ids, numbers, ids),
 )
 
 
@@ -170,7 +170,7 @@ def check_round_trip_or_peer_error(data):
 @given(st.binary(max_size=60))
 def test_value_decoders_raise_only_peer_error_on_random_bytes(noise):
     for decode, encode in (
-        (codec.decode_change, codec.encode_change),
+        (codec.decode_config_change, codec.encode_config_change),
         (codec.decode_snapshot_meta, codec.encode_snapshot_meta),
         (codec.decode_configuration, codec.encode_configuration),
     ):
@@ -187,7 +187,7 @@ def test_value_decoders_raise_only_peer_error_on_random_bytes(noise):
 def test_config_changes_configurations_and_snapshot_metadata_survive_encoding(
     change, configuration, meta
 ):
-    assert codec.decode_change(codec.encode_change(change)) == change
+    assert codec.decode_config_change(codec.encode_config_change(change)) == change
     encoded = codec.encode_configuration(configuration)
     assert codec.decode_configuration(encoded) == configuration
     assert codec.decode_snapshot_meta(codec.encode_snapshot_meta(meta)) == meta

@@ -7,7 +7,7 @@ from kvd.raft.dispatch import TERM_FIRST_MAX, TERM_STEP_MAX
 from kvd.raft.messages import (
     AppendEntries,
     AppendResponse,
-    ChangeKind,
+    ConfigChangeKind,
     Entry,
     EntryKind,
     HardState,
@@ -474,7 +474,9 @@ def test_member_does_not_campaign_while_a_config_change_is_unapplied():  # M04
     network = Network([1, 2, 3])
     member = network[1]
     member.step(
-        AppendEntries(1, 2, 1, 3, 1, (change_entry(4, 1, ChangeKind.ADD_VOTER, 4),), 3)
+        AppendEntries(
+            1, 2, 1, 3, 1, (change_entry(4, 1, ConfigChangeKind.ADD_VOTER, 4),), 3
+        )
     )
     # It learns that the change is committed but the driver has not applied it yet.
     member.raft.step(Heartbeat(1, 2, 1, 4, 1))

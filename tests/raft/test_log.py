@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from kvd.errors import InvariantViolated
 from kvd.raft.log import ENTRY_OVERHEAD_BYTES, UNKNOWN_TERM, Log, make_entries
-from kvd.raft.messages import ChangeKind, Entry, EntryKind
+from kvd.raft.messages import ConfigChangeKind, Entry, EntryKind
 
 from .network import change_entry, log_of, normal_entry
 
@@ -61,8 +61,8 @@ def test_truncating_the_log_lowers_the_index_of_the_last_durable_entry():
 
 def test_log_tracks_the_indexes_of_membership_changes():
     log = filled([1])
-    log.append([change_entry(2, 1, ChangeKind.REMOVE, 9), normal_entry(3, 1)])
-    log.append([change_entry(4, 1, ChangeKind.REMOVE, 9)])
+    log.append([change_entry(2, 1, ConfigChangeKind.REMOVE, 9), normal_entry(3, 1)])
+    log.append([change_entry(4, 1, ConfigChangeKind.REMOVE, 9)])
     assert log.changes == [2, 4]
     assert log.has_change_between(1, 2)
     assert not log.has_change_between(2, 3)

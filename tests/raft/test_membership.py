@@ -4,25 +4,25 @@ import pytest
 
 from kvd.errors import InvariantViolated
 from kvd.raft import membership, replication
-from kvd.raft.codec import encode_change
+from kvd.raft.codec import encode_config_change
 from kvd.raft.messages import (
     AppendEntries,
     AppendResponse,
-    ChangeKind,
-    ChangeRejected,
-    ChangeRejection,
     ConfigChange,
+    ConfigChangeKind,
+    ConfigChangeRejected,
+    ConfigChangeRejection,
     EntryKind,
     HardState,
     Heartbeat,
     HeartbeatResponse,
     InstallSnapshot,
+    LeadershipTransferRequest,
     Propose,
     RequestVote,
     Role,
     SnapshotMeta,
     TimeoutNow,
-    TransferRequest,
     VoteResponse,
 )
 
@@ -55,20 +55,27 @@ def make_ready_leader(**how):
 def test_no_config_change_until_the_leader_commits_in_its_term():  # M01, Ongaro 2015
     member = start_lone_member((1, 1), commit=2)
     make_leader(member)
-    assert member.change(ChangeKind.ADD_VOTER, 4) is ChangeRejection.NOT_READY
+    assert (
+        member.change(ConfigChangeKind.ADD_VOTER, 4) is ConfigChangeRejection.NOT_READY
+    )
     assert member.log.last == 3, "the change went into the log"
     member.step(
         Propose(
             1,
             3,
             0,
-            ((EntryKind.CHANGE, encode_change(ConfigChange(ChangeKind.REMOVE, 2))),),
+            (
+                (
+                    EntryKind.CHANGE,
+                    encode_config_change(ConfigChange(ConfigChangeKind.REMOVE, 2)),
+                ),
+            ),
         )
     )
     assert member.log.last == 3
     assert member.has_notice("change_rejected")
     ack(member, 2, 3)
-    assert member.change(ChangeKind.ADD_VOTER, 4) is None
+    assert member.change(ConfigChangeKind.ADD_VOTER, 4) is None
 
 
 # M01, the scenario of Ongaro 2015
@@ -79,11 +86,11 @@ def test_competing_config_changes_never_create_two_disjoint_majorities():
     network.elect(1)
     network.add(5)
     network.isolate(1, 5)
-    network[1].change(ChangeKind.ADD_VOTER, 5)
+    network[1].change(ConfigChangeKind.ADD_VOTER, 5)
     network.settle()
     network.elect(2)
     network.tick(2, 3, 4, count=2)
-    assert network[2].change(ChangeKind.REMOVE, 1) is None
+    assert network[2].change(ConfigChangeKind.REMOVE, 1) is None
     network.tick(2, 3, 4, count=2)
     assert network[2].state.configuration == configuration(2, 3, 4)
     network.heal()
@@ -95,12 +102,17 @@ def test_competing_config_changes_never_create_two_disjoint_majorities():
 
 def test_only_one_config_change_can_be_in_flight():  # M02, thesis 4.1
     member = make_ready_leader()
-    assert member.change(ChangeKind.ADD_LEARNER, 4) is None
+    assert member.change(ConfigChangeKind.ADD_LEARNER, 4) is None
     last = member.log.last
-    assert member.change(ChangeKind.ADD_LEARNER, 5) is ChangeRejection.PENDING
+    assert (
+        member.change(ConfigChangeKind.ADD_LEARNER, 5) is ConfigChangeRejection.PENDING
+    )
     assert member.log.last == last
     two = tuple(
-        (EntryKind.CHANGE, encode_change(ConfigChange(ChangeKind.ADD_LEARNER, n)))
+        (
+            EntryKind.CHANGE,
+            encode_config_change(ConfigChange(ConfigChangeKind.ADD_LEARNER, n)),
+        )
         for n in (6, 7)
     )
     member.step(Propose(1, 2, 0, two))
@@ -109,8 +121,8 @@ def test_only_one_config_change_can_be_in_flight():  # M02, thesis 4.1
     member.raft.step(AppendResponse(1, 2, member.raft.term, last, False, 0, 0))
     assert member.raft.commit == last
     assert (
-        member.raft.propose_change(ConfigChange(ChangeKind.ADD_LEARNER, 5))
-        is ChangeRejection.PENDING
+        member.raft.propose_change(ConfigChange(ConfigChangeKind.ADD_LEARNER, 5))
+        is ConfigChangeRejection.PENDING
     )
     member.process_ready()
     member.step(Propose(1, 2, 0, two))
@@ -119,20 +131,20 @@ def test_only_one_config_change_can_be_in_flight():  # M02, thesis 4.1
 
 def test_follower_rejects_a_config_change_while_another_is_pending():  # M02
     member = start_lone_member(term=1)
-    assert member.change(ChangeKind.REMOVE, 3) is ChangeRejection.NO_LEADER
+    assert member.change(ConfigChangeKind.REMOVE, 3) is ConfigChangeRejection.NO_LEADER
     make_follower(member, 2, term=1)
-    assert member.change(ChangeKind.REMOVE, 3) is None
-    change = encode_change(ConfigChange(ChangeKind.REMOVE, 3))
+    assert member.change(ConfigChangeKind.REMOVE, 3) is None
+    change = encode_config_change(ConfigChange(ConfigChangeKind.REMOVE, 3))
     assert take_sent(member) == [Propose(2, 1, 0, ((EntryKind.CHANGE, change),))]
-    pending = change_entry(1, 1, ChangeKind.ADD_VOTER, 4)
+    pending = change_entry(1, 1, ConfigChangeKind.ADD_VOTER, 4)
     member.step(AppendEntries(1, 2, 1, 0, 0, (pending,), 0))
-    assert member.change(ChangeKind.REMOVE, 3) is ChangeRejection.PENDING
+    assert member.change(ConfigChangeKind.REMOVE, 3) is ConfigChangeRejection.PENDING
 
 
 def test_new_leader_finds_a_pending_config_change_in_its_log():  # M03
     # etcd/raft: TestNewLeaderPendingConfig. An earlier leader proposed the change.
     everyone = SnapshotMeta(0, 0, configuration(1, 2, 3))
-    pending = change_entry(2, 1, ChangeKind.ADD_VOTER, 4)
+    pending = change_entry(2, 1, ConfigChangeKind.ADD_VOTER, 4)
     disk = Disk(HardState(1), everyone, [normal_entry(1, 1), pending])
     member = Network(disks={1: disk})[1]
     make_leader(member)
@@ -140,16 +152,16 @@ def test_new_leader_finds_a_pending_config_change_in_its_log():  # M03
     # Our own entry commits, and the change with it, but it is not applied yet.
     member.raft.step(AppendResponse(1, 2, member.raft.term, 3, False, 0, 0))
     assert member.raft.commit == 3
-    rejection = member.raft.propose_change(ConfigChange(ChangeKind.REMOVE, 2))
-    assert rejection is ChangeRejection.PENDING
+    rejection = member.raft.propose_change(ConfigChange(ConfigChangeKind.REMOVE, 2))
+    assert rejection is ConfigChangeRejection.PENDING
     member.process_ready()
     ack(member, 2, 3)
-    assert member.change(ChangeKind.REMOVE, 2) is None
+    assert member.change(ConfigChangeKind.REMOVE, 2) is None
 
 
 def test_config_change_takes_effect_when_it_is_applied():
     member = make_ready_leader()
-    member.change(ChangeKind.ADD_VOTER, 4)
+    member.change(ConfigChangeKind.ADD_VOTER, 4)
     assert 4 not in member.state.configuration.voters
     assert {m.to for m in take_sent(member, AppendEntries)} == {2, 3}
     ack(member, 2)
@@ -167,9 +179,9 @@ def test_config_change_takes_effect_when_it_is_applied():
 def test_removed_leader_commits_its_removal_and_then_steps_down():  # M05, thesis 4.2.2
     member = make_ready_leader(voters=(1, 2, 3, 4))
     term = member.raft.term
-    assert member.change(ChangeKind.REMOVE, 1) is None
+    assert member.change(ConfigChangeKind.REMOVE, 1) is None
     assert not member.propose(b"x"), "accepted a proposal after its own removal"
-    assert member.change(ChangeKind.REMOVE, 2) is ChangeRejection.PENDING
+    assert member.change(ConfigChangeKind.REMOVE, 2) is ConfigChangeRejection.PENDING
     last = member.log.last
     ack(member, 2)
     assert member.raft.commit < last
@@ -177,7 +189,9 @@ def test_removed_leader_commits_its_removal_and_then_steps_down():  # M05, thesi
     assert member.raft.commit == last
     assert member.state.configuration == configuration(2, 3, 4)
     assert member.raft.role is Role.LEADER, "it stepped down too early"
-    assert member.change(ChangeKind.REMOVE, 2) is ChangeRejection.TRANSFERRING
+    assert (
+        member.change(ConfigChangeKind.REMOVE, 2) is ConfigChangeRejection.TRANSFERRING
+    )
     # A majority of 2, 3 and 4 must persist the commit. Member 1 does not count.
     for other in (2, 3, 4):
         member.step(HeartbeatResponse(1, other, term, member.state.round, last - 1))
@@ -198,7 +212,7 @@ def test_commit_index_is_persisted_immediately_when_a_config_change_commits():
     network = Network((1, 2))
     network.elect(1)
     network.settle()
-    assert network[1].change(ChangeKind.REMOVE, 2) is None
+    assert network[1].change(ConfigChangeKind.REMOVE, 2) is None
     network.settle()
     member = network[1]
     assert member.disk.hard_state.commit == member.raft.commit == member.log.last
@@ -220,7 +234,7 @@ def check_removal_from_two_member_cluster():
     network = Network((1, 2))
     leader = network.elect(1)
     network.settle()
-    assert leader.change(ChangeKind.REMOVE, 2) is None
+    assert leader.change(ConfigChangeKind.REMOVE, 2) is None
     leader.saves_at_once = False
     network.settle()
     network.tick(1, count=3)
@@ -246,7 +260,7 @@ def test_config_change_commit_is_sent_to_followers_only_once_it_is_durable():
     leader = network.elect(1)
     network.settle()
     leader.saves_at_once = False
-    assert leader.change(ChangeKind.REMOVE, 3) is None
+    assert leader.change(ConfigChangeKind.REMOVE, 3) is None
     network.settle()
     assert leader.raft.commit == leader.log.last
     assert network[2].raft.commit == leader.log.last - 1
@@ -259,7 +273,7 @@ def test_config_change_commit_is_sent_to_followers_only_once_it_is_durable():
 
 def test_removed_leader_does_not_count_itself_for_commits():  # M05
     member = make_ready_leader(voters=(1, 2, 3))
-    member.change(ChangeKind.REMOVE, 1)
+    member.change(ConfigChangeKind.REMOVE, 1)
     ack(member, 2)
     state = member.state
     assert not state.is_voter
@@ -276,10 +290,10 @@ def test_removed_leader_does_not_count_itself_for_commits():  # M05
 def test_leader_being_removed_rejects_leadership_transfers():
     # A member that still uses the old configuration could otherwise depose it.
     member = make_ready_leader(voters=(1, 2, 3))
-    assert member.change(ChangeKind.REMOVE, 1) is None
+    assert member.change(ConfigChangeKind.REMOVE, 1) is None
     assert member.raft.is_leaving
     assert not member.transfer(2)
-    member.step(TransferRequest(1, 3, 0, 2))
+    member.step(LeadershipTransferRequest(1, 3, 0, 2))
     ack(member, 2, 3)
     assert not member.transfer(2)
     assert take_sent(member, TimeoutNow) == []
@@ -291,7 +305,7 @@ def test_leader_being_removed_rejects_leadership_transfers():
 @pytest.mark.parametrize("roomy", [2, 3])
 def test_removed_leader_hands_leadership_to_an_up_to_date_voter_with_disk_space(roomy):
     member = make_ready_leader(voters=(1, 2, 3, 4))
-    assert member.change(ChangeKind.REMOVE, 1) is None
+    assert member.change(ConfigChangeKind.REMOVE, 1) is None
     ack(member, 2, 3)
     term, last = member.raft.term, member.log.last
     for other in (2, 3):
@@ -307,7 +321,7 @@ def test_heartbeat_response_is_immediate_and_reports_the_durable_commit_index():
 def check_heartbeat_response_with_slow_disk():
     # Check-quorum and reads must not wait for the disk, but a removal must.
     member = start_lone_member((1,), term=1)
-    removal = change_entry(2, 1, ChangeKind.REMOVE, 3)
+    removal = change_entry(2, 1, ConfigChangeKind.REMOVE, 3)
     member.step(AppendEntries(1, 2, 1, 1, 1, (removal,), 1))
     take_sent(member)
     member.saves_at_once = False
@@ -341,7 +355,7 @@ def test_all_members_learn_when_a_quorum_has_persisted_a_config_change_commit():
     network = Network((1, 2, 3, 4))
     leader = network.elect(1)
     network.tick(count=2)
-    assert leader.change(ChangeKind.REMOVE, 4) is None
+    assert leader.change(ConfigChangeKind.REMOVE, 4) is None
     network[2].saves_at_once = network[3].saves_at_once = False
     network.settle()
     network[2].saved()
@@ -376,7 +390,7 @@ def check_election_when_longest_log_missed_removal():
 
     network.lose = lost
     network.cut = {(3, 1)}
-    leader.raft.propose_change(ConfigChange(ChangeKind.REMOVE, 4))
+    leader.raft.propose_change(ConfigChange(ConfigChangeKind.REMOVE, 4))
     leader.process_ready()
     leader.propose(b"x")
     network.settle()
@@ -398,7 +412,7 @@ def check_election_when_longest_log_missed_removal():
 
 def test_learner_discovers_its_promotion_from_a_vote_request():
     # Its log is the longest, so the other members cannot win its vote.
-    promotion = change_entry(5, 1, ChangeKind.ADD_VOTER, 1)
+    promotion = change_entry(5, 1, ConfigChangeKind.ADD_VOTER, 1)
     member = start_lone_member((1,) * 4, voters=(2, 3, 4), learners=(1,), commit=4)
     member.step(AppendEntries(1, 2, 1, 4, 1, (promotion, normal_entry(6, 1)), 4))
     member.tick(20)
@@ -429,7 +443,7 @@ def test_commit_index_in_a_vote_request_is_adopted_only_if_the_local_entry_match
 
 def test_candidate_restarts_its_campaign_after_learning_of_a_config_change():
     member = start_lone_member((1,), commit=1, voters=(1, 2, 3, 4))
-    removal = change_entry(2, 1, ChangeKind.REMOVE, 4)
+    removal = change_entry(2, 1, ConfigChangeKind.REMOVE, 4)
     member.step(AppendEntries(1, 2, 1, 1, 1, (removal,), 1))
     time_out(member)
     assert member.raft.role is Role.PRE_CANDIDATE
@@ -452,7 +466,7 @@ def test_removed_member_still_votes_after_a_restart():
         isinstance(m, AppendEntries | Heartbeat)
         and (m.commit == leader.log.changes[-1])
     )
-    assert leader.change(ChangeKind.REMOVE, 1) is None
+    assert leader.change(ConfigChangeKind.REMOVE, 1) is None
     network.settle()
     assert leader.disk.hard_state.commit == leader.log.last
     network.restart(1)
@@ -468,7 +482,7 @@ def test_cluster_keeps_working_after_its_leader_is_removed(size):  # M05, M07
     network = Network(range(1, size + 1))
     leader = network.elect(1)
     network.tick(count=2)
-    assert leader.change(ChangeKind.REMOVE, 1) is None
+    assert leader.change(ConfigChangeKind.REMOVE, 1) is None
     network.settle()
     network.tick(count=2)
     leader.crash()
@@ -491,7 +505,7 @@ def test_last_voter_can_win_the_vote_of_a_removed_leader():  # M05
     network.lose = lambda m: (
         isinstance(m, Heartbeat) or (isinstance(m, AppendEntries) and not m.entries)
     )
-    leader.change(ChangeKind.REMOVE, 1)
+    leader.change(ConfigChangeKind.REMOVE, 1)
     network.settle()
     assert leader.state.configuration == configuration(2)
     assert network[2].state.configuration == configuration(1, 2)
@@ -504,7 +518,7 @@ def test_last_voter_can_win_the_vote_of_a_removed_leader():  # M05
 
 def test_new_leader_detects_its_own_pending_removal():
     everyone = SnapshotMeta(0, 0, configuration(1, 2, 3))
-    pending = change_entry(1, 1, ChangeKind.REMOVE, 1)
+    pending = change_entry(1, 1, ConfigChangeKind.REMOVE, 1)
     member = Network(disks={1: Disk(HardState(1), everyone, [pending])})[1]
     make_leader(member)
     assert not member.propose(b"x")
@@ -523,7 +537,7 @@ def test_removed_member_cannot_disrupt_or_rejoin():  # M06, etcd #1488
     leader = network.elect(1)
     network.tick(count=2)
     network.isolate(4)
-    assert leader.change(ChangeKind.REMOVE, 4) is None
+    assert leader.change(ConfigChangeKind.REMOVE, 4) is None
     network.settle()
     term = leader.raft.term
     # Member 4 never learned of its removal, and campaigns while partitioned.
@@ -550,7 +564,7 @@ def test_removed_member_learns_of_removal():  # M07
     network = Network([1, 2, 3])
     leader = network.elect(1)
     network.tick(count=2)
-    assert leader.change(ChangeKind.REMOVE, 3) is None
+    assert leader.change(ConfigChangeKind.REMOVE, 3) is None
     network.settle()
     assert network[3].state.configuration == configuration(1, 2)
     assert 3 not in leader.state.progress
@@ -562,16 +576,18 @@ def test_rejection_of_a_forwarded_config_change_is_sent_to_its_proposer():  # M0
     network = Network((1, 2, 3))
     leader = network.elect(1)
     network.tick(count=2)
-    change = encode_change(ConfigChange(ChangeKind.REMOVE, 1, b"who asks"))
+    change = encode_config_change(ConfigChange(ConfigChangeKind.REMOVE, 1, b"who asks"))
     proposal = ((EntryKind.CHANGE, change),)
-    assert leader.change(ChangeKind.UPDATE, 2) is None
+    assert leader.change(ConfigChangeKind.UPDATE, 2) is None
     leader.step(Propose(1, 3, 0, proposal))
-    rejected = [m for m in network.sent if isinstance(m, ChangeRejected)]
-    assert rejected == [ChangeRejected(3, 1, 0, ChangeRejection.PENDING, change)]
+    rejected = [m for m in network.sent if isinstance(m, ConfigChangeRejected)]
+    assert rejected == [
+        ConfigChangeRejected(3, 1, 0, ConfigChangeRejection.PENDING, change)
+    ]
     # A member that is not the leader rejects the change instead of forwarding it.
     network[2].step(Propose(2, 3, 0, proposal))
-    assert network.sent[-1] == ChangeRejected(
-        3, 2, 0, ChangeRejection.NO_LEADER, change
+    assert network.sent[-1] == ConfigChangeRejected(
+        3, 2, 0, ConfigChangeRejection.NO_LEADER, change
     )
     # The proposer's Raft core ignores the rejection, which is meant for the driver.
     network[3].step(rejected[0])
@@ -585,44 +601,50 @@ def test_config_change_is_rejected_if_the_cluster_would_lose_quorum():
     leader = network.elect(1)
     network[3].crash()
     network.tick(count=30)
-    assert leader.change(ChangeKind.ADD_VOTER, 4) is ChangeRejection.UNHEALTHY
-    assert leader.change(ChangeKind.REMOVE, 2) is ChangeRejection.UNHEALTHY
-    assert leader.change(ChangeKind.REMOVE, 3) is None
+    assert (
+        leader.change(ConfigChangeKind.ADD_VOTER, 4) is ConfigChangeRejection.UNHEALTHY
+    )
+    assert leader.change(ConfigChangeKind.REMOVE, 2) is ConfigChangeRejection.UNHEALTHY
+    assert leader.change(ConfigChangeKind.REMOVE, 3) is None
     network.settle()
-    assert leader.change(ChangeKind.UPDATE, 2) is None
+    assert leader.change(ConfigChangeKind.UPDATE, 2) is None
     network.settle()
     # One of five members is down. Like etcd, kvd then adds no voter.
     network = Network(range(1, 6))
     leader = network.elect(1)
-    assert leader.change(ChangeKind.UPDATE, 2) is None
+    assert leader.change(ConfigChangeKind.UPDATE, 2) is None
     network[5].crash()
     network.tick(count=30)
-    assert leader.change(ChangeKind.ADD_VOTER, 6) is ChangeRejection.UNHEALTHY
-    assert leader.change(ChangeKind.ADD_LEARNER, 6) is None, "quorum is unaffected"
+    assert (
+        leader.change(ConfigChangeKind.ADD_VOTER, 6) is ConfigChangeRejection.UNHEALTHY
+    )
+    assert leader.change(ConfigChangeKind.ADD_LEARNER, 6) is None, (
+        "quorum is unaffected"
+    )
     network.settle()
     network.add(6)
     network.tick(count=30)
-    assert leader.change(ChangeKind.ADD_VOTER, 6) is None, "it has caught up"
+    assert leader.change(ConfigChangeKind.ADD_VOTER, 6) is None, "it has caught up"
     network.settle()
-    assert leader.change(ChangeKind.REMOVE, 4) is None
+    assert leader.change(ConfigChangeKind.REMOVE, 4) is None
     loose = start_lone_member(strict_reconfig=False)
     make_leader(loose)
     ack(loose, 2)
-    assert loose.change(ChangeKind.ADD_VOTER, 4) is None
+    assert loose.change(ConfigChangeKind.ADD_VOTER, 4) is None
 
 
 def test_single_member_cluster_may_add_a_second_member():  # M08
     member = start_lone_member(voters=(1,))
     member.tick()
-    assert member.change(ChangeKind.ADD_VOTER, 2) is None
+    assert member.change(ConfigChangeKind.ADD_VOTER, 2) is None
     assert member.state.configuration == configuration(1, 2)
 
 
 def test_removing_the_last_voter_is_rejected():
     member = start_lone_member(voters=(1,))
     member.tick()
-    for kind in (ChangeKind.REMOVE, ChangeKind.ADD_LEARNER):
-        assert member.change(kind, 1) is ChangeRejection.LAST_VOTER
+    for kind in (ConfigChangeKind.REMOVE, ConfigChangeKind.ADD_LEARNER):
+        assert member.change(kind, 1) is ConfigChangeRejection.LAST_VOTER
 
 
 def test_snapshot_includes_the_cluster_membership():  # M10, etcd #18055
@@ -630,7 +652,7 @@ def test_snapshot_includes_the_cluster_membership():  # M10, etcd #18055
     leader = network.elect(1)
     network.tick(count=2)
     network.isolate(3)
-    assert leader.change(ChangeKind.ADD_LEARNER, 4) is None
+    assert leader.change(ConfigChangeKind.ADD_LEARNER, 4) is None
     network.settle()
     leader.snapshot()
     network.add(4)
@@ -651,7 +673,7 @@ def test_snapshot_includes_the_cluster_membership():  # M10, etcd #18055
 
 def test_truncated_config_change_rolls_back():  # M11
     member = start_lone_member((1,), commit=1)
-    pending = change_entry(2, 1, ChangeKind.REMOVE, 3)
+    pending = change_entry(2, 1, ConfigChangeKind.REMOVE, 3)
     member.step(AppendEntries(1, 2, 1, 1, 1, (pending,), 1))
     assert member.state.has_unapplied_change
     assert member.state.configuration == configuration(1, 2, 3)
@@ -666,7 +688,7 @@ def test_config_changes_are_replayed_at_restart():  # M12, PySyncObj #133
     network = Network([1, 2, 3])
     leader = network.elect(1)
     network.tick(count=2)
-    for kind, who in ((ChangeKind.ADD_LEARNER, 4), (ChangeKind.REMOVE, 3)):
+    for kind, who in ((ConfigChangeKind.ADD_LEARNER, 4), (ConfigChangeKind.REMOVE, 3)):
         assert leader.change(kind, who) is None
         network.settle()
     leader.propose(b"x")
@@ -684,9 +706,9 @@ def test_config_change_in_the_log_proves_that_the_previous_one_is_committed():
     # A torn write keeps an entry and loses the commit index that came with it.
     hard_state, entries = bootstrap([1, 2, 3])
     entries += [
-        change_entry(4, 1, ChangeKind.ADD_VOTER, 4),
+        change_entry(4, 1, ConfigChangeKind.ADD_VOTER, 4),
         normal_entry(5, 1),
-        change_entry(6, 1, ChangeKind.ADD_VOTER, 5),
+        change_entry(6, 1, ConfigChangeKind.ADD_VOTER, 5),
     ]
     member = Network(disks={1: Disk(hard_state, None, entries)})[1]
     assert member.raft.commit == 4
@@ -722,11 +744,17 @@ def test_learner_must_catch_up_before_promotion():  # M15
     member = start_lone_member((1,) * 100, commit=100, learners=(4,))
     make_leader(member)
     ack(member, 2, 3)
-    assert member.change(ChangeKind.ADD_VOTER, 4) is ChangeRejection.NOT_CAUGHT_UP
+    assert (
+        member.change(ConfigChangeKind.ADD_VOTER, 4)
+        is ConfigChangeRejection.NOT_CAUGHT_UP
+    )
     ack(member, 4, index=50)
-    assert member.change(ChangeKind.ADD_VOTER, 4) is ChangeRejection.NOT_CAUGHT_UP
+    assert (
+        member.change(ConfigChangeKind.ADD_VOTER, 4)
+        is ConfigChangeRejection.NOT_CAUGHT_UP
+    )
     ack(member, 4, index=95)
-    assert member.change(ChangeKind.ADD_VOTER, 4) is None
+    assert member.change(ConfigChangeKind.ADD_VOTER, 4) is None
     ack(member, 2, 3)
     assert member.state.configuration == configuration(1, 2, 3, 4)
 
@@ -746,10 +774,10 @@ def test_learner_is_promotable_once_its_lag_is_small():  # M15
     assert member.raft.promotable_learner({3: 0}) == 0, "it may be down"
     ack(member, 3)
     assert member.raft.promotable_learner({3: 0}) == 3
-    assert member.change(ChangeKind.UPDATE, 2) is None
+    assert member.change(ConfigChangeKind.UPDATE, 2) is None
     assert member.raft.promotable_learner({3: 0}) == 0, "another change is pending"
     ack(member, 2, 3)
-    assert member.change(ChangeKind.ADD_VOTER, 3) is None
+    assert member.change(ConfigChangeKind.ADD_VOTER, 3) is None
     ack(member, 2, 3)
     assert member.raft.promotable_learner({3: 0}) == 0
     make_follower(member, term=member.raft.term + 1)
@@ -775,7 +803,7 @@ def test_a_leader_that_becomes_a_learner_steps_down():
     network = Network([1, 2, 3])
     leader = network.elect(1)
     network.tick(count=2)
-    assert leader.change(ChangeKind.ADD_LEARNER, 1) is None
+    assert leader.change(ConfigChangeKind.ADD_LEARNER, 1) is None
     network.settle()
     network.tick(count=1)
     assert leader.raft.role is Role.FOLLOWER
@@ -792,7 +820,7 @@ def test_new_member_receives_the_whole_log():
     leader.propose(b"x")
     network.settle()
     network.add(4)
-    assert leader.change(ChangeKind.ADD_VOTER, 4) is None
+    assert leader.change(ConfigChangeKind.ADD_VOTER, 4) is None
     network.tick(count=3)
     assert network[4].applied == leader.applied
     assert network[4].state.configuration == configuration(1, 2, 3, 4)
@@ -805,7 +833,7 @@ def test_leader_resends_the_log_to_a_learner_that_lost_it(compacted):
     network.tick(count=1)
     leader.propose(b"x")
     network.add(4)
-    assert leader.change(ChangeKind.ADD_LEARNER, 4) is None
+    assert leader.change(ConfigChangeKind.ADD_LEARNER, 4) is None
     network.tick(count=3)
     if compacted:
         leader.snapshot()
@@ -829,7 +857,7 @@ def test_stale_ack_does_not_send_a_commit_index_to_a_wiped_learner(
     network = Network([1, 2, 3])
     leader = network.elect(1)
     network.add(4)
-    assert leader.change(ChangeKind.ADD_LEARNER, 4) is None
+    assert leader.change(ConfigChangeKind.ADD_LEARNER, 4) is None
     network.tick(count=3)
     if compacted:
         leader.snapshot()
@@ -859,7 +887,7 @@ def test_lost_commit_index_is_resent_to_a_learner():
     network = Network([1, 2, 3])
     leader = network.elect(1)
     network.add(4)
-    assert leader.change(ChangeKind.ADD_LEARNER, 4) is None
+    assert leader.change(ConfigChangeKind.ADD_LEARNER, 4) is None
     network.tick(count=3)
     send = network.send
     network.send = lambda messages: send(
@@ -880,7 +908,7 @@ def test_lost_commit_index_is_resent_to_a_learner():
 
 def test_demoted_voter_gets_the_commit_index_after_being_unreachable():
     member = make_ready_leader()
-    member.change(ChangeKind.ADD_LEARNER, 3)
+    member.change(ConfigChangeKind.ADD_LEARNER, 3)
     member.raft.step(
         AppendResponse(1, 3, member.raft.term, member.log.last, False, 0, 0)
     )
@@ -898,22 +926,23 @@ def test_config_change_is_rejected_when_too_many_entries_are_uncommitted():
     member = make_ready_leader(uncommitted_bytes_max=100)
     member.propose(b"x" * 90)
     assert (
-        member.change(ChangeKind.ADD_LEARNER, 4) is ChangeRejection.TOO_MUCH_UNCOMMITTED
+        member.change(ConfigChangeKind.ADD_LEARNER, 4)
+        is ConfigChangeRejection.TOO_MUCH_UNCOMMITTED
     )
 
 
 def test_change_skipped_at_apply_leaves_the_configuration_unchanged():
     member = make_ready_leader()
     member.apply = lambda entry: member.raft.skip_change()
-    member.change(ChangeKind.REMOVE, 3)
+    member.change(ConfigChangeKind.REMOVE, 3)
     ack(member, 2, 3)
     assert member.state.configuration == configuration(1, 2, 3)
-    assert member.change(ChangeKind.REMOVE, 2) is None
+    assert member.change(ConfigChangeKind.REMOVE, 2) is None
 
 
 def test_committed_config_change_that_is_neither_applied_nor_skipped_is_an_error():
     member = make_ready_leader()
-    member.change(ChangeKind.REMOVE, 3)
+    member.change(ConfigChangeKind.REMOVE, 3)
     member.raft.step(
         AppendResponse(1, 2, member.raft.term, member.log.last, False, 0, 0)
     )
@@ -928,7 +957,7 @@ def test_committed_config_change_that_is_neither_applied_nor_skipped_is_an_error
 
 def test_removing_an_unknown_member_changes_nothing():
     member = make_ready_leader()
-    assert member.change(ChangeKind.REMOVE, 9) is None
+    assert member.change(ConfigChangeKind.REMOVE, 9) is None
     ack(member, 2, 3)
     assert member.state.configuration == configuration(1, 2, 3)
 
@@ -950,7 +979,7 @@ def test_log_of_an_empty_follower_is_filled_from_the_first_entry():
 def test_learner_can_skip_a_config_change_that_was_rejected_at_apply_time():
     member = start_lone_member(voters=(2, 3), learners=(1,))
     member.apply = lambda entry: member.raft.skip_change()
-    rejected = change_entry(1, 1, ChangeKind.REMOVE, 3)
+    rejected = change_entry(1, 1, ConfigChangeKind.REMOVE, 3)
     member.step(AppendEntries(1, 2, 1, 0, 0, (rejected,), 1))
     assert member.raft.applied_index == 1
     assert member.state.configuration == configuration(2, 3, learners=[1])
@@ -964,7 +993,7 @@ def test_follower_that_compacted_its_log_learns_that_a_removal_is_durable_on_quo
     leader = network.elect(1)
     network.settle()
     network[3].crash()
-    assert leader.change(ChangeKind.REMOVE, 3) is None
+    assert leader.change(ConfigChangeKind.REMOVE, 3) is None
     network.settle()
     network.tick(1, 2, count=30)
     for _ in range(10):
@@ -976,7 +1005,9 @@ def test_follower_that_compacted_its_log_learns_that_a_removal_is_durable_on_quo
     assert network[2].raft.is_established
 
 
-@pytest.mark.parametrize("kind", [ChangeKind.REMOVE, ChangeKind.ADD_LEARNER])
+@pytest.mark.parametrize(
+    "kind", [ConfigChangeKind.REMOVE, ConfigChangeKind.ADD_LEARNER]
+)
 def test_proposals_are_not_forwarded_to_a_leader_being_removed(kind):
     """That leader would drop them, so the follower keeps them for the next leader."""
     member = start_lone_member((1, 1), commit=2)

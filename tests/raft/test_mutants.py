@@ -20,18 +20,18 @@ from kvd.raft import (
     snapshots,
     transfer,
 )
-from kvd.raft.codec import decode_change
+from kvd.raft.codec import decode_config_change
 from kvd.raft.messages import (
     AppendResponse,
+    ConfirmedRead,
     HardState,
     HeartbeatResponse,
     Propose,
-    Read,
     ReadIndexRequest,
     Role,
 )
 from kvd.raft.progress import Progress
-from kvd.raft.quorum import VoteResult, majority, quorum_value
+from kvd.raft.quorum import VoteResult, highest_value_on_quorum, majority
 from kvd.raft.state import State
 
 from . import test_election, test_membership, test_reads, test_replication
@@ -41,7 +41,9 @@ CAUGHT = (AssertionError, InvariantViolated, pytest.fail.Exception)
 
 
 def commit_by_counting_old_terms(patch):
-    patch.setattr(replication, "may_commit_by_counting", lambda state, index: True)
+    patch.setattr(
+        replication, "may_commit_by_counting_replicas", lambda state, index: True
+    )
 
 
 def vote_leaves_before_it_is_durable(patch):
@@ -141,7 +143,7 @@ def truncation_is_not_guarded(patch):
 
 def commit_is_not_limited(patch):
     patch.setattr(
-        replication, "verified_commit_index", lambda message, last_new: message.commit
+        replication, "follower_commit_index", lambda message, last_new: message.commit
     )
 
 
@@ -170,7 +172,7 @@ def votes_of_any_term_count(patch):
             election._tally_votes(state)
 
     patch.setattr(election, "handle_vote_response", naive)
-    patch.setattr(dispatch, "_accept_election_term", lambda state, message: True)
+    patch.setattr(dispatch, "_check_election_message_term", lambda state, message: True)
 
 
 def longer_log_wins(patch):
@@ -272,7 +274,7 @@ def read_index_is_what_is_applied_here(patch):
     def naive(state, message):
         context = state.reads.forwarded.pop(message.context, None)
         if context is not None:
-            state.confirmed.append(Read(context, state.applied_index))
+            state.confirmed.append(ConfirmedRead(context, state.applied_index))
 
     patch.setattr(reads, "handle_read_index_response", naive)
 
@@ -305,7 +307,7 @@ def change_before_a_commit_in_the_term(patch):
 
     def lax(state, change):
         rejection = original(state, change)
-        ready = rejection is not membership.ChangeRejection.NOT_READY
+        ready = rejection is not membership.ConfigChangeRejection.NOT_READY
         return rejection if ready else None
 
     patch.setattr(membership, "validate_change", lax)
@@ -332,7 +334,7 @@ def removed_leader_stays(patch):
 
 
 def removed_leader_leaves_without_quorum_ack(patch):
-    patch.setattr(membership, "quorum_value", max)
+    patch.setattr(membership, "highest_value_on_quorum", max)
 
 
 def removed_leader_leaves_before_commit_is_durable(patch):
@@ -363,7 +365,7 @@ def vote_messages_omit_commit_index(patch):
 def removed_leader_counts_itself(patch):
     def naive(state):
         voters = {*state.configuration.voters, state.me}
-        index = quorum_value([state.progress[v].match for v in voters])
+        index = highest_value_on_quorum([state.progress[v].match for v in voters])
         if index > state.commit and state.log.term(index) == state.term:
             state.commit_to(index)
             state.send_wanted = True
@@ -409,8 +411,8 @@ def change_takes_effect_when_appended(patch):
         original(state, message)
         for entry in message.entries:
             if entry.kind == 1:
-                state.configuration = membership.configuration_after(
-                    state.configuration, decode_change(entry.data)
+                state.configuration = membership.configuration_after_change(
+                    state.configuration, decode_config_change(entry.data)
                 )
 
     patch.setattr(replication, "handle_append", eager)

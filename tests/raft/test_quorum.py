@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from kvd.raft.quorum import VoteResult, majority, quorum_value, vote_result
+from kvd.raft.quorum import VoteResult, highest_value_on_quorum, majority, vote_result
 
 
 @pytest.mark.parametrize(
@@ -21,7 +21,7 @@ def test_quorum_value_is_the_highest_value_that_a_majority_reached(values):
         (v for v in range(10) if sum(x >= v for x in values) >= majority(len(values))),
         default=0,
     )
-    assert quorum_value(values) == wanted
+    assert highest_value_on_quorum(values) == wanted
 
 
 @settings(max_examples=60, deadline=None)

@@ -10,8 +10,8 @@ import random
 import pytest
 
 from kvd.raft import membership
-from kvd.raft.codec import decode_change
-from kvd.raft.messages import ChangeKind, EntryKind, InstallSnapshot, Role
+from kvd.raft.codec import decode_config_change
+from kvd.raft.messages import ConfigChangeKind, EntryKind, InstallSnapshot, Role
 from kvd.raft.quorum import majority
 
 from .network import Network, configuration
@@ -129,7 +129,11 @@ class RandomFaultRun:
         if member.up and member.raft.role is Role.LEADER:
             target = self.random.choice(list(self.network)).id
             kind = self.random.choice(
-                (ChangeKind.ADD_VOTER, ChangeKind.ADD_LEARNER, ChangeKind.REMOVE)
+                (
+                    ConfigChangeKind.ADD_VOTER,
+                    ConfigChangeKind.ADD_LEARNER,
+                    ConfigChangeKind.REMOVE,
+                )
             )
             member.change(kind, target)
 
@@ -187,9 +191,11 @@ class RandomRemovalRun(RandomFaultRun):
         """
         leader = self.network.leader()
         if leader is not None:
-            kind = self.random.choice((ChangeKind.REMOVE, ChangeKind.ADD_LEARNER))
+            kind = self.random.choice(
+                (ConfigChangeKind.REMOVE, ConfigChangeKind.ADD_LEARNER)
+            )
             if self.random.random() < 0.2:
-                kind = ChangeKind.ADD_VOTER
+                kind = ConfigChangeKind.ADD_VOTER
             leader.change(kind, self.random.choice(list(self.network)).id)
 
     def run_until_removal_established(self, steps):
@@ -201,8 +207,8 @@ class RandomRemovalRun(RandomFaultRun):
                 if member.up and state.established > self.established:
                     before, self.established = self.established, state.established
                     if any(
-                        decode_change(entry.data).kind
-                        in {ChangeKind.REMOVE, ChangeKind.ADD_LEARNER}
+                        decode_config_change(entry.data).kind
+                        in {ConfigChangeKind.REMOVE, ConfigChangeKind.ADD_LEARNER}
                         for index, entry in self.network.committed.items()
                         if before < index <= self.established
                         and entry.kind is EntryKind.CHANGE
@@ -219,8 +225,8 @@ class RandomRemovalRun(RandomFaultRun):
             if entry.kind is EntryKind.CHANGE and index > self.size
         }
         for index in sorted(changes):
-            current = membership.configuration_after(
-                current, decode_change(changes[index].data)
+            current = membership.configuration_after_change(
+                current, decode_config_change(changes[index].data)
             )
             if index <= self.established:
                 found = []  # Earlier configurations can no longer be active.
@@ -231,8 +237,8 @@ class RandomRemovalRun(RandomFaultRun):
             for index in member.log.changes:
                 if index > last:
                     entry = member.log.slice(index, index)[0]
-                    after = membership.configuration_after(
-                        after, decode_change(entry.data)
+                    after = membership.configuration_after_change(
+                        after, decode_config_change(entry.data)
                     )
                     found.append(after)
         return found

@@ -3,7 +3,7 @@
 import pytest
 
 from kvd.raft.messages import (
-    ChangeKind,
+    ConfigChangeKind,
     Heartbeat,
     HeartbeatResponse,
     ReadIndexRequest,
@@ -249,7 +249,7 @@ def test_read_request_sequence_numbers_are_not_reused_after_a_restart():
 
 def test_removed_leader_does_not_count_itself_in_the_quorum_that_confirms_reads():
     member = make_ready_leader(voters=(1, 2, 3))
-    member.change(ChangeKind.REMOVE, 1)
+    member.change(ConfigChangeKind.REMOVE, 1)
     ack(member, 2, 3)
     assert not member.state.is_voter
     member.read(5)

@@ -15,12 +15,12 @@ from kvd.raft.messages import (
     Heartbeat,
     HeartbeatResponse,
     InstallSnapshot,
-    Persist,
+    LeadershipTransferRequest,
+    PersistRequest,
     Propose,
     RequestVote,
     Role,
     SnapshotMeta,
-    TransferRequest,
 )
 from kvd.raft.progress import ProgressState
 
@@ -542,7 +542,7 @@ def test_forwarded_write_is_never_proposed_twice():  # R26
     # A follower does not forward a proposal that it receives.
     member.step(Propose(1, 3, 0, ((EntryKind.NORMAL, b"z"),)))
     assert take_sent(member, Propose) == []
-    member.step(TransferRequest(1, 3, 0, 2))
+    member.step(LeadershipTransferRequest(1, 3, 0, 2))
     assert take_sent(member) == []
 
 
@@ -863,7 +863,7 @@ def test_committed_entries_not_yet_applied_are_delivered_to_the_application_agai
 def test_reporting_a_save_or_apply_that_raft_never_requested_violates_an_invariant():
     member = start_lone_member((1, 1))
     with pytest.raises(InvariantViolated, match="not the one in progress"):
-        member.raft.report_persisted(Persist(None, (), None, ()))
+        member.raft.report_persisted(PersistRequest(None, (), None, ()))
     with pytest.raises(InvariantViolated, match="handed out"):
         member.raft.applied(2)
 

@@ -31,19 +31,19 @@ import pytest
 from kvd.raft.messages import (
     AppendEntries,
     AppendResponse,
-    ChangeKind,
+    ConfigChangeKind,
     EntryKind,
     HardState,
     Heartbeat,
     HeartbeatResponse,
     InstallSnapshot,
+    LeadershipTransferRequest,
     Propose,
     ReadIndexRequest,
     ReadIndexResponse,
     RequestVote,
     SnapshotMeta,
     TimeoutNow,
-    TransferRequest,
     VoteResponse,
 )
 
@@ -56,7 +56,8 @@ def format_message(message):
     """Format a Raft message as one line of script output."""
     words = [f"{message.sender}>{message.to} {type(message).__name__}"]
     if not isinstance(
-        message, Propose | ReadIndexRequest | ReadIndexResponse | TransferRequest
+        message,
+        Propose | ReadIndexRequest | ReadIndexResponse | LeadershipTransferRequest,
     ):
         words.append(f"term={message.term}")
     match message:
@@ -98,7 +99,7 @@ def format_message(message):
             words.append(",".join(kind.name for kind, _ in message.proposals))
         case ReadIndexResponse():
             words.append(f"index={message.index}")
-        case TransferRequest():
+        case LeadershipTransferRequest():
             words.append(f"target={message.target}")
         case TimeoutNow() | ReadIndexRequest():
             pass
@@ -232,13 +233,13 @@ class Script:
         self.say("taken" if rejection is None else rejection.value)
 
     def remove(self, member, target):
-        self.change(member, ChangeKind.REMOVE, target)
+        self.change(member, ConfigChangeKind.REMOVE, target)
 
     def add(self, member, target):
-        self.change(member, ChangeKind.ADD_VOTER, target)
+        self.change(member, ConfigChangeKind.ADD_VOTER, target)
 
     def learn(self, member, target):
-        self.change(member, ChangeKind.ADD_LEARNER, target)
+        self.change(member, ConfigChangeKind.ADD_LEARNER, target)
 
     def snapshot(self, member):
         meta = self.network[int(member)].snapshot()

@@ -4,16 +4,16 @@ Leadership transfer (Raft thesis 3.10). The test_leader_transfer_* cases cover M
 
 from kvd.raft.messages import (
     AppendEntries,
-    ChangeKind,
-    ChangeRejection,
+    ConfigChangeKind,
+    ConfigChangeRejection,
     EntryKind,
     Heartbeat,
     HeartbeatResponse,
+    LeadershipTransferRequest,
     Propose,
     RequestVote,
     Role,
     TimeoutNow,
-    TransferRequest,
 )
 
 from .network import (
@@ -81,7 +81,7 @@ def test_leader_transfer_to_a_non_voter_is_rejected():  # M16
 
 def test_leader_transfer_ends_when_the_target_is_removed():  # M16
     member = make_ready_leader()
-    assert member.change(ChangeKind.REMOVE, 3) is None
+    assert member.change(ConfigChangeKind.REMOVE, 3) is None
     member.transfer(3)
     take_sent(member)
     ack(member, 2)
@@ -109,7 +109,9 @@ def test_proposals_are_blocked_during_a_leader_transfer():  # M16
     member = make_ready_leader()
     member.transfer(2)
     assert not member.propose(b"x")
-    assert member.change(ChangeKind.REMOVE, 3) is ChangeRejection.TRANSFERRING
+    assert (
+        member.change(ConfigChangeKind.REMOVE, 3) is ConfigChangeRejection.TRANSFERRING
+    )
     member.step(Propose(1, 3, 0, ((EntryKind.NORMAL, b"z"),)))
     assert member.log.last == 1
     assert take_sent(member, AppendEntries) == []
@@ -142,9 +144,9 @@ def test_follower_forwards_a_transfer_request_to_the_leader():
     assert not member.transfer(2)
     make_follower(member, 2, term=1)
     assert member.transfer(3)
-    assert take_sent(member) == [TransferRequest(2, 1, 0, 3)]
+    assert take_sent(member) == [LeadershipTransferRequest(2, 1, 0, 3)]
     member = make_ready_leader()
-    member.step(TransferRequest(1, 2, 0, 2))
+    member.step(LeadershipTransferRequest(1, 2, 0, 2))
     assert take_sent(member, TimeoutNow) == [TimeoutNow(2, 1, member.raft.term)]
 
 

@@ -3,7 +3,7 @@
 import pytest
 
 from kvd.errors import StateDiverged, StorageError
-from kvd.raft.messages import ChangeKind, ConfigChange
+from kvd.raft.messages import ConfigChange, ConfigChangeKind
 
 from .world import World
 
@@ -35,7 +35,7 @@ def test_bit_flip_in_memory_stops_the_member_permanently(which):
     assert world.read(rest, "/k7").node.value == "7"
     # Recover by removing the quarantined member from the cluster.
     machine.removed = True
-    remove = ConfigChange(ChangeKind.REMOVE, machine.member_id)
+    remove = ConfigChange(ConfigChangeKind.REMOVE, machine.member_id)
     responses = world.submit(rest, lambda run: run.node.reconfigure(remove))
     world.until(lambda: responses)
     assert len(rest.membership().voters) == 2

@@ -3,7 +3,7 @@
 import pytest
 
 from kvd.errors import ConfigError, Unavailable, UnavailableReason, UpgradeRequired
-from kvd.raft.messages import ChangeKind, ConfigChange
+from kvd.raft.messages import ConfigChange, ConfigChangeKind
 from kvd.store.membership.codec import encode_feature_level_request, encode_record
 from tests.simulator.ledger import NEW, OLD
 from tests.simulator.simulated_member import record_of
@@ -219,7 +219,7 @@ def test_old_release_leader_commits_a_new_feature_level_but_exits_before_applyin
 
 def add_learner(world, member_id):
     change = ConfigChange(
-        ChangeKind.ADD_LEARNER, member_id, encode_record(record_of(member_id))
+        ConfigChangeKind.ADD_LEARNER, member_id, encode_record(record_of(member_id))
     )
     results = world.submit(world.lead(), lambda run: run.node.reconfigure(change))
     world.until(lambda: results)

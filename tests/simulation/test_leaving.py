@@ -10,7 +10,7 @@ from random import Random
 
 import pytest
 
-from kvd.raft.messages import ChangeKind, ConfigChange
+from kvd.raft.messages import ConfigChange, ConfigChangeKind
 from kvd.raft.quorum import majority
 from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.membership.codec import encode_record
@@ -59,10 +59,10 @@ class RemovalScenario:
         :param then: called at the moment when the change is acknowledged.
         """
         victim = self.victim.member_id
-        change = ConfigChange(ChangeKind.REMOVE, victim)
+        change = ConfigChange(ConfigChangeKind.REMOVE, victim)
         if self.random.random() < 0.3:
             record = encode_record(record_of(victim, learner=True))
-            change = ConfigChange(ChangeKind.ADD_LEARNER, victim, record)
+            change = ConfigChange(ConfigChangeKind.ADD_LEARNER, victim, record)
 
         def responded(outcome):
             done = isinstance(outcome, AppliedResult)

@@ -395,7 +395,7 @@ def test_figure_8_scenario_of_the_raft_paper_passes_when_no_bug_is_planted():
 
 
 def test_simulator_finds_commit_of_old_term_entry_by_counting_replicas(monkeypatch):
-    monkeypatch.setattr(replication, "may_commit_by_counting", lambda *_: True)
+    monkeypatch.setattr(replication, "may_commit_by_counting_replicas", lambda *_: True)
     with pytest.raises(Violated, match="leader completeness"):
         figure_8()
 
@@ -436,7 +436,7 @@ def test_simulator_finds_decreasing_commit_index(monkeypatch):  # R06
 
     def handle_append(state, message):
         original(state, message)
-        known = replication.verified_commit_index(message, state.log.last)
+        known = replication.follower_commit_index(message, state.log.last)
         if known >= state.delivered_index:
             state.commit = known
 
@@ -1062,7 +1062,7 @@ def test_simulator_finds_read_that_does_not_wait_for_apply(monkeypatch):  # R24
 
 
 def test_simulator_finds_snapshot_renamed_before_fsync(monkeypatch):  # S10
-    original = snapshots.SnapshotDraft.finish
+    original = snapshots.TemporarySnapshotFile.finish
 
     def finish(self):
         file = self._open()
@@ -1070,7 +1070,7 @@ def test_simulator_finds_snapshot_renamed_before_fsync(monkeypatch):  # S10
         original(self)
         inode.synced = synced
 
-    monkeypatch.setattr(snapshots.SnapshotDraft, "finish", finish)
+    monkeypatch.setattr(snapshots.TemporarySnapshotFile, "finish", finish)
     expect(
         "forgot the snapshot|StorageError|forgot entry",
         faults=("power_cut", "power_cut_all"),

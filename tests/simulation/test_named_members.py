@@ -6,7 +6,7 @@ from functools import partial
 import attrs
 
 from kvd.errors import ReconfigurationRejected
-from kvd.raft.messages import ChangeKind, ConfigChange, Propose
+from kvd.raft.messages import ConfigChange, ConfigChangeKind, Propose
 from kvd.store.membership.codec import encode_record
 from kvd.store.membership.members import MemberRecord
 from tests.simulator.member import Factories
@@ -18,10 +18,10 @@ from .world import World
 
 def change(world, kind, member_id, *, peer_urls=None):
     """Request a membership change from the leader, retrying until it is applied."""
-    record = record_of(member_id, learner=kind is ChangeKind.ADD_LEARNER)
+    record = record_of(member_id, learner=kind is ConfigChangeKind.ADD_LEARNER)
     if peer_urls is not None:
         record = attrs.evolve(record, peer_urls=peer_urls)
-    context = b"" if kind is ChangeKind.REMOVE else encode_record(record)
+    context = b"" if kind is ConfigChangeKind.REMOVE else encode_record(record)
     requested = ConfigChange(kind, member_id, context)
 
     def done():
@@ -38,7 +38,7 @@ def change(world, kind, member_id, *, peer_urls=None):
 def add_learner(world, member_id, **how):
     machine = world.cluster.add_machine(member_id)
     world.cluster.start(machine)
-    change(world, ChangeKind.ADD_LEARNER, member_id, **how)
+    change(world, ConfigChangeKind.ADD_LEARNER, member_id, **how)
 
 
 def configurations(world):
@@ -54,7 +54,7 @@ def removed_member_comes_back():
     leader = world.lead()
     gone = world.others(leader)[0].member_id
     world.isolate(gone)
-    change(world, ChangeKind.REMOVE, gone)
+    change(world, ConfigChangeKind.REMOVE, gone)
     world.run(5.0)  # long enough for the removed member to campaign
     term = world.lead().raft.term
     world.heal()
@@ -80,7 +80,7 @@ def test_removed_member_learns_of_removal():
     for member_id in (1, 2, 3):  # one of these is the leader
         world = World(3)
         world.lead()
-        change(world, ChangeKind.REMOVE, member_id)
+        change(world, ConfigChangeKind.REMOVE, member_id)
         world.until(lambda: world.machine(member_id).removed)
         rest = [other for other in (1, 2, 3) if other != member_id]
         leader = world.lead(among=rest)
@@ -101,7 +101,7 @@ def test_snapshot_includes_the_cluster_membership():
             and world.member(4).node.applied_index >= 5
         )
     )
-    change(world, ChangeKind.ADD_VOTER, 4)
+    change(world, ConfigChangeKind.ADD_VOTER, 4)
     for number in range(40):
         world.put(world.lead(), "/k", str(number))
     world.heal()
@@ -123,8 +123,8 @@ def test_config_changes_are_replayed_at_restart():
     add_learner(world, 4)
     add_learner(world, 5)
     world.run(1.0)
-    change(world, ChangeKind.ADD_VOTER, 4)
-    change(world, ChangeKind.REMOVE, 2)
+    change(world, ConfigChangeKind.ADD_VOTER, 4)
+    change(world, ConfigChangeKind.REMOVE, 2)
     world.until(lambda: world.machine(2).removed)
     world.settle()
     (before,) = configurations(world)
@@ -171,7 +171,7 @@ def slow_newcomer(**how):
     for number in range(50):
         world.put(leader, "/k", str(number))
     machine = world.cluster.add_machine(2)
-    change(world, ChangeKind.ADD_LEARNER, 2)
+    change(world, ConfigChangeKind.ADD_LEARNER, 2)
     for number in range(20):  # the new member has not started yet
         world.put(leader, "/k", str(number))
     world.cluster.start(machine)
@@ -198,7 +198,7 @@ def test_wrong_peer_url_of_new_member_does_not_disturb_cluster():
     assert voters(world) == {1, 2, 3}
     # its join was rejected
     assert 4 not in {run.member_id for run in world.cluster.serving()}
-    change(world, ChangeKind.UPDATE, 4, peer_urls=record_of(4).peer_urls)
+    change(world, ConfigChangeKind.UPDATE, 4, peer_urls=record_of(4).peer_urls)
     world.until(lambda: voters(world) == {1, 2, 3, 4})
     world.settle()
 
@@ -217,7 +217,7 @@ def everybody_moves(**how):
     for member_id in rest:
         url = peer_url_of(member_id, network=1)
         world.machine(member_id).addresses.add(url)
-        change(world, ChangeKind.UPDATE, member_id, peer_urls=(url,))
+        change(world, ConfigChangeKind.UPDATE, member_id, peer_urls=(url,))
         world.machine(member_id).addresses.remove(record_of(member_id).peer_urls[0])
         world.put(world.lead(), "/k", str(member_id))
     world.cluster.start(world.machine(away))
@@ -237,7 +237,7 @@ def everybody_else_is_replaced(**how):
     for number, gone in enumerate(sorted({1, 2, 3} - {away}), 4):
         add_learner(world, number)
         world.until(lambda number=number: number in voters(world))
-        change(world, ChangeKind.REMOVE, gone)
+        change(world, ConfigChangeKind.REMOVE, gone)
         world.until(lambda gone=gone: world.machine(gone).removed)
     world.cluster.start(world.machine(away))
     world.until(lambda: world.machine(away).run and world.machine(away).run.ready)
@@ -255,7 +255,7 @@ def one_of_two_is_removed(seed, **how):
     world = World(2, seed=f"two {seed}", **how)
     leader = world.lead()
     stays, goes = leader.member_id, 3 - leader.member_id
-    requested = ConfigChange(ChangeKind.REMOVE, goes)
+    requested = ConfigChange(ConfigChangeKind.REMOVE, goes)
     machine = world.machine(stays)
     world.submit(leader, lambda run: run.node.reconfigure(requested))
     machine.disk.crash_after = seed
@@ -265,7 +265,7 @@ def one_of_two_is_removed(seed, **how):
         world.cluster.power_cut(machine)
     world.member(stays)
     if goes in world.lead().raft.status().configuration.voters:
-        change(world, ChangeKind.REMOVE, goes)
+        change(world, ConfigChangeKind.REMOVE, goes)
     world.until(lambda: world.machine(goes).removed)
     assert voters(world) == {stays}
     world.put(world.member(stays), "/k", "v")
@@ -282,7 +282,9 @@ def two_changes_at_once():
     results = []
     for run, number in ((one, 8), (two, 9)):
         record = MemberRecord(number, "", (peer_url_of(number),), ())
-        requested = ConfigChange(ChangeKind.ADD_LEARNER, number, encode_record(record))
+        requested = ConfigChange(
+            ConfigChangeKind.ADD_LEARNER, number, encode_record(record)
+        )
         results.append(
             world.submit(
                 run, lambda run, requested=requested: run.node.reconfigure(requested)

@@ -14,9 +14,9 @@ from kvd.errors import (
     StorageError,
     UpgradeRequired,
 )
-from kvd.raft.codec import decode_change
-from kvd.raft.messages import ChangeKind, Entry, EntryKind, Message
-from kvd.replica.apply.request import decode_request, untag_change
+from kvd.raft.codec import decode_config_change
+from kvd.raft.messages import ConfigChangeKind, Entry, EntryKind, Message
+from kvd.replica.apply.request import decode_request, split_request_id_from_change
 from kvd.store.membership.members import MemberRecord
 from kvd.store.v2.commands import Op, decode_command
 from tests.simulator.clients import Histories
@@ -337,8 +337,8 @@ class CheckedCluster(SimulatedCluster):
 
     def first_applied(self, entry: Entry, value: object) -> None:
         if entry.kind is EntryKind.CHANGE and isinstance(value, MemberRecord):
-            _, change = untag_change(decode_change(entry.data))
-            if change.kind is ChangeKind.ADD_VOTER and not change.context:
+            _, change = split_request_id_from_change(decode_config_change(entry.data))
+            if change.kind is ConfigChangeKind.ADD_VOTER and not change.context:
                 self.counts["promote"] += 1
         if entry.kind is EntryKind.NORMAL and type(value) is tuple:
             self._check_expiry(entry, value)

@@ -13,7 +13,12 @@ from twisted.python.failure import Failure
 from kvd.errors import ReconfigurationRejected, Unavailable
 from kvd.frontend.v3.lease_batcher import LeaseRequestBatcher
 from kvd.frontend.v3.lease_clock import LeaseClock
-from kvd.raft.messages import NOBODY, ChangeKind, ChangeRejection, ConfigChange
+from kvd.raft.messages import (
+    NOBODY,
+    ConfigChange,
+    ConfigChangeKind,
+    ConfigChangeRejection,
+)
 from kvd.store.membership.codec import encode_record
 from kvd.store.mvcc import messages as pb
 from kvd.store.mvcc.accounts import encode_internal_request
@@ -33,9 +38,9 @@ _ABANDONED: Final = _LEASE + 1
 _SHORT_TTL: Final = 3  # outlasts the transfer by a leader with a slow disk
 _LEVEL: Final = 4  # the feature level that introduces v3 users
 _LEADER_CHANGES: Final = {
-    ChangeRejection.TRANSFERRING,
-    ChangeRejection.NO_LEADER,
-    ChangeRejection.NOT_READY,
+    ConfigChangeRejection.TRANSFERRING,
+    ConfigChangeRejection.NO_LEADER,
+    ConfigChangeRejection.NOT_READY,
 }
 
 
@@ -75,7 +80,7 @@ def _reconfigure(run: CheckedRun, change: ConfigChange) -> Deferred[Any]:
 
     def retry(failure: Failure) -> Failure | Deferred[Any]:
         failure.trap(ReconfigurationRejected)
-        if ChangeRejection(str(failure.value)) not in _LEADER_CHANGES:
+        if ConfigChangeRejection(str(failure.value)) not in _LEADER_CHANGES:
             return failure
         return deferLater(run.process, 0.1, _reconfigure, run, change)
 
@@ -301,7 +306,7 @@ class AvailabilityChecker:
         member_id = self._cluster.free_id()
         machine = self._cluster.add_machine(member_id)
         record = encode_record(record_of(member_id, learner=True))
-        change = ConfigChange(ChangeKind.ADD_LEARNER, member_id, record)
+        change = ConfigChange(ConfigChangeKind.ADD_LEARNER, member_id, record)
         self._expect_success(
             "a new member", requested, lambda run: _reconfigure(run, change)
         )

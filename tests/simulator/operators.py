@@ -12,7 +12,7 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from kvd.errors import ReconfigurationRejected, Unavailable
-from kvd.raft.messages import ChangeKind, ConfigChange
+from kvd.raft.messages import ConfigChange, ConfigChangeKind
 from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.membership.codec import encode_record
 from kvd.store.membership.members import MemberRecord, RejectedChange
@@ -228,7 +228,7 @@ class Operator:
 
     def _replace_dead(self, dead: OperatedMachine) -> None:
         """Remove a dead member from the cluster, and add a replacement."""
-        change = ConfigChange(ChangeKind.REMOVE, dead.member_id)
+        change = ConfigChange(ConfigChangeKind.REMOVE, dead.member_id)
         self._retry_until_applied(
             f"remove dead {dead.member_id}", change, self._replaced
         )
@@ -250,7 +250,7 @@ class Operator:
                 seconds = WIPE_SECONDS_MAX * self._random.random()
                 self._cluster.timeline.after(seconds, self._wipe, member_id)
 
-        change = ConfigChange(ChangeKind.REMOVE, member_id)
+        change = ConfigChange(ConfigChangeKind.REMOVE, member_id)
         self._request_change(run, change, "remove", applied=applied, rejected=known)
 
     def _wipe(self, member_id: int) -> None:
@@ -271,7 +271,7 @@ class Operator:
                 record, peer_urls=(peer_url_of(member_id, network=WRONG_SUBNET),)
             )
         self._cluster.start_after(self._random.random(), machine)
-        kind = ChangeKind.ADD_LEARNER if learner else ChangeKind.ADD_VOTER
+        kind = ConfigChangeKind.ADD_LEARNER if learner else ConfigChangeKind.ADD_VOTER
         change = ConfigChange(kind, member_id, encode_record(record))
 
         def added(_: object) -> None:
@@ -281,7 +281,7 @@ class Operator:
             if not machine.addresses.isdisjoint(record.peer_urls):
                 return
             right = ConfigChange(
-                ChangeKind.UPDATE, member_id, encode_record(record_of(member_id))
+                ConfigChangeKind.UPDATE, member_id, encode_record(record_of(member_id))
             )
             self._retry_until_applied(f"put right {member_id}", right, lambda _: None)
 
@@ -297,7 +297,7 @@ class Operator:
     def _promote(self, member_id: int) -> None:
         runs = self._cluster.serving()
         if runs:
-            change = ConfigChange(ChangeKind.ADD_VOTER, member_id)
+            change = ConfigChange(ConfigChangeKind.ADD_VOTER, member_id)
             self._request_change(self._random.choice(runs), change, "promote_asked")
 
     def _move(self, run: CheckedRun, member_id: int) -> None:
@@ -323,7 +323,7 @@ class Operator:
         def unknown(_: object) -> None:
             maybe_at.update(machine.addresses)
 
-        change = ConfigChange(ChangeKind.UPDATE, member_id, encode_record(record))
+        change = ConfigChange(ConfigChangeKind.UPDATE, member_id, encode_record(record))
         self._request_change(
             run, change, "update", applied=moved, rejected=not_moved, unknown=unknown
         )

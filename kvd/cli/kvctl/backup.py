@@ -27,7 +27,7 @@ from kvd.replica.archive.replay import (
     LATEST,
     RecoveryTarget,
     ReplayedState,
-    choose_timeline,
+    choose_backup_timeline,
     replay,
 )
 from kvd.replica.archive.stores import (
@@ -38,9 +38,9 @@ from kvd.replica.archive.stores import (
 )
 from kvd.replica.archive.timelines import (
     OBJECT_BYTES,
+    BackupTimeline,
     BaseSnapshotWriter,
     RestorePoint,
-    Timeline,
     read_timelines,
 )
 from kvd.store.state_machine import run_to_completion
@@ -151,7 +151,7 @@ def list_timelines(context: Context) -> None:
     context.print_lines(*align_columns(rows))
 
 
-def _read_timelines(store: ObjectStore, name: str = "") -> list[Timeline]:
+def _read_timelines(store: ObjectStore, name: str = "") -> list[BackupTimeline]:
     """
     Read all timelines (snapshot plus log) of a backup archive, or only the named one.
 
@@ -226,7 +226,10 @@ def _compare_with_cluster(context: Context, store: ObjectStore) -> None:
 
 
 def _replay_timeline(
-    context: Context, store: ObjectStore, timeline: Timeline, target: RecoveryTarget
+    context: Context,
+    store: ObjectStore,
+    timeline: BackupTimeline,
+    target: RecoveryTarget,
 ) -> ReplayedState:
     with progress_bar(context, timeline.name, len(timeline.chain)) as progress:
         return replay(store, timeline, target, progress)
@@ -245,7 +248,7 @@ def recover(
     """
     if "://" in source:
         store = open_store(source)
-        chosen = choose_timeline(_read_timelines(store, timeline), target)
+        chosen = choose_backup_timeline(_read_timelines(store, timeline), target)
         state = _replay_timeline(context, store, chosen, target)
         reached = chosen.end if target == LATEST else target
         context.print_lines(f"restored timeline {chosen.name} to {reached}")

@@ -9,7 +9,7 @@ import attrs
 from twisted.internet.defer import Deferred, succeed
 
 from kvd.errors import invariant
-from kvd.raft.messages import ChangeKind, ConfigChange
+from kvd.raft.messages import ConfigChange, ConfigChangeKind
 from kvd.replica.node.interfaces import AppliedResult, ApplyObserver
 from kvd.replica.node.node import Node
 from kvd.store.membership.codec import encode_record
@@ -66,7 +66,7 @@ class Membership:
         seconds = self._wall_time_ns() // _SECOND_NS
         member_id = derive_member_id(peer_urls, str(seconds))
         votes = self._join_as_voter and not stays_learner
-        kind = ChangeKind.ADD_VOTER if votes else ChangeKind.ADD_LEARNER
+        kind = ConfigChangeKind.ADD_VOTER if votes else ConfigChangeKind.ADD_LEARNER
         record = MemberRecord(member_id, "", peer_urls, (), stays_learner=stays_learner)
         return self._propose_change(kind, record, learners_max)
 
@@ -75,23 +75,23 @@ class Membership:
     ) -> Deferred[MembershipResult]:
         """Update a member's peer URLs."""
         return self._propose_change(
-            ChangeKind.UPDATE, MemberRecord(member_id, "", peer_urls, ())
+            ConfigChangeKind.UPDATE, MemberRecord(member_id, "", peer_urls, ())
         )
 
     def remove(self, member_id: int) -> Deferred[MembershipResult]:
         """Remove a member. Its ID is never reused."""
         return self._propose_change(
-            ChangeKind.REMOVE, MemberRecord(member_id, "", (), ())
+            ConfigChangeKind.REMOVE, MemberRecord(member_id, "", (), ())
         )
 
     def promote(self, member_id: int) -> Deferred[MembershipResult]:
         """Promote a learner to a voting member."""
         return self._propose_change(
-            ChangeKind.ADD_VOTER, MemberRecord(member_id, "", (), ())
+            ConfigChangeKind.ADD_VOTER, MemberRecord(member_id, "", (), ())
         )
 
     def _propose_change(
-        self, kind: ChangeKind, record: MemberRecord, learners_max: int = 1
+        self, kind: ConfigChangeKind, record: MemberRecord, learners_max: int = 1
     ) -> Deferred[MembershipResult]:
         """Propose a configuration change, including ``record`` if it has peer URLs."""
         if not record.member_id:  # no member has the id 0

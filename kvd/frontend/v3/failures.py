@@ -15,7 +15,7 @@ from kvd.errors import (
     Unavailable,
     UnavailableReason,
 )
-from kvd.raft.messages import ChangeRejection
+from kvd.raft.messages import ConfigChangeRejection
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.rpc_errors import Rejection, RequestRejected, Status
 
@@ -35,11 +35,11 @@ _UNAVAILABLE: Final = {
 # etcd's errors for rejected membership changes. The other reasons are transient, and
 # etcd has no message for them.
 _RECONFIGURATION: Final = {
-    ChangeRejection.NO_LEADER.value: rpc_errors.NO_LEADER,
-    ChangeRejection.LAST_VOTER.value: rpc_errors.MEMBER_NOT_ENOUGH_STARTED,
-    ChangeRejection.NOT_CAUGHT_UP.value: rpc_errors.LEARNER_NOT_READY,
-    ChangeRejection.UNHEALTHY.value: rpc_errors.UNHEALTHY,
-    ChangeRejection.NO_SPACE.value: rpc_errors.DISK_FULL,
+    ConfigChangeRejection.NO_LEADER.value: rpc_errors.NO_LEADER,
+    ConfigChangeRejection.LAST_VOTER.value: rpc_errors.MEMBER_NOT_ENOUGH_STARTED,
+    ConfigChangeRejection.NOT_CAUGHT_UP.value: rpc_errors.LEARNER_NOT_READY,
+    ConfigChangeRejection.UNHEALTHY.value: rpc_errors.UNHEALTHY,
+    ConfigChangeRejection.NO_SPACE.value: rpc_errors.DISK_FULL,
 }
 
 

@@ -73,8 +73,12 @@ class Applier:
             known = self._all_machines.setdefault(machine.name, machine)
             invariant(known is machine, f"two state machines are named {machine.name}")
         named = self._all_machines.items()
-        self._bookkeepers = {name: it for name, it in named if is_v2_write_source(it)}
-        self._growing = {name: it for name, it in named if is_feature_level_aware(it)}
+        self._v2_write_sources = {
+            name: it for name, it in named if is_v2_write_source(it)
+        }
+        self._level_aware_machines = {
+            name: it for name, it in named if is_feature_level_aware(it)
+        }
         self._feature_level = 0
         # The state machines that are active at the current feature level.
         self._machines: dict[str, StateMachine] = {}
@@ -104,7 +108,7 @@ class Applier:
             "apply_change() accepts only membership changes",
         )
         value = self._cluster.change(change)
-        self._report_internal_writes(self._cluster)
+        self._apply_emulated_v2_writes(self._cluster)
         self.applied_index = entry.index
         return ApplyResult(None, value)
 
@@ -117,10 +121,10 @@ class Applier:
         """
         if name not in self._machines:
             return name not in self._all_machines
-        growing = self._growing.get(name)
+        level_aware = self._level_aware_machines.get(name)
         return (
-            growing is None
-            or growing.required_feature_level(body) <= self._feature_level
+            level_aware is None
+            or level_aware.required_feature_level(body) <= self._feature_level
         )
 
     def _sync_feature_level(self) -> None:
@@ -133,8 +137,8 @@ class Applier:
                 for name, machine in self._all_machines.items()
                 if machine.since_feature_level <= level
             }
-            for growing in self._growing.values():
-                growing.set_feature_level(level)
+            for level_aware in self._level_aware_machines.values():
+                level_aware.set_feature_level(level)
 
     def _apply_request(self, index: int, data: bytes) -> ApplyResult:
         try:
@@ -157,17 +161,20 @@ class Applier:
                 return ApplyResult(request_id, IncrementalApply(steps))
             unknown = RequestError(_UNKNOWN_MACHINE, f"unknown state machine {name!r}")
             return ApplyResult(request_id, unknown)
-        growing = self._growing.get(name)
-        if growing and growing.required_feature_level(body) > self._feature_level:
+        level_aware = self._level_aware_machines.get(name)
+        if (
+            level_aware
+            and level_aware.required_feature_level(body) > self._feature_level
+        ):
             unknown = RequestError(
                 _UNKNOWN_MACHINE,
                 f"the cluster's feature level is too low for this {name!r} request",
             )
             return ApplyResult(request_id, unknown)
         value = machine.apply(index=index, time_ns=request.time_ns, body=body)
-        bookkeeper = self._bookkeepers.get(name)
-        if bookkeeper is not None:
-            self._report_internal_writes(bookkeeper)
+        source = self._v2_write_sources.get(name)
+        if source is not None:
+            self._apply_emulated_v2_writes(source)
             self._sync_feature_level()
         return ApplyResult(request_id, value)
 
@@ -178,8 +185,8 @@ class Applier:
                 "an entry was skipped or applied twice"
             )
 
-    def _report_internal_writes(self, bookkeeper: V2WriteSource) -> None:
-        writes = bookkeeper.take_v2_writes()
+    def _apply_emulated_v2_writes(self, source: V2WriteSource) -> None:
+        writes = source.take_v2_writes()
         if writes:
             for machine in self._machines.values():
                 machine.emulate_v2_writes(writes)
@@ -216,7 +223,7 @@ class Applier:
 
     def checksum(self) -> ChecksumSteps:
         """Capture the current state, and compute its checksum incrementally."""
-        return checksums.checksum_machines(self._machines.values())
+        return checksums.checksum_state_machines(self._machines.values())
 
     def prepare_restore(self, chunks: Iterable[bytes]) -> RestoreSteps:
         """
@@ -249,11 +256,11 @@ class Applier:
                 raise StorageError(f"the snapshot is missing section {name!r}")
             replacing.append((yield from machine.prepare_restore(version=0, chunks=())))
 
-        def replace_all() -> None:
+        def install_restored_state() -> None:
             for replace in replacing:
                 replace()
             self.applied_index = reader.applied_index
             self._sync_feature_level()
             self.checksums.reset()
 
-        return replace_all
+        return install_restored_state

@@ -89,7 +89,7 @@ class ChecksumReports:
         if body == CHECK_REQUEST:
             if index > self.ignore_through:
                 self.request_index = index
-                self.checking = checksum_machines(machines)
+                self.checking = checksum_state_machines(machines)
                 self.by_member = {}
         elif len(body) == _REPORT.size:
             version, kind, request_index, checksum = _REPORT.unpack(body)
@@ -98,13 +98,13 @@ class ChecksumReports:
                 self.by_member[member_id] = checksum
 
 
-def checksum_machines(machines: Iterable[StateMachine]) -> ChecksumSteps:
+def checksum_state_machines(machines: Iterable[StateMachine]) -> ChecksumSteps:
     """Capture all state machines now, and compute their checksum incrementally."""
     parts = {
         machine.name: (
             machine.compute_checksum()
             if is_checksummable(machine)
-            else _checksum_section(machine.snapshot())
+            else _checksum_snapshot_section(machine.snapshot())
         )
         for machine in machines
     }
@@ -119,7 +119,7 @@ def _combine_checksums(parts: dict[str, ChecksumSteps]) -> ChecksumSteps:
     return total.digest()[:CHECKSUM_BYTES]
 
 
-def _checksum_section(section: SnapshotSection) -> ChecksumSteps:
+def _checksum_snapshot_section(section: SnapshotSection) -> ChecksumSteps:
     """Hash one state machine's part of a snapshot, identical on every member."""
     total = hashlib.sha256()
     for chunk in section.chunks:

@@ -84,11 +84,11 @@ def decode_request(data: bytes) -> Request:
     try:
         version, member_id, sequence, time_ns, size = _HEADER.unpack_from(data)
     except struct.error:
-        raise _decode_error() from None
+        raise _malformed_request_error() from None
     body_at = _HEADER.size + size
     name = data[_HEADER.size : body_at]
     if version != _VERSION or len(name) != size or not name.isascii():
-        raise _decode_error()
+        raise _malformed_request_error()
     return Request(
         name.decode("ascii"), RequestId(member_id, sequence), time_ns, data[body_at:]
     )
@@ -103,9 +103,9 @@ def peek_request_id(data: bytes) -> RequestId:
     try:
         version, member_id, sequence, _, _ = _HEADER.unpack_from(data)
     except struct.error:
-        raise _decode_error() from None
+        raise _malformed_request_error() from None
     if version != _VERSION:
-        raise _decode_error()
+        raise _malformed_request_error()
     return RequestId(member_id, sequence)
 
 
@@ -131,20 +131,24 @@ def select_requests(
     ]
 
 
-def tag_change(change: ConfigChange, request_id: RequestId) -> ConfigChange:
+def add_request_id_to_change(
+    change: ConfigChange, request_id: RequestId
+) -> ConfigChange:
     """Prefix the context of a membership change with a request ID."""
     tag = _ID.pack(request_id.member_id, request_id.sequence)
     return attrs.evolve(change, context=tag + change.context)
 
 
-def untag_change(change: ConfigChange) -> tuple[RequestId, ConfigChange]:
+def split_request_id_from_change(
+    change: ConfigChange,
+) -> tuple[RequestId, ConfigChange]:
     """Split a tagged membership change into its request ID and the original change."""
     invariant(len(change.context) >= _ID.size, "membership change has no request ID")
     request_id = RequestId(*_ID.unpack_from(change.context))
     return request_id, attrs.evolve(change, context=change.context[_ID.size :])
 
 
-def _decode_error() -> RequestError:
+def _malformed_request_error() -> RequestError:
     return RequestError(
         ErrorCode.RAFT_INTERNAL_ERROR, "cannot decode a request in the Raft log"
     )

@@ -15,18 +15,18 @@ from typing import Final
 import attrs
 
 from kvd.errors import KvdError, RequestError
-from kvd.raft.codec import decode_change
+from kvd.raft.codec import decode_config_change
 from kvd.raft.messages import Entry, EntryKind
 from kvd.replica.apply.applier import Applier
-from kvd.replica.apply.request import decode_request, untag_change
+from kvd.replica.apply.request import decode_request, split_request_id_from_change
 from kvd.replica.archive.stores import ArchiveError, ObjectStore
 from kvd.replica.archive.timelines import (
+    BackupTimeline,
     RestorePoint,
-    Timeline,
     format_time,
-    prefetch,
+    prefetch_in_threads,
     read_base_snapshot,
-    read_segment,
+    read_log_segment,
 )
 from kvd.store.membership.machine import ClusterMachine
 from kvd.store.mvcc.machine import V3
@@ -59,7 +59,7 @@ class ReplayedState:
     def apply(self, entry: Entry) -> None:
         """Apply the next committed entry, as a member does."""
         if entry.kind is EntryKind.CHANGE:
-            _, change = untag_change(decode_change(entry.data))
+            _, change = split_request_id_from_change(decode_config_change(entry.data))
             self.applier.apply_change(entry, change)
         elif type(result := self.applier.apply(entry).value) is IncrementalApply:
             run_to_completion(result.steps)
@@ -99,7 +99,9 @@ class RecoveryTarget:
 LATEST: Final = RecoveryTarget()
 
 
-def choose_timeline(timelines: Sequence[Timeline], target: RecoveryTarget) -> Timeline:
+def choose_backup_timeline(
+    timelines: Sequence[BackupTimeline], target: RecoveryTarget
+) -> BackupTimeline:
     """
     Return the backup timeline (base snapshot and later entries) that has the target.
 
@@ -119,7 +121,7 @@ def choose_timeline(timelines: Sequence[Timeline], target: RecoveryTarget) -> Ti
         # cluster, and must not be chosen silently.
         own = [it for it in timelines if it.cluster_id == best.cluster_id]
         for one, other in product(timelines, own):
-            if _has_older_state(other.start, one.end):
+            if _has_state_regressed(other.start, one.end):
                 rivals += one, other
     else:
         rivals = [
@@ -148,7 +150,7 @@ def choose_timeline(timelines: Sequence[Timeline], target: RecoveryTarget) -> Ti
     return best
 
 
-def _are_different_histories(one: Timeline, other: Timeline) -> bool:
+def _are_different_histories(one: BackupTimeline, other: BackupTimeline) -> bool:
     """
     Return whether two backup timelines cannot come from the same cluster history.
 
@@ -157,12 +159,12 @@ def _are_different_histories(one: Timeline, other: Timeline) -> bool:
     again from the same configuration has the same ID.
     """
     return one.cluster_id != other.cluster_id or any(
-        _has_older_state(later, earlier)
+        _has_state_regressed(later, earlier)
         for earlier, later in product((one.start, one.end), (other.start, other.end))
     )
 
 
-def _has_older_state(later: RestorePoint, earlier: RestorePoint) -> bool:
+def _has_state_regressed(later: RestorePoint, earlier: RestorePoint) -> bool:
     """
     Return whether restore point ``later`` is newer in time, but has an older state.
     """
@@ -171,12 +173,12 @@ def _has_older_state(later: RestorePoint, earlier: RestorePoint) -> bool:
 
 def replay(
     store: ObjectStore,
-    timeline: Timeline,
+    timeline: BackupTimeline,
     target: RecoveryTarget,
     progress: Callable[[int], object] = lambda _: None,
 ) -> ReplayedState:
     """
-    Rebuild the target state from the timeline that :func:`choose_timeline` chose.
+    Rebuild the target state from the timeline that :func:`choose_backup_timeline` chose.
 
     :param progress: called with the number of archive objects (the base snapshot and
         the log segments) replayed so far.
@@ -186,8 +188,8 @@ def replay(
     state, reached = ReplayedState(), None
     try:
         state.load(read_base_snapshot(store, timeline))
-        segments = prefetch(
-            partial(read_segment, store, timeline.name), timeline.chain[1:]
+        segments = prefetch_in_threads(
+            partial(read_log_segment, store, timeline.name), timeline.chain[1:]
         )
         for done, (point, _, _) in enumerate(timeline.chain):
             for entry in next(segments) if done else ():

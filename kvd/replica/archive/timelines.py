@@ -66,7 +66,7 @@ def format_time(time_ns: int) -> str:
     return time.strftime(f"%Y-%m-%dT%H:%M:%S.{milliseconds:03}Z", time.gmtime(seconds))
 
 
-class ChainLink(NamedTuple):
+class HashChainLink(NamedTuple):
     """
     One link of a timeline's hash chain: the parsed name of a base snapshot or segment.
 
@@ -82,7 +82,7 @@ class ChainLink(NamedTuple):
     @classmethod
     def make(
         cls, timeline: str, point: RestorePoint, parent: str, data: bytes
-    ) -> ChainLink:
+    ) -> HashChainLink:
         """
         Compute the hash chain link that names a backup object.
 
@@ -100,7 +100,7 @@ class ChainLink(NamedTuple):
 
 
 @attrs.frozen
-class Timeline:
+class BackupTimeline:
     """
     A base snapshot and its log segments, as listed in the archive but not downloaded.
 
@@ -110,7 +110,7 @@ class Timeline:
     """
 
     name: str
-    chain: tuple[ChainLink, ...]
+    chain: tuple[HashChainLink, ...]
     end: RestorePoint
 
     @property
@@ -132,14 +132,14 @@ def timeline_names(store: ObjectStore) -> list[str]:
     return sorted(filter(_TIMELINE.fullmatch, store.directories()))
 
 
-def read_timeline(store: ObjectStore, name: str) -> Timeline:
+def read_timeline(store: ObjectStore, name: str) -> BackupTimeline:
     """
     Read the listing of one backup timeline (a base snapshot and later log segments).
 
     The result has the gapless chain of objects that reaches the newest state.
     """
     links = [
-        ChainLink(
+        HashChainLink(
             RestorePoint(int(match[3]), int(match[1]), int(match[2])),
             match[4],
             match[5],
@@ -147,7 +147,7 @@ def read_timeline(store: ObjectStore, name: str) -> Timeline:
         for match in map(_LINK.fullmatch, store.names(name))
         if match
     ]
-    children: dict[str, list[ChainLink]] = {}
+    children: dict[str, list[HashChainLink]] = {}
     for link in links:
         children.setdefault(link.parent, []).append(link)
     reachable = children.pop(_NO_PARENT, [])
@@ -161,18 +161,20 @@ def read_timeline(store: ObjectStore, name: str) -> Timeline:
         chain.append(by_digest.pop(digest))
         digest = chain[-1].parent
     end = max((link.point for link in links), default=RestorePoint(0, 0, 0))
-    return Timeline(name, tuple(reversed(chain)), end)
+    return BackupTimeline(name, tuple(reversed(chain)), end)
 
 
-def read_timelines(store: ObjectStore) -> list[Timeline]:
+def read_timelines(store: ObjectStore) -> list[BackupTimeline]:
     """
     List every timeline in the archive that has a snapshot or segment, oldest first.
     """
-    found = prefetch(lambda name: read_timeline(store, name), timeline_names(store))
+    found = prefetch_in_threads(
+        lambda name: read_timeline(store, name), timeline_names(store)
+    )
     return [timeline for timeline in found if timeline.end.time_ns]
 
 
-def prefetch(fetch: Callable[[T], U], items: Iterable[T]) -> Iterator[U]:
+def prefetch_in_threads(fetch: Callable[[T], U], items: Iterable[T]) -> Iterator[U]:
     """Like ``map``, but run a bounded number of calls in advance, in threads."""
     pending: deque[Future[U]] = deque()
     with ThreadPoolExecutor(_DOWNLOADS_MAX) as pool:
@@ -199,7 +201,7 @@ class BaseSnapshotWriter:
         self.timeline = (
             f"{_timeline_name_prefix(point.time_ns)}-{cluster_id:x}-{nonce:08x}"
         )
-        self.link = ChainLink.make(self.timeline, point, _NO_PARENT, b"")
+        self.link = HashChainLink.make(self.timeline, point, _NO_PARENT, b"")
         self.size = 0
         self._store = store
         self._parts = 0
@@ -238,13 +240,15 @@ def _timeline_name_prefix(time_ns: int) -> str:
 
 def read_base_snapshot(
     store: ObjectStore,
-    timeline: Timeline,
-    map_parts: Callable[[Callable[[int], bytes], range], Iterator[bytes]] = prefetch,
+    timeline: BackupTimeline,
+    map_parts: Callable[
+        [Callable[[int], bytes], range], Iterator[bytes]
+    ] = prefetch_in_threads,
 ) -> Iterator[bytes]:
     """
     Yield the parts of a base snapshot.
 
-    :param map_parts: ``prefetch``, or ``map`` to hold only one part at a time.
+    :param map_parts: ``prefetch_in_threads``, or ``map`` to hold only one part at a time.
     :raises ArchiveError: the base is missing, or, after the last part, is corrupt.
     """
     if not timeline.chain:
@@ -264,7 +268,7 @@ def read_base_snapshot(
         raise ArchiveError("its base snapshot does not match its checksum")
 
 
-def has_all_snapshot_parts(store: ObjectStore, timeline: Timeline) -> bool:
+def has_all_snapshot_parts(store: ObjectStore, timeline: BackupTimeline) -> bool:
     """Return whether a timeline has a base snapshot with all of its parts present."""
     if not timeline.chain:
         return False
@@ -273,7 +277,7 @@ def has_all_snapshot_parts(store: ObjectStore, timeline: Timeline) -> bool:
     return manifest is not None and parts >= int(manifest[1])
 
 
-def _has_valid_base_snapshot(store: ObjectStore, timeline: Timeline) -> bool:
+def _has_valid_base_snapshot(store: ObjectStore, timeline: BackupTimeline) -> bool:
     """Download a base snapshot one part at a time; return whether it is intact."""
     try:
         deque(read_base_snapshot(store, timeline, map), maxlen=0)
@@ -282,13 +286,13 @@ def _has_valid_base_snapshot(store: ObjectStore, timeline: Timeline) -> bool:
     return True
 
 
-def append_entries(
+def upload_log_entries(
     store: ObjectStore,
     timeline: str,
-    parent: ChainLink,
+    parent: HashChainLink,
     entries: Sequence[Entry],
     point: RestorePoint,
-) -> ChainLink:
+) -> HashChainLink:
     """
     Upload Raft entries as the segments after ``parent``; return the last one's link.
 
@@ -302,27 +306,29 @@ def append_entries(
         size += len(entry.data)
         if (size >= OBJECT_BYTES or end - start == ENTRIES_MAX) and end < len(entries):
             partial = RestorePoint(0, entry.index, 0)
-            parent = _put_segment(store, timeline, parent, entries[start:end], partial)
+            parent = _upload_log_segment(
+                store, timeline, parent, entries[start:end], partial
+            )
             start, size = end, 0
-    return _put_segment(store, timeline, parent, entries[start:], point)
+    return _upload_log_segment(store, timeline, parent, entries[start:], point)
 
 
-def _put_segment(
+def _upload_log_segment(
     store: ObjectStore,
     timeline: str,
-    parent: ChainLink,
+    parent: HashChainLink,
     entries: Sequence[Entry],
     point: RestorePoint,
-) -> ChainLink:
+) -> HashChainLink:
     term, after = entries[-1].term if entries else 0, parent.point.log_index
     data = encode_message(AppendEntries(0, 0, term, after, 0, tuple(entries), 0))
-    link = ChainLink.make(timeline, point, parent.digest, data)
+    link = HashChainLink.make(timeline, point, parent.digest, data)
     store.put(timeline, link.name, data)
     return link
 
 
-def read_segment(
-    store: ObjectStore, timeline: str, link: ChainLink
+def read_log_segment(
+    store: ObjectStore, timeline: str, link: HashChainLink
 ) -> tuple[Entry, ...]:
     """
     Download and verify the entries of a segment.
@@ -330,12 +336,14 @@ def read_segment(
     :raises ArchiveError: the segment is missing, truncated or corrupt.
     """
     data = store.get(timeline, link.name)
-    if ChainLink.make(timeline, link.point, link.parent, data) != link:
+    if HashChainLink.make(timeline, link.point, link.parent, data) != link:
         raise ArchiveError(f"{link.name} is truncated or corrupt")
     return cast(AppendEntries, decode_message(data)).entries
 
 
-def delete_expired(store: ObjectStore, cluster_id: int, cutoff_ns: int) -> None:
+def delete_expired_timelines(
+    store: ObjectStore, cluster_id: int, cutoff_ns: int
+) -> None:
     """
     Delete the backup timelines that no restore to ``cutoff_ns`` or later needs.
 
@@ -344,7 +352,7 @@ def delete_expired(store: ObjectStore, cluster_id: int, cutoff_ns: int) -> None:
     The last backup before an outage therefore survives.
     """
     has_successor = False
-    unverified: list[Timeline] = []
+    unverified: list[BackupTimeline] = []
     for name in reversed(timeline_names(store)):
         if name >= _timeline_name_prefix(cutoff_ns) or f"-{cluster_id:x}-" not in name:
             continue

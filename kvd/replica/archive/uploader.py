@@ -25,7 +25,7 @@ from kvd.replica.archive.stores import ArchiveError, ObjectStore
 from kvd.replica.archive.timelines import (
     OBJECT_BYTES,
     BaseSnapshotWriter,
-    ChainLink,
+    HashChainLink,
     RestorePoint,
 )
 from kvd.replica.node.node import Node
@@ -99,7 +99,7 @@ class _UploadCursor:
 
     timeline: str
     start: RestorePoint
-    tip: ChainLink
+    tip: HashChainLink
     links: int = 1
     bytes_left: int = TIMELINE_LOG_BYTES_MAX
     has_base: bool = False
@@ -226,7 +226,7 @@ class Uploader:
         for cursor, entries, size in batches:
             if cursor not in self._cursors:
                 continue
-            upload = partial(timelines.append_entries, self._store, cursor.timeline)
+            upload = partial(timelines.upload_log_entries, self._store, cursor.timeline)
             cursor.tip = await self._log_worker.call(
                 partial(upload, cursor.tip, entries, point)
             )
@@ -313,7 +313,9 @@ class Uploader:
                 break
         self._may_resume = term != self._term
 
-    async def _timeline_matches_raft_log(self, timeline: timelines.Timeline) -> bool:
+    async def _timeline_matches_raft_log(
+        self, timeline: timelines.BackupTimeline
+    ) -> bool:
         """
         Return whether a backup timeline's last entries are in this member's Raft log.
 
@@ -322,7 +324,7 @@ class Uploader:
         and terms prove nothing, since a cluster that is bootstrapped again repeats
         them.
         """
-        read = partial(timelines.read_segment, self._store, timeline.name)
+        read = partial(timelines.read_log_segment, self._store, timeline.name)
         for parent, link in reversed(list(pairwise(timeline.chain))):
             if parent.point.log_index == link.point.log_index:
                 continue
@@ -438,5 +440,7 @@ class Uploader:
 
     async def _delete_expired(self) -> None:
         cutoff_ns = self._source.wall_time_ns() - int(self._retention_seconds * 1e9)
-        delete = partial(timelines.delete_expired, self._store, self._node.cluster_id)
+        delete = partial(
+            timelines.delete_expired_timelines, self._store, self._node.cluster_id
+        )
         await self._base_worker.call(partial(delete, cutoff_ns))

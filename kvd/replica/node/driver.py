@@ -43,18 +43,18 @@ from kvd.errors import (
     WatchersFailed,
     invariant,
 )
-from kvd.raft.codec import decode_change
+from kvd.raft.codec import decode_config_change
 from kvd.raft.messages import (
     Entry,
     EntryKind,
     Message,
-    Notice,
-    Persist,
+    PersistRequest,
+    RaftEvent,
     Ready,
     SnapshotMeta,
 )
 from kvd.replica.apply.applier import ApplyResult
-from kvd.replica.apply.request import RequestId, untag_change
+from kvd.replica.apply.request import RequestId, split_request_id_from_change
 from kvd.replica.node.context import NodeContext
 from kvd.replica.node.interfaces import AppliedResult
 from kvd.replica.node.leader_contact import LeaderContact
@@ -162,7 +162,7 @@ class Driver:
         # The timer that continues the Ready loop when it ran out of time with work
         # left.
         self._iteration_call: IDelayedCall | None = None
-        self._saving: Persist | None = None
+        self._saving: PersistRequest | None = None
         # Set while :meth:`stop` waits for a WAL write.
         self._save_finished: Deferred[None] | None = None
         self._saving_since = 0.0
@@ -361,7 +361,7 @@ class Driver:
         self._traffic.record_sent(messages, now=self._clock.seconds())
         self._transport.send(messages)
 
-    def _start_wal_write(self, persist: Persist) -> None:
+    def _start_wal_write(self, persist: PersistRequest) -> None:
         invariant(
             self._saving is None, "started a WAL write while another was in progress"
         )
@@ -386,7 +386,7 @@ class Driver:
         if finished is not None:
             finished.callback(None)
 
-    def _continue_after_wal_write(self, persist: Persist) -> None:
+    def _continue_after_wal_write(self, persist: PersistRequest) -> None:
         if persist.after_sync:
             self._send_messages(persist.after_sync)
         self.raft.report_persisted(persist)
@@ -532,8 +532,8 @@ class Driver:
         )
 
     def _apply_config_change(self, entry: Entry) -> tuple[RequestId, AppliedResult]:
-        tagged = decode_change(entry.data)
-        request_id, change = untag_change(tagged)
+        tagged = decode_config_change(entry.data)
+        request_id, change = split_request_id_from_change(tagged)
         outcome = self._applier.apply_change(entry, change)
         if isinstance(outcome.value, MemberRecord):
             self.raft.apply_change(change)
@@ -667,7 +667,7 @@ class Driver:
             await deferLater(self._clock, 0)
         return False
 
-    def _log_raft_event(self, notice: Notice) -> None:
+    def _log_raft_event(self, notice: RaftEvent) -> None:
         _log.info(
             "raft: {notice} {fields}",
             notice=notice.kind.replace("_", " "),

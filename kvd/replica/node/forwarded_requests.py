@@ -6,10 +6,10 @@ from collections import OrderedDict
 from collections.abc import Callable, Sequence
 
 from kvd.errors import InvariantViolated, PeerError, RequestError
-from kvd.raft.codec import decode_change
+from kvd.raft.codec import decode_config_change
 from kvd.raft.messages import (
-    ChangeRejected,
-    ChangeRejection,
+    ConfigChangeRejected,
+    ConfigChangeRejection,
     EntryKind,
     Message,
     Propose,
@@ -19,7 +19,7 @@ from kvd.replica.apply.request import (
     RequestId,
     decode_request,
     peek_request_id,
-    untag_change,
+    split_request_id_from_change,
 )
 from kvd.replica.node.disk_space import DiskSpaceGuard
 
@@ -71,14 +71,14 @@ class ForwardedRequests:
         for kind, data in self._unseen_proposals(message):
             reason = None
             if not self._disk_space.try_reserve_entry(kind, data):
-                reason = ChangeRejection.NO_SPACE
+                reason = ConfigChangeRejection.NO_SPACE
             elif is_transferring:
-                reason = ChangeRejection.TRANSFERRING
+                reason = ConfigChangeRejection.TRANSFERRING
             if reason is not None and kind is EntryKind.CHANGE:
                 rejected.append(
-                    ChangeRejected(message.sender, message.to, 0, reason, data)
+                    ConfigChangeRejected(message.sender, message.to, 0, reason, data)
                 )
-            elif reason is not ChangeRejection.NO_SPACE:
+            elif reason is not ConfigChangeRejection.NO_SPACE:
                 kept.append((kind, data))
         if rejected:
             self._send(rejected)
@@ -103,7 +103,9 @@ class ForwardedRequests:
         for kind, data in message.proposals:
             try:
                 if kind is EntryKind.CHANGE:
-                    request_id = untag_change(decode_change(data))[0]
+                    request_id = split_request_id_from_change(
+                        decode_config_change(data)
+                    )[0]
                 else:
                     request_id = peek_request_id(data)
                     # Drop a forwarded corruption check entry whose request ID names a

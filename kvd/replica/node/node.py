@@ -25,12 +25,12 @@ from kvd.errors import (
     Unavailable,
     UnavailableReason,
 )
-from kvd.raft.codec import decode_change
+from kvd.raft.codec import decode_config_change
 from kvd.raft.messages import (
-    ChangeKind,
-    ChangeRejected,
-    ChangeRejection,
     ConfigChange,
+    ConfigChangeKind,
+    ConfigChangeRejected,
+    ConfigChangeRejection,
     InstallSnapshot,
     Message,
     Propose,
@@ -40,10 +40,10 @@ from kvd.raft.messages import (
 from kvd.replica.apply.request import (
     Request,
     RequestId,
+    add_request_id_to_change,
     encode_request,
     select_requests,
-    tag_change,
-    untag_change,
+    split_request_id_from_change,
 )
 from kvd.replica.node.context import NodeContext
 from kvd.replica.node.corruption_check import CorruptionCheck
@@ -504,12 +504,14 @@ class Node:
             return fail(Unavailable(UnavailableReason.TIMED_OUT, may_take_effect=False))
         known = self._cluster.member(change.member_id)
         if (
-            change.kind is ChangeKind.ADD_VOTER
+            change.kind is ConfigChangeKind.ADD_VOTER
             and known is not None
             and known.learner
             and not self._cluster.is_promotable(known)
         ):
-            return fail(ReconfigurationRejected(ChangeRejection.NOT_CAUGHT_UP.value))
+            return fail(
+                ReconfigurationRejected(ConfigChangeRejection.NOT_CAUGHT_UP.value)
+            )
         request_id = self.proposals.next_request_id()
         try:
             self.disk_space.reserve_for_proposal(MEMBERSHIP, change.context)
@@ -527,7 +529,7 @@ class Node:
     def _propose_config_change(
         self, change: ConfigChange, request_id: RequestId
     ) -> None:
-        reason = self._raft.propose_change(tag_change(change, request_id))
+        reason = self._raft.propose_change(add_request_id_to_change(change, request_id))
         if reason is not None:
             rejection = ReconfigurationRejected(reason.value)
             self.proposals.reject(request_id, rejection)
@@ -665,7 +667,7 @@ class Node:
             if fresh is None:
                 return
             message = fresh
-        elif type(message) is ChangeRejected:
+        elif type(message) is ConfigChangeRejected:
             self._on_config_change_rejected(message)
             return
         self.driver.run_guarded(partial(self._raft.step, message))
@@ -674,14 +676,16 @@ class Node:
             self._persistence.discard_received_snapshot(message.meta)
         self.driver.wake()
 
-    def _on_config_change_rejected(self, message: ChangeRejected) -> None:
+    def _on_config_change_rejected(self, message: ConfigChangeRejected) -> None:
         """
         Fail a forwarded membership change that the leader has rejected.
 
         :raises PeerError: the rejected change cannot be decoded.
         """
         try:
-            request_id, _ = untag_change(decode_change(message.change))
+            request_id, _ = split_request_id_from_change(
+                decode_config_change(message.change)
+            )
         except InvariantViolated as error:
             raise PeerError(
                 "the leader rejected a membership change that cannot be decoded: "

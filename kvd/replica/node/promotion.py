@@ -10,7 +10,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from kvd.errors import ReconfigurationRejected, Unavailable
-from kvd.raft.messages import NOBODY, ChangeKind, ConfigChange
+from kvd.raft.messages import NOBODY, ConfigChange, ConfigChangeKind
 from kvd.replica.node.context import NodeContext
 from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.membership.members import MemberRecord
@@ -74,7 +74,7 @@ class LearnerPromoter:
             learner=learner,
         )
         self._in_flight = True
-        change = ConfigChange(ChangeKind.ADD_VOTER, learner)
+        change = ConfigChange(ConfigChangeKind.ADD_VOTER, learner)
         self._reconfigure(change).addCallbacks(
             self._on_promoted, self._on_promotion_failed
         )

@@ -29,7 +29,7 @@ from kvd.replica.storage.data_dir import (
 )
 from kvd.replica.storage.disk import Disk
 from kvd.replica.storage.log_state import LogState
-from kvd.replica.storage.records import SaveRecord
+from kvd.replica.storage.records import RaftStateRecord
 from kvd.replica.storage.recovery import NO_SNAPSHOT
 from kvd.replica.storage.segments import WAL_SUFFIX
 from kvd.replica.storage.snapshots import SNAPSHOT_SUFFIX, SnapshotDirectory
@@ -255,8 +255,8 @@ class _BackupTarget:
         )
         wal.create_first_segment()
         for batch in _batch_entries(entries):
-            wal.save(SaveRecord(None, batch, None))
-        wal.save(SaveRecord(end, (), None))
+            wal.save(RaftStateRecord(None, batch, None))
+        wal.save(RaftStateRecord(end, (), None))
         wal.close()
 
     def _write_snapshot(

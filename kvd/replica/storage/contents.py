@@ -13,7 +13,7 @@ from kvd.errors import StorageError
 from kvd.raft.messages import Entry
 from kvd.replica.storage.data_dir import DataDir, Identity, StorageSettings
 from kvd.replica.storage.disk import Disk
-from kvd.replica.storage.live_view import LiveView
+from kvd.replica.storage.live_view import LiveDataDirView
 from kvd.replica.storage.recovery import NO_SNAPSHOT, reconcile_snapshot_with_wal
 from kvd.replica.storage.replay import WalReplay
 from kvd.replica.storage.segments import list_segments
@@ -46,7 +46,7 @@ class DataDirContents:
     snapshot: SnapshotFile | None
     entries: tuple[Entry, ...]
     notes: tuple[str, ...]
-    _view: LiveView
+    _view: LiveDataDirView
 
     @property
     def last_index(self) -> int:
@@ -138,7 +138,7 @@ def _try_read_contents(
     disk: Disk, settings: StorageSettings
 ) -> Generator[str, None, DataDirContents]:
     data = DataDir(disk, settings)
-    view = LiveView(disk, data)
+    view = LiveDataDirView(disk, data)
     try:
         identity = data.peek_identity()
         view.open_files()
@@ -149,7 +149,7 @@ def _try_read_contents(
 
 
 def _assemble_contents(
-    view: LiveView, data: DataDir, identity: Identity
+    view: LiveDataDirView, data: DataDir, identity: Identity
 ) -> Generator[str, None, DataDirContents]:
     notes: list[str] = []
     newest = NO_SNAPSHOT

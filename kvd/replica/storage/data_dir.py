@@ -199,7 +199,9 @@ class DataDir:
         """
         Record that this new member is about to register at a discovery ``location``.
         """
-        replace_file(self._disk, self.discovery_path, encode_registration(location))
+        replace_file(
+            self._disk, self.discovery_path, encode_discovery_registration(location)
+        )
 
     def has_registration(self, location: str) -> bool:
         """
@@ -207,7 +209,7 @@ class DataDir:
         """
         if not self._disk.exists(self.discovery_path):
             return False
-        expected = encode_registration(location)
+        expected = encode_discovery_registration(location)
         return self._disk.read(self.discovery_path, 0, len(expected) + 1) == expected
 
     def quarantine(self, why: str) -> None:
@@ -279,7 +281,7 @@ def take_lock(disk: Disk, directory: str) -> Lock:
         ) from error
 
 
-def encode_registration(location: str) -> bytes:
+def encode_discovery_registration(location: str) -> bytes:
     """
     Encode the file content that records where a new member registered for discovery.
 

@@ -8,7 +8,7 @@ from kvd.replica.storage.segments import list_segments
 from kvd.replica.storage.snapshots import durable_snapshot_names
 
 
-class LiveView:
+class LiveDataDirView:
     """
     A point-in-time, read-only view of a member's files, taken without its lock.
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from kvd.errors import invariant
 from kvd.raft.messages import NOBODY, HardState
-from kvd.replica.storage.records import SaveRecord, SnapshotMark
+from kvd.replica.storage.records import RaftStateRecord, SnapshotReference
 
 
 class LogState:
@@ -26,7 +26,7 @@ class LogState:
         self.base_index = 0
         self.mark_index = 0
 
-    def advance(self, save: SaveRecord, *, is_complete: bool = True) -> None:
+    def advance(self, save: RaftStateRecord, *, is_complete: bool = True) -> None:
         """
         Check the next WAL record against Raft's invariants, and update this state.
 
@@ -58,7 +58,7 @@ class LogState:
         if index > self.hard_state.commit:
             self.hard_state = self.hard_state._replace(commit=index)
 
-    def _apply_snapshot_mark(self, mark: SnapshotMark) -> None:
+    def _apply_snapshot_mark(self, mark: SnapshotReference) -> None:
         if mark.resets:
             state = self.hard_state
             invariant(
@@ -79,7 +79,7 @@ class LogState:
             )
         self.mark_index = max(self.mark_index, mark.index)
 
-    def _apply_new_entries(self, save: SaveRecord) -> None:
+    def _apply_new_entries(self, save: RaftStateRecord) -> None:
         first, last = save.entries[0], save.entries[-1]
         invariant(
             first.index <= self.last_index + 1,

@@ -30,12 +30,12 @@ from kvd.replica.storage.data_dir import (
 )
 from kvd.replica.storage.directory_identity import DirectoryIdentity
 from kvd.replica.storage.disk import DISK_FULL, Disk
-from kvd.replica.storage.records import SaveRecord, SnapshotMark
+from kvd.replica.storage.records import RaftStateRecord, SnapshotReference
 from kvd.replica.storage.snapshots import (
     READ_BYTES_MAX,
     SnapshotDirectory,
-    SnapshotDraft,
     SnapshotFile,
+    TemporarySnapshotFile,
     read_snapshot_chunk,
 )
 from kvd.replica.storage.wal import Wal
@@ -203,11 +203,11 @@ class Storage:
         self.load.submitted += 1
         return partial(self.load.run_timed, job)
 
-    def draft(self, meta: SnapshotMeta, *, own: bool) -> SnapshotDraft:
+    def draft(self, meta: SnapshotMeta, *, own: bool) -> TemporarySnapshotFile:
         """Begin a new snapshot in a temporary file. Runs on the disk thread."""
         return self._snapshots.draft(meta, self._open_wal().identity, own=own)
 
-    def publish(self, draft: SnapshotDraft) -> None:
+    def publish(self, draft: TemporarySnapshotFile) -> None:
         """Rename a completed snapshot to its final name. Runs on the disk thread."""
         if draft.own:
             invariant(
@@ -220,10 +220,12 @@ class Storage:
     def mark(self, meta: SnapshotMeta) -> None:
         """Record a durable snapshot in the WAL. Runs on the disk thread."""
         wal = self._open_wal()
-        mark = SnapshotMark(meta.index, meta.term, resets=False)
+        mark = SnapshotReference(meta.index, meta.term, resets=False)
         # Repeat the hard state and the next log index in the WAL record that refers to
         # the snapshot, so that recovery from the snapshot needs no earlier WAL records.
-        wal.save(SaveRecord(wal.state.hard_state, (), mark, wal.state.last_index + 1))
+        wal.save(
+            RaftStateRecord(wal.state.hard_state, (), mark, wal.state.last_index + 1)
+        )
 
     def check_free_space(self, size: int) -> None:
         """
@@ -316,8 +318,8 @@ class Storage:
         mark = None
         if snapshot is not None:
             self._snapshots.adopt(snapshot)
-            mark = SnapshotMark(snapshot.index, snapshot.term, resets=True)
-        wal.save(SaveRecord(hard_state, entries, mark))
+            mark = SnapshotReference(snapshot.index, snapshot.term, resets=True)
+        wal.save(RaftStateRecord(hard_state, entries, mark))
 
     def _release(self, index: int) -> None:
         newest = self._snapshots.newest
@@ -399,7 +401,7 @@ class SnapshotFileWriter:
         self._meta = meta
         self._own = own
         self._missing = size
-        self._draft: SnapshotDraft | None = None
+        self._draft: TemporarySnapshotFile | None = None
         self._finished = False
 
     def write(self, chunk: bytes) -> Deferred[None]:
@@ -417,7 +419,7 @@ class SnapshotFileWriter:
             draft.append(chunk)
         self._missing -= len(chunk)
 
-    def _finish_snapshot_file(self) -> SnapshotDraft:
+    def _finish_snapshot_file(self) -> TemporarySnapshotFile:
         draft = self._open_snapshot_draft()
         with self._discard_if_no_space(0):
             draft.finish()
@@ -456,7 +458,7 @@ class SnapshotFileWriter:
         if draft is not None:
             draft.discard()
 
-    def _open_snapshot_draft(self) -> SnapshotDraft:
+    def _open_snapshot_draft(self) -> TemporarySnapshotFile:
         invariant(
             not self._finished,
             "cannot write to a snapshot that was already finished or aborted",

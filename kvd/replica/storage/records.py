@@ -57,7 +57,7 @@ _FLAGS: Final = _HAS_HARD_STATE | _HAS_MARK | _RESETS
 _KINDS: Final = {int(kind): kind for kind in EntryKind}
 
 
-class CorruptBytes(KvdError):
+class CorruptDataError(KvdError):
     """Stored data cannot be decoded. The caller adds the file name and offset."""
 
 
@@ -68,7 +68,7 @@ class RecordType(IntEnum):
     SEAL = 2  # Ends the segment, and guarantees that the next segment exists.
 
 
-class SnapshotMark(NamedTuple):
+class SnapshotReference(NamedTuple):
     """
     A reference in the WAL to a durable snapshot.
 
@@ -81,7 +81,7 @@ class SnapshotMark(NamedTuple):
     resets: bool
 
 
-class SaveRecord(ValueClass):
+class RaftStateRecord(ValueClass):
     """
     The content of one WAL write: a snapshot mark, entries and hard state, in order.
 
@@ -95,7 +95,7 @@ class SaveRecord(ValueClass):
         self,
         hard_state: HardState | None,
         entries: Sequence[Entry],
-        mark: SnapshotMark | None,
+        mark: SnapshotReference | None,
         next_index: int = 0,
     ) -> None:
         self.next_index: Final = next_index
@@ -104,7 +104,7 @@ class SaveRecord(ValueClass):
         self.mark: Final = mark
 
 
-EMPTY_SAVE: Final = SaveRecord(None, (), None)
+EMPTY_SAVE: Final = RaftStateRecord(None, (), None)
 
 
 @attrs.frozen
@@ -181,15 +181,15 @@ def decode_segment_header(data: bytes) -> tuple[SegmentHeader, int]:
     Decode a WAL segment header, and return it with its CRC.
 
     :param data: the first :data:`SEGMENT_HEADER_BYTES` of the file, or the whole file.
-    :raises CorruptBytes: the header is corrupt, of a newer format, or not a WAL header.
+    :raises CorruptDataError: the header is corrupt, of a newer format, or not a WAL header.
     """
     version = check_magic(data, SEGMENT_MAGIC, "a WAL segment", newest=SEGMENT_VERSION)
     crc_at = _SEGMENT.size + (RANDOM_BYTES if version > 1 else 0)
     if len(data) < crc_at + _CRC.size:
-        raise CorruptBytes("the WAL segment header is truncated")
+        raise CorruptDataError("the WAL segment header is truncated")
     crc = crc32(data[:crc_at])
     if crc != _CRC.unpack_from(data, crc_at)[0]:
-        raise CorruptBytes("checksum mismatch in the WAL segment header")
+        raise CorruptDataError("checksum mismatch in the WAL segment header")
     *identity, term, vote, commit, previous = _SEGMENT.unpack_from(data)[2:]
     hard_state = HardState(term, vote, commit)
     random = data[_SEGMENT.size : crc_at]
@@ -203,15 +203,15 @@ def check_magic(
     """
     Check a file's magic bytes, and return its format version.
 
-    :raises CorruptBytes: the magic is wrong, or the version is above ``newest``.
+    :raises CorruptDataError: the magic is wrong, or the version is above ``newest``.
     """
     if len(data) < _VERSION.size:
-        raise CorruptBytes(f"the file is too short to be {what}")
+        raise CorruptDataError(f"the file is too short to be {what}")
     found, version = _VERSION.unpack_from(data)
     if found != magic:
-        raise CorruptBytes(f"the file is not {what} written by kvd")
+        raise CorruptDataError(f"the file is not {what} written by kvd")
     if not 0 < version <= newest:
-        raise CorruptBytes(
+        raise CorruptDataError(
             f"unsupported format version {version}; this kvd reads versions up to "
             f"{newest}"
         )
@@ -266,7 +266,7 @@ def resembles_record_header(data: bytes, *, salt: int, previous: int) -> bool:
     return bool(fields[0] == salt or fields[5] == previous)
 
 
-def find_salt(data: bytes) -> int:
+def recover_segment_salt(data: bytes) -> int:
     """
     Recover a corrupt WAL segment header's CRC from a valid record, or return -1.
 
@@ -280,12 +280,12 @@ def find_salt(data: bytes) -> int:
     return -1
 
 
-def salt_bytes(salt: int) -> bytes:
+def encode_segment_salt(salt: int) -> bytes:
     """Encode the segment header's CRC (the salt), with which each WAL record starts."""
     return _CRC.pack(salt)
 
 
-def encode_save(save: SaveRecord) -> bytes:
+def encode_record_body(save: RaftStateRecord) -> bytes:
     """Encode hard state, entries and any snapshot reference as a WAL record's body."""
     hard_state, entries, mark = save.hard_state, save.entries, save.mark
     flags = 0
@@ -314,37 +314,37 @@ def encode_save(save: SaveRecord) -> bytes:
     return b"".join(parts + payloads)
 
 
-def decode_save(body: bytes) -> SaveRecord:
+def decode_record_body(body: bytes) -> RaftStateRecord:
     """
     Decode a WAL record's body into hard state, entries and any snapshot reference.
 
-    :raises CorruptBytes: the body is malformed.
+    :raises CorruptDataError: the body is malformed.
     """
     try:
-        return _decode_save(body)
+        return _decode_record_body(body)
     except (error, IndexError, KeyError) as reason:
-        raise CorruptBytes("cannot decode the body of a WAL record") from reason
+        raise CorruptDataError("cannot decode the body of a WAL record") from reason
 
 
-def _decode_save(body: bytes) -> SaveRecord:
+def _decode_record_body(body: bytes) -> RaftStateRecord:
     flags = body[0]
     at = 1
     hard_state = mark = None
     if flags & ~_FLAGS:
-        raise CorruptBytes(f"a WAL record has unknown flags {flags:#x}")
+        raise CorruptDataError(f"a WAL record has unknown flags {flags:#x}")
     if flags & _HAS_HARD_STATE:
         term, vote, commit = _HARD_STATE.unpack_from(body, at)
         hard_state = HardState(term=term, vote=vote, commit=commit)
         at += _HARD_STATE.size
     if flags & _HAS_MARK:
         index, term = _MARK.unpack_from(body, at)
-        mark = SnapshotMark(index, term, bool(flags & _RESETS))
+        mark = SnapshotReference(index, term, bool(flags & _RESETS))
         at += _MARK.size
     first, count = _ENTRIES.unpack_from(body, at)
     at += _ENTRIES.size
     data_at = at + count * _ENTRY.size
     if data_at > len(body):
-        raise CorruptBytes(
+        raise CorruptDataError(
             "a WAL record is too short for the number of entries it declares"
         )
     entries = []
@@ -357,7 +357,7 @@ def _decode_save(body: bytes) -> SaveRecord:
         )
         data_at = end
     if data_at != len(body):
-        raise CorruptBytes(
+        raise CorruptDataError(
             "the length of a WAL record does not match the entries it contains"
         )
-    return SaveRecord(hard_state, tuple(entries), mark, 0 if entries else first)
+    return RaftStateRecord(hard_state, tuple(entries), mark, 0 if entries else first)

@@ -19,8 +19,8 @@ from kvd.replica.storage.disk import Disk
 from kvd.replica.storage.records import (
     EMPTY_SAVE,
     SEGMENT_HEADER_BYTES,
-    SaveRecord,
-    SnapshotMark,
+    RaftStateRecord,
+    SnapshotReference,
 )
 from kvd.replica.storage.replay import UNREADABLE, WalReplay
 from kvd.replica.storage.segments import IGNORED_NAMES, list_segments, segment_name
@@ -126,7 +126,7 @@ def recover(
     wal.resume(replay)
     # Append a WAL record even if it is empty. It proves to the next start that all
     # earlier records were intact and durable.
-    wal.save(EMPTY_SAVE if mark is None else SaveRecord(None, (), mark))
+    wal.save(EMPTY_SAVE if mark is None else RaftStateRecord(None, (), mark))
     wal.write_sync_marker()
     recovered = RecoveredState(
         identity,
@@ -170,7 +170,7 @@ def _check_data_dir_is_new(
 
 def reconcile_snapshot_with_wal(
     newest: SnapshotFile, replay: WalReplay, snap_dir: str, notes: list[str]
-) -> SnapshotMark | None:
+) -> SnapshotReference | None:
     """
     Check that the newest snapshot is consistent with the replayed WAL.
 
@@ -219,4 +219,4 @@ def reconcile_snapshot_with_wal(
         f"{state.last_index}"
     )
     replay.entries.clear()
-    return SnapshotMark(meta.index, meta.term, resets=True)
+    return SnapshotReference(meta.index, meta.term, resets=True)

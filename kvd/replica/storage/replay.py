@@ -10,7 +10,7 @@ from kvd.raft.messages import Entry, HardState
 from kvd.replica.storage.data_dir import TEMPORARY, Identity
 from kvd.replica.storage.disk import Disk, ReadableDisk
 from kvd.replica.storage.log_state import LogState
-from kvd.replica.storage.records import SaveRecord, SegmentHeader
+from kvd.replica.storage.records import RaftStateRecord, SegmentHeader
 from kvd.replica.storage.segments import Segment, SegmentReader, segment_name
 from kvd.replica.storage.tail import WalPosition
 
@@ -177,7 +177,7 @@ class WalReplay:
         self._lost_entries = self._lost_hard_state = None
         return True
 
-    def _replay_record(self, save: SaveRecord) -> None:
+    def _replay_record(self, save: RaftStateRecord) -> None:
         if save.hard_state is not None:
             self._lost_hard_state = None
         if self._lost_entries is not None:
@@ -188,7 +188,7 @@ class WalReplay:
         is_complete = self._lost_entries is None and self._lost_hard_state is None
         self.state.advance(save, is_complete=is_complete)
 
-    def _supersedes_lost_entries(self, save: SaveRecord) -> bool:
+    def _supersedes_lost_entries(self, save: RaftStateRecord) -> bool:
         """
         Return whether a WAL record makes a skipped corrupt record's entries obsolete.
 
@@ -220,7 +220,7 @@ class WalReplay:
         mebibytes = (self._read_bytes + offset) >> 20
         return f"read {mebibytes} MiB of the WAL, up to index {self.state.last_index}"
 
-    def _collect_entries(self, save: SaveRecord) -> None:
+    def _collect_entries(self, save: RaftStateRecord) -> None:
         base = self._snapshot_index
         if save.mark is not None and save.mark.resets:
             self.entries.clear()

@@ -17,11 +17,11 @@ from kvd.replica.storage.data_dir import (
     storage_error_from,
 )
 from kvd.replica.storage.disk import Disk, ReadableDisk
-from kvd.replica.storage.live_view import LiveView
+from kvd.replica.storage.live_view import LiveDataDirView
 from kvd.replica.storage.records import (
     SEGMENT_HEADER_BYTES,
-    CorruptBytes,
-    SaveRecord,
+    CorruptDataError,
+    RaftStateRecord,
     decode_segment_header,
 )
 from kvd.replica.storage.recovery import NO_SNAPSHOT
@@ -48,9 +48,9 @@ def read_intact_data(
     :raises StorageError: nothing can be salvaged, or the directory is quarantined.
     """
     data = DataDir(disk, settings)
-    view = LiveView(disk, data)
+    view = LiveDataDirView(disk, data)
     try:
-        return (yield from _read(disk, data, view, skip_lost=skip_lost))
+        return (yield from _read_intact_data(disk, data, view, skip_lost=skip_lost))
     except BaseException as error:
         view.close()
         if isinstance(error, OSError):
@@ -58,11 +58,11 @@ def read_intact_data(
         raise
 
 
-def _read(
-    disk: Disk, data: DataDir, view: LiveView, *, skip_lost: bool
+def _read_intact_data(
+    disk: Disk, data: DataDir, view: LiveDataDirView, *, skip_lost: bool
 ) -> Generator[str, None, DataDirContents]:
     notes: list[str] = []
-    files = _BadBlocksAsZeros(view, notes)
+    files = _ZeroFillingReader(view, notes)
     names = disk.list(data.wal_dir)
     segments = _list_readable_segments(data.wal_dir, names)
     identity = _recover_identity(data, files, segments, notes)
@@ -88,7 +88,7 @@ def _read(
     return DataDirContents(identity, data.backup_of, file, entries, distinct, view)
 
 
-class _BadBlocksAsZeros:
+class _ZeroFillingReader:
     """Reads files, replacing each block that fails with ``EIO`` with zeros."""
 
     def __init__(self, files: ReadableDisk, notes: list[str]) -> None:
@@ -137,7 +137,7 @@ def _recover_identity(
     except CorruptionError as error:
         notes.append(str(error))
         for segment in segments:
-            with suppress(CorruptBytes):
+            with suppress(CorruptDataError):
                 start = files.read(segment.path, 0, SEGMENT_HEADER_BYTES)
                 header, _ = decode_segment_header(start)
                 return Identity(header.member_id, header.cluster_id)
@@ -209,7 +209,7 @@ class _SparseLog:
         if end < tail_seal:
             self._is_end_known = False
 
-    def _add_wal_record(self, save: SaveRecord | CorruptionError) -> None:
+    def _add_wal_record(self, save: RaftStateRecord | CorruptionError) -> None:
         if isinstance(save, CorruptionError):
             self._notes.append(str(save))
             self._is_after_gap, self._is_end_known = True, False
@@ -224,7 +224,7 @@ class _SparseLog:
         if save.hard_state is not None:
             self._commit = max(self._commit, save.hard_state.commit)
 
-    def _append_entries(self, save: SaveRecord) -> None:
+    def _append_entries(self, save: RaftStateRecord) -> None:
         first = save.entries[0]
         self._set_last_index(first.index - 1)
         previous = self._entries.get(first.index - 1)

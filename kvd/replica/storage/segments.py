@@ -25,22 +25,22 @@ from kvd.replica.storage.records import (
     RANDOM_BYTES,
     RECORD_HEADER_BYTES,
     SEGMENT_HEADER_BYTES,
-    CorruptBytes,
+    CorruptDataError,
+    RaftStateRecord,
     RecordHeader,
     RecordType,
-    SaveRecord,
     SegmentHeader,
+    decode_record_body,
     decode_record_header,
-    decode_save,
     decode_segment_header,
-    find_salt,
+    encode_segment_salt,
+    recover_segment_salt,
     resembles_record_header,
-    salt_bytes,
 )
 from kvd.replica.storage.tail import (
     SECTOR_BYTES,
     is_torn_by_zeroed_sector,
-    repair_bit,
+    repair_flipped_bit,
     zeroed_sectors,
 )
 
@@ -189,7 +189,7 @@ def find_record(window: BufferedFile, offset: int, *, salt: int, chain: int) -> 
 
     :param chain: the CRC of the last valid record.
     """
-    mark = salt_bytes(salt)
+    mark = encode_segment_salt(salt)
     overlap = RECORD_HEADER_BYTES - 1
     while offset < window.size:
         chunk = window.take(offset, _WINDOW_BYTES)
@@ -240,8 +240,12 @@ class SegmentReader:
         try:
             start = self.window.take(0, SEGMENT_HEADER_BYTES)
             self.header, self.salt = decode_segment_header(start)
-        except CorruptBytes as error:
-            salt = find_salt(self.window.take(0, _SALT_SEARCH_BYTES)) if salvage else -1
+        except CorruptDataError as error:
+            salt = (
+                recover_segment_salt(self.window.take(0, _SALT_SEARCH_BYTES))
+                if salvage
+                else -1
+            )
             if salt < 0:
                 raise self.window.corruption_error(str(error), 0) from error
             self.header, self.salt = _reconstruct_header(segment, identity), salt
@@ -267,7 +271,7 @@ class SegmentReader:
 
     def saves(
         self, *, last: bool
-    ) -> Iterator[tuple[int, SaveRecord | CorruptionError]]:
+    ) -> Iterator[tuple[int, RaftStateRecord | CorruptionError]]:
         """
         Yield each decoded WAL record with its offset, advancing :attr:`end`.
 
@@ -297,8 +301,8 @@ class SegmentReader:
                     )
             elif header.type == RecordType.SAVE:
                 try:
-                    yield offset, decode_save(body)
-                except CorruptBytes as error:
+                    yield offset, decode_record_body(body)
+                except CorruptDataError as error:
                     raise self.window.corruption_error(str(error), offset) from error
             else:
                 raise self.window.corruption_error(
@@ -359,7 +363,7 @@ class SegmentReader:
     def _repair_flipped_bit(self, data: bytes, crc: int, offset: int) -> bytes:
         if crc32(data) == crc or len(data) > _REPAIR_BYTES_MAX:
             return data
-        repaired = repair_bit(data, crc)
+        repaired = repair_flipped_bit(data, crc)
         if repaired != data:
             self.repaired.append(offset)
         return repaired

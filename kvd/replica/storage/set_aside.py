@@ -25,7 +25,7 @@ The most copies of unusable data in ``set-aside``, so a failing disk does not fi
 _IDENTITY_BYTES_MAX: Final = 4096
 
 
-def set_aside_copies(disk: Disk, directory: str) -> list[str]:
+def list_unusable_data_copies(disk: Disk, directory: str) -> list[str]:
     """
     List the numbered copies of unusable member data under ``directory/set-aside``.
     """
@@ -42,7 +42,7 @@ def stored_cluster_id(disk: Disk, settings: StorageSettings) -> int | None:
         return None
 
 
-def set_aside(disk: Disk, settings: StorageSettings, why: str) -> str:
+def set_aside_member_data(disk: Disk, settings: StorageSettings, why: str) -> str:
     """
     Move a member's data to ``set-aside/<number>``, and return that directory.
 
@@ -58,14 +58,18 @@ def set_aside(disk: Disk, settings: StorageSettings, why: str) -> str:
     try:
         for directory in directories:
             locks.append(take_lock(disk, directory))  # noqa: PERF401 -- may raise
-        if len(set_aside_copies(disk, settings.data_dir)) >= COPIES_MAX:
+        if len(list_unusable_data_copies(disk, settings.data_dir)) >= COPIES_MAX:
             raise StorageError(
                 f"cannot set unusable data aside ({why}), because that has happened "
                 f"{COPIES_MAX} times already; check the disk, and move or delete the "
                 "earlier copies",
                 path=f"{settings.data_dir}/{SET_ASIDE}",
             )
-        used = {name for path in directories for name in set_aside_copies(disk, path)}
+        used = {
+            name
+            for path in directories
+            for name in list_unusable_data_copies(disk, path)
+        }
         number = next(name for name in map(str, count(1)) if name not in used)
         return _move_member_data(disk, settings, number, why)
     except OSError as error:

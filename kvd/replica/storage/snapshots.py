@@ -21,7 +21,7 @@ from kvd.errors import StorageError, invariant
 from kvd.raft.messages import Configuration, SnapshotMeta
 from kvd.replica.storage.data_dir import TEMPORARY, Identity
 from kvd.replica.storage.disk import AppendFile, Disk, ReadableDisk
-from kvd.replica.storage.records import FORMAT_VERSION, CorruptBytes, check_magic
+from kvd.replica.storage.records import FORMAT_VERSION, CorruptDataError, check_magic
 from kvd.replica.storage.segments import BufferedFile
 
 SNAPSHOT_SUFFIX = ".snap"
@@ -95,7 +95,7 @@ def _check_header_crc(data: bytes) -> None:
         len(data) < _HEADER.size
         or crc32(data[: -_CRC.size]) != (_CRC.unpack(data[-_CRC.size :])[0])
     ):
-        raise CorruptBytes("checksum mismatch in the snapshot header")
+        raise CorruptDataError("checksum mismatch in the snapshot header")
 
 
 def decode_header(data: bytes) -> tuple[SnapshotMeta, Identity, bool]:
@@ -104,7 +104,7 @@ def decode_header(data: bytes) -> tuple[SnapshotMeta, Identity, bool]:
 
     :returns: the Raft metadata, the member and cluster IDs, and whether this member
         took the snapshot itself.
-    :raises CorruptBytes: the header is malformed.
+    :raises CorruptDataError: the header is malformed.
     """
     _check_header_crc(data)
     (_, _, _, member, cluster, index, term, origin, voters, learners) = (
@@ -113,7 +113,7 @@ def decode_header(data: bytes) -> tuple[SnapshotMeta, Identity, bool]:
     try:
         ids = Struct(f"<{voters + learners}Q").unpack(data[_HEADER.size : -_CRC.size])
     except error as reason:
-        raise CorruptBytes(
+        raise CorruptDataError(
             "cannot decode the cluster membership in the snapshot header"
         ) from reason
     configuration = Configuration(
@@ -130,14 +130,14 @@ def load_snapshot_file(
     """
     Read and validate a snapshot's header and trailer, but not its content.
 
-    :raises CorruptBytes: the file is corrupt.
+    :raises CorruptDataError: the file is corrupt.
     :raises StorageError: the file is unreadable, of a newer format, or another
         member's.
     """
     window = BufferedFile(disk, path)
     start = window.take(0, _LENGTH_END)
     if start[: len(SNAPSHOT_MAGIC)] != SNAPSHOT_MAGIC or len(start) < _LENGTH_END:
-        raise CorruptBytes("the file does not start with a snapshot header")
+        raise CorruptDataError("the file does not start with a snapshot header")
     content_at = min(_LENGTH.unpack_from(start, _LENGTH_AT)[0], _HEADER_BYTES_MAX)
     header = window.take(0, content_at)
     # Verify the CRC first, so that a corrupt version is not mistaken for a newer
@@ -145,7 +145,7 @@ def load_snapshot_file(
     _check_header_crc(header)
     try:
         check_magic(start, SNAPSHOT_MAGIC, "a snapshot")
-    except CorruptBytes as reason:
+    except CorruptDataError as reason:
         raise window.corruption_error(str(reason), 0) from reason
     meta, owner, own = decode_header(header)
     if owner != identity:
@@ -156,7 +156,9 @@ def load_snapshot_file(
         )
     size = window.size - content_at - TRAILER_BYTES
     if size < 0:
-        raise CorruptBytes("the snapshot file is shorter than its header and trailer")
+        raise CorruptDataError(
+            "the snapshot file is shorter than its header and trailer"
+        )
     trailer = window.take(content_at + size, TRAILER_BYTES)
     length, crc, header_crc = _TRAILER.unpack_from(trailer)
     if (
@@ -164,7 +166,7 @@ def load_snapshot_file(
         or header_crc != _CRC.unpack(header[-_CRC.size :])[0]
         or length != size
     ):
-        raise CorruptBytes("the snapshot's trailer is corrupt or missing")
+        raise CorruptDataError("the snapshot's trailer is corrupt or missing")
     return SnapshotFile(path, meta, own, content_at, size, crc)
 
 
@@ -172,7 +174,7 @@ def verify_snapshot_content(disk: ReadableDisk, file: SnapshotFile) -> Iterator[
     """
     Verify a snapshot's content chunk by chunk, yielding the bytes read so far.
 
-    :raises CorruptBytes: the content does not match its checksum.
+    :raises CorruptDataError: the content does not match its checksum.
     :raises StorageError: the file cannot be read.
     """
     window = BufferedFile(disk, file.path)
@@ -182,7 +184,7 @@ def verify_snapshot_content(disk: ReadableDisk, file: SnapshotFile) -> Iterator[
         crc = crc32(window.take(file.content_at + offset, size), crc)
         yield offset + size
     if crc != file.crc:
-        raise CorruptBytes("checksum mismatch in the snapshot's contents")
+        raise CorruptDataError("checksum mismatch in the snapshot's contents")
 
 
 def read_snapshot_chunk(
@@ -223,13 +225,13 @@ def check_snapshot_file(
             for done in verify_snapshot_content(disk, file):
                 if done % (32 * READ_BYTES_MAX) == 0:
                     yield f"verified {done >> 20} MiB of {path}"
-    except CorruptBytes as reason:
+    except CorruptDataError as reason:
         notes.append(f"{path}: {reason}; {action}")
         return None
     return file
 
 
-class SnapshotDraft:
+class TemporarySnapshotFile:
     """A snapshot file being written. Methods block, so use the disk thread."""
 
     def __init__(
@@ -354,15 +356,15 @@ class SnapshotDirectory:
 
     def draft(
         self, meta: SnapshotMeta, identity: Identity, *, own: bool
-    ) -> SnapshotDraft:
+    ) -> TemporarySnapshotFile:
         """Begin a new snapshot. Its temporary file is created on the first write."""
         self._drafts += 1
         stem = f"{self.directory}/{meta.index:016x}-{meta.term:016x}"
         temporary = f"{stem}.{self._drafts}{TEMPORARY}"
         header = encode_header(meta, identity, own=own)
-        return SnapshotDraft(self._disk, stem, temporary, meta, header, own=own)
+        return TemporarySnapshotFile(self._disk, stem, temporary, meta, header, own=own)
 
-    def publish(self, draft: SnapshotDraft) -> None:
+    def publish(self, draft: TemporarySnapshotFile) -> None:
         """
         Give a completely written snapshot its final name.
 

@@ -74,7 +74,7 @@ def zeroed_sectors(data: bytes, offset: int) -> list[range]:
     return [part for part in parts if data.count(0, part.start, part.stop) == len(part)]
 
 
-def flipped_bit(data: bytes, expected_crc: int) -> int:
+def find_flipped_bit(data: bytes, expected_crc: int) -> int:
     """
     Locate the single flipped bit that explains a CRC mismatch.
 
@@ -98,9 +98,9 @@ def flipped_bit(data: bytes, expected_crc: int) -> int:
     return -1
 
 
-def repair_bit(data: bytes, expected_crc: int) -> bytes:
+def repair_flipped_bit(data: bytes, expected_crc: int) -> bytes:
     """Undo a single flipped bit that explains a CRC mismatch, if there is one."""
-    index, bit = divmod(flipped_bit(data, expected_crc), 8)
+    index, bit = divmod(find_flipped_bit(data, expected_crc), 8)
     if index < 0:
         return data
     return data[:index] + bytes([data[index] ^ 1 << bit]) + data[index + 1 :]
@@ -117,5 +117,5 @@ def is_torn_by_zeroed_sector(
     """
     if not zeroed:
         return False
-    index = flipped_bit(data, expected_crc) // 8
+    index = find_flipped_bit(data, expected_crc) // 8
     return index < 0 or any(index in part for part in zeroed)

@@ -19,11 +19,11 @@ from kvd.replica.storage.records import (
     EMPTY_SAVE,
     RANDOM_BYTES,
     SEGMENT_HEADER_BYTES,
+    RaftStateRecord,
     RecordType,
-    SaveRecord,
     SegmentHeader,
     encode_record,
-    encode_save,
+    encode_record_body,
     encode_segment_header,
 )
 from kvd.replica.storage.replay import WalReplay
@@ -124,12 +124,12 @@ class Wal:
         if replay.torn_at >= 0 or replay.is_old:
             self.cut()
 
-    def save(self, save: SaveRecord) -> None:
+    def save(self, save: RaftStateRecord) -> None:
         """Append one record of entries and hard state to the WAL, and fsync it."""
         if self._size >= self._segment_bytes:
             self.cut()
         self.state.advance(save)
-        self._write(RecordType.SAVE, encode_save(save))
+        self._write(RecordType.SAVE, encode_record_body(save))
         if save is not EMPTY_SAVE:
             self._record_saved_position()
         if save.entries:

@@ -50,14 +50,14 @@ _OTHER_PROTOCOLS = {
 }
 
 
-def printable(reason: str) -> str:
+def sanitize_for_log(reason: str) -> str:
     """Truncate text from a peer and replace unprintable characters, for logging."""
     return "".join(
         char if char.isprintable() else "?" for char in reason[:REASON_CHARACTERS_MAX]
     )
 
 
-class BoxConnection(amp.BinaryBoxProtocol, amp.BoxDispatcher, amp.CommandLocator):
+class AmpPeerConnection(amp.BinaryBoxProtocol, amp.BoxDispatcher, amp.CommandLocator):
     """
     An AMP connection to a peer that is not trusted to follow the protocol.
 
@@ -185,7 +185,10 @@ class BoxConnection(amp.BinaryBoxProtocol, amp.BoxDispatcher, amp.CommandLocator
             # AMP requires an error code and a description, so set both. Sanitize the
             # description, because it ends up in the server log.
             why = box.get(amp.ERROR_DESCRIPTION, b"").decode("utf-8", "replace")
-            why = printable(why) or "the peer returned an error without a description"
+            why = (
+                sanitize_for_log(why)
+                or "the peer returned an error without a description"
+            )
             box[amp.ERROR_CODE], box[amp.ERROR_DESCRIPTION] = DECLINED, why.encode()
         try:
             super().ampBoxReceived(box)

@@ -30,7 +30,7 @@ PAYLOAD_BYTES_MAX: Final = 60_000
 """The maximum payload of one AMP box. AMP limits a value to 65,535 bytes."""
 
 MEMBER_LIST_BYTES_MAX = 1 << 20
-"""The largest encoded member list that is accepted in response to ``Members``."""
+"""The largest encoded member list that is accepted in response to ``MemberListRequest``."""
 
 CHUNK_BYTES = 48 << 10
 """The size of a snapshot chunk, which is sent in one AMP box."""
@@ -48,11 +48,11 @@ It applies if the receiver does not state its own limit, as kvd 1.0 does not.
 """
 
 RPC_BYTES_MAX = 60_000
-"""The maximum request or response size of a general-purpose peer RPC (``Question``)."""
+"""The maximum request or response size of a general-purpose peer RPC (``GenericRpc``)."""
 
 RPCS_IN_FLIGHT_MAX = 16
 """
-The most general-purpose RPCs (``Question``) in flight per connection and direction.
+The most general-purpose RPCs (``GenericRpc``) in flight per connection and direction.
 """
 
 DIRECTORY_CHANGED_REASON = (
@@ -67,13 +67,13 @@ URGENT = frozenset({Heartbeat, HeartbeatResponse, RequestVote, VoteResponse})
 """The Raft messages that may bypass the send queue. Raft tolerates their reordering."""
 
 DECLINED: Final = b"declined"
-"""The AMP error code of :class:`Declined`."""
+"""The AMP error code of :class:`RpcDeclined`."""
 
 # Typed as Any because each AMP command has its own argument types.
 AmpValues = dict[str, Any]
 
 
-class Declined(PeerError):
+class RpcDeclined(PeerError):
     """The peer did not carry out an RPC. The connection remains usable."""
 
 
@@ -137,7 +137,7 @@ def decode_initial_members(data: bytes) -> dict[int, int]:
 class Rpc(amp.Command):
     """An AMP command that has a response. A malformed one raises :class:`PeerError`."""
 
-    errors = {Declined: DECLINED}
+    errors = {RpcDeclined: DECLINED}
 
     @classmethod
     def parseArguments(cls, box: amp.AmpBox, protocol: object) -> AmpValues:
@@ -207,7 +207,7 @@ class Hello(Rpc):
     ]
 
 
-class Members(Rpc):
+class MemberListRequest(Rpc):
     """
     Requests the member list. A non-member process sends this instead of Hello.
 
@@ -215,45 +215,50 @@ class Members(Rpc):
     ``size``, and the chunk at that offset in ``piece``.
     """
 
+    commandName = b"Members"
     arguments = [*_VERSIONS, (b"start", UInt64())]
     response = [(b"version", UInt64()), (b"size", UInt64()), (b"piece", amp.String())]
 
 
-class Survey(Rpc):
+class AutopilotStatusRequest(Rpc):
     """
     Asks another kvd process for its status, for autopilot. Sent instead of Hello.
 
     The bodies are encrypted and authenticated (``docs/design/autopilot.rst``).
     """
 
+    commandName = b"Survey"
     arguments = [*_VERSIONS, (b"body", amp.String())]
     response = [(b"body", amp.String())]
 
 
-class Batch(amp.Command):
+class MessageBatch(amp.Command):
     """A one-way command that carries a chunk of the stream of Raft messages."""
 
+    commandName = b"Batch"
     arguments = [(b"piece", amp.String())]
     requiresAnswer = False
 
 
-class Urgent(amp.Command):
+class UrgentMessage(amp.Command):
     """
     A one-way command with one heartbeat or vote, sent ahead of queued Raft messages.
     """
 
+    commandName = b"Urgent"
     arguments = [(b"message", amp.String())]
     requiresAnswer = False
 
 
-class Received(amp.Command):
+class BytesReceived(amp.Command):
     """A keepalive that tells the sending peer that ``size`` more bytes have arrived."""
 
+    commandName = b"Received"
     arguments = [(b"size", UInt64())]
     requiresAnswer = False
 
 
-class Question(Rpc):
+class GenericRpc(Rpc):
     """
     A general-purpose RPC that the receiver serves without a Raft log entry.
 
@@ -261,6 +266,7 @@ class Question(Rpc):
     ``RPC_BYTES_MAX`` bytes.
     """
 
+    commandName = b"Question"
     arguments = [(b"kind", amp.String()), (b"body", amp.String())]
     response = [(b"body", amp.String())]
 

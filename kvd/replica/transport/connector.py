@@ -16,12 +16,12 @@ from twisted.internet.protocol import Factory
 from twisted.python.failure import Failure
 
 from kvd.errors import PeerError
-from kvd.replica.transport.box_connection import BoxConnection
+from kvd.replica.transport.box_connection import AmpPeerConnection
 
 Connect: TypeAlias = Callable[[str], IStreamClientEndpoint]
 """Returns a client endpoint for a peer URL, or raises ValueError if it is invalid."""
 
-_Connection = TypeVar("_Connection", bound=BoxConnection)
+_Connection = TypeVar("_Connection", bound=AmpPeerConnection)
 _Outcome = TypeVar("_Outcome")
 
 

@@ -16,7 +16,7 @@ from kvd.errors import PeerError
 from kvd.store.membership import codec
 from kvd.store.membership.cluster_info import ClusterInfo
 
-HEAD_BYTES_MAX: Final = 8 << 10
+HEADER_BYTES_MAX: Final = 8 << 10
 """Maximum size of an HTTP request's request line and headers on the peer port."""
 
 NOT_FOR_CLIENTS: Final = (
@@ -34,7 +34,7 @@ def respond_to_get(
     :returns: the response, and whether the path is one that the peer port serves.
     :raises PeerError: the request is too large.
     """
-    if len(request) > HEAD_BYTES_MAX:
+    if len(request) > HEADER_BYTES_MAX:
         raise PeerError(NOT_FOR_CLIENTS)
     if b"\n\r\n" not in request and b"\n\n" not in request:
         return None
@@ -46,18 +46,20 @@ def respond_to_get(
         members = [codec.record_as_etcd_json(record) for record in info.members]
         body = codec.dump_json(members) if members else b""
     else:
-        return _error(HTTPStatus.NOT_FOUND, NOT_FOR_CLIENTS), False
+        return _error_response(HTTPStatus.NOT_FOUND, NOT_FOR_CLIENTS), False
     if not body:
-        return _error(HTTPStatus.SERVICE_UNAVAILABLE, "the member is starting"), True
+        return _error_response(
+            HTTPStatus.SERVICE_UNAVAILABLE, "the member is starting"
+        ), True
     headers = f"application/json\r\nX-Etcd-Cluster-Id: {info.cluster_id:x}"
-    return _response(HTTPStatus.OK, headers, body), True
+    return _http_response(HTTPStatus.OK, headers, body), True
 
 
-def _error(status: HTTPStatus, text: str) -> bytes:
-    return _response(status, "text/plain; charset=utf-8", f"{text}\n".encode())
+def _error_response(status: HTTPStatus, text: str) -> bytes:
+    return _http_response(status, "text/plain; charset=utf-8", f"{text}\n".encode())
 
 
-def _response(status: HTTPStatus, type_and_headers: str, body: bytes) -> bytes:
+def _http_response(status: HTTPStatus, type_and_headers: str, body: bytes) -> bytes:
     return (
         f"HTTP/1.1 {status:d} {status.phrase}\r\nContent-Type: {type_and_headers}\r\n"
         f"Content-Length: {len(body)}\r\nConnection: close\r\n\r\n"

@@ -19,27 +19,27 @@ from kvd.replica.transport.commands import (
     CHUNKS_IN_FLIGHT_MAX,
     PAYLOAD_BYTES_MAX,
     AmpValues,
-    Batch,
+    AutopilotStatusRequest,
+    BytesReceived,
     ConnectionPurpose,
-    Declined,
+    GenericRpc,
     Hello,
-    Members,
+    MemberListRequest,
+    MessageBatch,
     Ping,
-    Question,
-    Received,
     RejectionCode,
+    RpcDeclined,
     SnapshotChunk,
     SnapshotEnd,
     SnapshotStart,
-    Survey,
     UInt64,
-    Urgent,
+    UrgentMessage,
     encode_initial_members,
 )
 from kvd.replica.transport.http_queries import NOT_FOR_CLIENTS
 from kvd.replica.transport.message_connection import MessageConnection
 from kvd.replica.transport.message_stream import parse_batch_boxes
-from kvd.replica.transport.peer_counts import PeerCounts
+from kvd.replica.transport.peer_counts import PeerTrafficCounters
 from kvd.replica.transport.send_queue import SendQueue
 from kvd.replica.transport.settings import (
     OLDEST_VERSION,
@@ -107,7 +107,7 @@ class InboundConnection(MessageConnection):
     :ivar rejection_code: the code with which the Hello was rejected, or None.
     :ivar member_list: the encoded member list as of the peer's first request for it, or
         empty.
-    :ivar is_single_query: whether it was a ``Survey`` or a valid HTTP request.
+    :ivar is_single_query: whether it was a ``AutopilotStatusRequest`` or a valid HTTP request.
     """
 
     def __init__(
@@ -151,8 +151,8 @@ class InboundConnection(MessageConnection):
         # parser. Twisted handles everything else.
         if self.member_id and self.state == "init" and not self.recvd:
             chunks, data = parse_batch_boxes(data)
-            for piece in chunks:
-                self.batch_received(piece)
+            for chunk in chunks:
+                self.batch_received(chunk)
                 if self.closed:
                     return
         elif self._http_request or (
@@ -178,21 +178,24 @@ class InboundConnection(MessageConnection):
     def command_received(self, name: bytes, box: amp.AmpBox) -> None:
         if not self.member_id:
             is_hello = name == Hello.commandName and not self.member_list
-            is_query = name in (Members.commandName, Survey.commandName)
+            is_query = name in (
+                MemberListRequest.commandName,
+                AutopilotStatusRequest.commandName,
+            )
             if amp.ASK not in box or not (is_hello or is_query):
                 raise PeerError(
                     "expected a peer handshake (Hello), but received another command"
                 )
             self.dispatch(box)
-        elif name == Batch.commandName:
+        elif name == MessageBatch.commandName:
             self.batch_received(box.get(b"piece", b""))
-        elif name == Urgent.commandName:
+        elif name == UrgentMessage.commandName:
             self.urgent_received(box.get(b"message", b""))
-        elif name == Received.commandName and self.send_queue is not None:
+        elif name == BytesReceived.commandName and self.send_queue is not None:
             # The peer's keepalive needs no handling: receiving any data has already
             # reset the idle timeout.
             pass
-        elif name in (Ping.commandName, Question.commandName) or (
+        elif name in (Ping.commandName, GenericRpc.commandName) or (
             name in _SNAPSHOT_RPCS and self.purpose is ConnectionPurpose.SNAPSHOT
         ):
             self.dispatch(box)
@@ -230,7 +233,7 @@ class InboundConnection(MessageConnection):
             return succeed(Hello.makeResponse(self._reject_hello(rejection), self))
         self.after_dispatch(partial(self.finish, reason))
         empty = {"version": PROTOCOL_VERSION, "size": 0, "piece": b""}
-        return succeed(Members.makeResponse(empty, self))
+        return succeed(MemberListRequest.makeResponse(empty, self))
 
     @Hello.responder
     def _hello_received(self, **values: Any) -> AmpValues:  # noqa: ANN401 -- see Values
@@ -262,7 +265,7 @@ class InboundConnection(MessageConnection):
                 self,
                 member_id=hello.member_id,
                 settings=self._settings,
-                counts=PeerCounts(),
+                counts=PeerTrafficCounters(),
             )
         self.start_ticks(
             min(max(values["ping_milliseconds"] / 1000, 0.01), PING_SECONDS_MAX),
@@ -314,7 +317,7 @@ class InboundConnection(MessageConnection):
 
     # -- Member list requests ----------------------------------------------------------
 
-    @Members.responder
+    @MemberListRequest.responder
     def _members_requested(self, newest: int, start: int, **_: int) -> AmpValues:
         """Respond with one chunk of the member list. This needs no Hello handshake."""
         if not self.member_list:
@@ -329,12 +332,12 @@ class InboundConnection(MessageConnection):
             "piece": self.member_list[start : start + PAYLOAD_BYTES_MAX],
         }
 
-    @Survey.responder
+    @AutopilotStatusRequest.responder
     def _survey_received(self, body: bytes, **_: int) -> AmpValues:
         self.is_single_query = True
         self.after_dispatch(partial(self.finish, "the request completed"))
         if self._listener.handle_survey is None:
-            raise Declined("the peer does not run autopilot")
+            raise RpcDeclined("the peer does not run autopilot")
         return {"body": self._listener.handle_survey(body)}
 
     # -- Raft messages and RPCs --------------------------------------------------------
@@ -349,7 +352,7 @@ class InboundConnection(MessageConnection):
         return self._listener.rpc_received(self, kind, body)
 
     def send_one_way(self, command: type[amp.Command], **arguments: object) -> None:
-        if command is Received:
+        if command is BytesReceived:
             self.count_unread_response()
         super().send_one_way(command, **arguments)
 

@@ -36,7 +36,7 @@ REJECTION_LOG_SECONDS = 60.0
 
 REJECTIONS_REMEMBERED_MAX = 256
 
-RETURNS_MAX = 2
+STALE_RECONNECTS_MAX = 2
 """
 How many reconnections by a peer's previous process are tolerated.
 
@@ -44,12 +44,12 @@ More than this means that two processes run as the same member, which is logged.
 are normal, because connections that a process opened before it exited can arrive late.
 """
 
-RETURNS_LOGGED = 100
+STALE_RECONNECTS_PER_LOG = 100
 """
 While two processes run as the same member, log an error every this many reconnections.
 """
 
-REMOTES_MAX = 16
+UNLISTED_PEERS_MAX = 16
 """The maximum number of connected peers that are not in the local member list."""
 
 
@@ -266,7 +266,7 @@ class PeerListener:
         known = hello.member_id in self._remotes
         return known or (
             hello.purpose is ConnectionPurpose.MESSAGES
-            and len(self._remotes) < REMOTES_MAX
+            and len(self._remotes) < UNLISTED_PEERS_MAX
             and self._may_lead(hello.member_id)
         )
 
@@ -347,11 +347,11 @@ class PeerListener:
         member_id, process_id = connection.member_id, connection.process_id
         if not process_id or process_id == before.process_id:
             return
-        earlier, returns = self._processes.get(member_id, ([before.process_id], 0))
-        returns += process_id in earlier
+        earlier, reconnects = self._processes.get(member_id, ([before.process_id], 0))
+        reconnects += process_id in earlier
         others = [other for other in earlier if other != process_id]
-        self._processes[member_id] = [*others[-1:], process_id], returns
-        if returns % RETURNS_LOGGED == RETURNS_MAX + 1:
+        self._processes[member_id] = [*others[-1:], process_id], reconnects
+        if reconnects % STALE_RECONNECTS_PER_LOG == STALE_RECONNECTS_MAX + 1:
             self._log.error(
                 "member {member_id:x} is running twice, at {before} and at {address}; "
                 "one uses a copy of the other's data directory. Stop both, remove the "

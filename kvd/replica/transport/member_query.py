@@ -13,8 +13,12 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.protocols import amp
 
 from kvd.errors import PeerError, RequestError
-from kvd.replica.transport.box_connection import BoxConnection
-from kvd.replica.transport.commands import MEMBER_LIST_BYTES_MAX, AmpValues, Members
+from kvd.replica.transport.box_connection import AmpPeerConnection
+from kvd.replica.transport.commands import (
+    MEMBER_LIST_BYTES_MAX,
+    AmpValues,
+    MemberListRequest,
+)
 from kvd.replica.transport.connector import Connect, dial
 from kvd.replica.transport.settings import (
     OLDEST_VERSION,
@@ -56,7 +60,7 @@ async def query_members(
     raise PeerError("; ".join(problems) or "no peer URL is known")
 
 
-class _MembersConnection(BoxConnection):
+class _MembersConnection(AmpPeerConnection):
     """
     A connection that fetches the member list in chunks and then disconnects.
 
@@ -75,7 +79,7 @@ class _MembersConnection(BoxConnection):
 
     def _request_next_chunk(self) -> None:
         self.callRemote(
-            Members,
+            MemberListRequest,
             newest=PROTOCOL_VERSION,
             oldest=OLDEST_VERSION,
             start=len(self._document),

@@ -15,18 +15,18 @@ from kvd.base.twisted_compat import has_unsent_data
 from kvd.errors import PeerError
 from kvd.raft.codec import Data, decode_message
 from kvd.raft.messages import InstallSnapshot, Message
-from kvd.replica.transport.box_connection import BoxConnection, printable
+from kvd.replica.transport.box_connection import AmpPeerConnection, sanitize_for_log
 from kvd.replica.transport.commands import (
     RPC_BYTES_MAX,
     RPCS_IN_FLIGHT_MAX,
     URGENT,
     AmpValues,
+    BytesReceived,
     ConnectionPurpose,
-    Declined,
-    Question,
-    Received,
+    GenericRpc,
+    RpcDeclined,
 )
-from kvd.replica.transport.message_stream import MessageReassembler, batch_box
+from kvd.replica.transport.message_stream import MessageReassembler, encode_batch_box
 from kvd.replica.transport.send_queue import SendQueue
 from kvd.replica.transport.settings import (
     OLDEST_VERSION,
@@ -37,7 +37,7 @@ from kvd.replica.transport.settings import (
 
 RECEIVED_BYTES = 32 << 10
 """
-Send the peer a ``Received`` keepalive after this many bytes of Raft messages.
+Send the peer a ``BytesReceived`` keepalive after this many bytes of Raft messages.
 
 On a slow link, the peer's pings are stuck behind that data and get no timely response.
 """
@@ -47,7 +47,7 @@ UNREAD_MAX = 100
 
 
 @implementer(IPushProducer)
-class MessageConnection(BoxConnection):
+class MessageConnection(AmpPeerConnection):
     """
     Sends and receives Raft messages and RPCs on an inbound or outbound connection.
 
@@ -93,12 +93,12 @@ class MessageConnection(BoxConnection):
         raise NotImplementedError
 
     def rpc_received(self, kind: bytes, body: bytes) -> Deferred[bytes]:
-        """Serve an RPC from the peer. A failure is sent back as ``Declined``."""
+        """Serve an RPC from the peer. A failure is sent back as ``RpcDeclined``."""
         raise NotImplementedError
 
     # -- Receiving ---------------------------------------------------------------------
 
-    def batch_received(self, piece: bytes) -> None:
+    def batch_received(self, chunk: bytes) -> None:
         """
         Add a chunk to the Raft message stream, and handle each completed message.
 
@@ -108,11 +108,11 @@ class MessageConnection(BoxConnection):
             raise PeerError(
                 "the peer sent Raft messages on a connection opened for another purpose"
             )
-        self._unreported_bytes += len(piece)
+        self._unreported_bytes += len(chunk)
         if self._unreported_bytes >= RECEIVED_BYTES:
-            self.send_one_way(Received, size=self._unreported_bytes)
+            self.send_one_way(BytesReceived, size=self._unreported_bytes)
             self._unreported_bytes = 0
-        for encoded in self._messages.add(piece):
+        for encoded in self._messages.add(chunk):
             message = self.decode_and_validate(encoded)
             if isinstance(message, InstallSnapshot):
                 raise PeerError(
@@ -153,7 +153,7 @@ class MessageConnection(BoxConnection):
 
     def call_member(self, kind: bytes, body: bytes) -> Deferred[bytes]:
         """
-        Send a general-purpose RPC (``Question``), and fire with the response body.
+        Send a general-purpose RPC (``GenericRpc``), and fire with the response body.
 
         A canceled RPC counts toward the in-flight limit until the peer responds, since
         the peer still works on it.
@@ -174,10 +174,10 @@ class MessageConnection(BoxConnection):
                 result if isinstance(result, Failure) else result["body"]
             )
 
-        self.callRemote(Question, kind=kind, body=body).addBoth(on_rpc_completed)
+        self.callRemote(GenericRpc, kind=kind, body=body).addBoth(on_rpc_completed)
         return result_deferred
 
-    @Question.responder
+    @GenericRpc.responder
     def _respond_to_rpc(self, kind: bytes, body: bytes) -> Deferred[AmpValues]:
         if self.purpose is not ConnectionPurpose.MESSAGES:
             raise PeerError("the peer sent an RPC on the wrong connection")
@@ -189,9 +189,9 @@ class MessageConnection(BoxConnection):
         def respond(result: bytes | Failure) -> AmpValues:
             self._inbound_rpcs -= 1
             if isinstance(result, Failure):
-                raise Declined(printable(result.getErrorMessage()))
+                raise RpcDeclined(sanitize_for_log(result.getErrorMessage()))
             if len(result) > RPC_BYTES_MAX:
-                raise Declined("the RPC response is too large")
+                raise RpcDeclined("the RPC response is too large")
             return {"body": result}
 
         return self.rpc_received(kind, body).addBoth(respond)
@@ -209,11 +209,11 @@ class MessageConnection(BoxConnection):
 
     # -- Sending -----------------------------------------------------------------------
 
-    def send_batch(self, piece: Data) -> None:
+    def send_batch(self, chunk: Data) -> None:
         """
         Send up to ``PAYLOAD_BYTES_MAX`` bytes of Raft messages as one AMP ``Batch``.
         """
-        data = batch_box(piece)
+        data = encode_batch_box(chunk)
         transport = self.transport
         if (
             isinstance(transport, Client)

@@ -19,7 +19,7 @@ _LENGTH: Final = struct.Struct(">I")
 FRAME_BYTES: Final = _LENGTH.size
 
 
-def frame(message: bytes) -> bytes:
+def frame_message(message: bytes) -> bytes:
     """Prefix an encoded Raft message with its length."""
     return _LENGTH.pack(len(message)) + message
 
@@ -83,7 +83,7 @@ def parse_batch_boxes(data: bytes) -> tuple[list[bytes], bytes]:
     Parse the AMP ``Batch`` boxes that start ``data``; return their payloads and the
     rest.
 
-    Only the exact encoding of :func:`batch_box` is recognized. Other boxes are left for
+    Only the exact encoding of :func:`encode_batch_box` is recognized. Other boxes are left for
     Twisted's AMP parser.
     """
     chunks: list[bytes] = []
@@ -98,7 +98,7 @@ def parse_batch_boxes(data: bytes) -> tuple[list[bytes], bytes]:
     return chunks, data[at:]
 
 
-def batch_box(chunk: Data) -> bytes:
+def encode_batch_box(chunk: Data) -> bytes:
     """
     Serialize a ``Batch`` AMP box directly, as a fast path for replication.
 

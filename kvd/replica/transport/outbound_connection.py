@@ -15,18 +15,18 @@ from twisted.protocols import amp
 
 from kvd.errors import PeerError
 from kvd.raft.messages import Message
-from kvd.replica.transport.box_connection import printable
+from kvd.replica.transport.box_connection import sanitize_for_log
 from kvd.replica.transport.commands import (
     DIRECTORY_CHANGED_REASON,
     AmpValues,
-    Batch,
+    BytesReceived,
     ConnectionPurpose,
+    GenericRpc,
     Hello,
+    MessageBatch,
     Ping,
-    Question,
-    Received,
     RejectionCode,
-    Urgent,
+    UrgentMessage,
     decode_initial_members,
 )
 from kvd.replica.transport.connector import Connect, dial
@@ -133,7 +133,7 @@ class OutboundConnection(MessageConnection):
         if values["refusal"]:
             is_trusted = is_same_cluster and is_expected_member
             rejection_code = _parse_rejection_code(values) if is_trusted else None
-            return HelloRejected(printable(values["reason"]), rejection_code)
+            return HelloRejected(sanitize_for_log(values["reason"]), rejection_code)
         if not is_same_cluster:
             return HelloRejected(
                 f"the peer belongs to a different cluster, {values['cluster']:x}"
@@ -163,13 +163,13 @@ class OutboundConnection(MessageConnection):
         return None
 
     def command_received(self, name: bytes, box: amp.AmpBox) -> None:
-        if self.on_message is not None and name == Batch.commandName:
+        if self.on_message is not None and name == MessageBatch.commandName:
             self.batch_received(box.get(b"piece", b""))
-        elif self.on_message is not None and name == Urgent.commandName:
+        elif self.on_message is not None and name == UrgentMessage.commandName:
             self.urgent_received(box.get(b"message", b""))
-        elif self.on_rpc is not None and name == Question.commandName:
+        elif self.on_rpc is not None and name == GenericRpc.commandName:
             self.dispatch(box)
-        elif name != Received.commandName or not self.handshake.called:
+        elif name != BytesReceived.commandName or not self.handshake.called:
             raise PeerError(
                 "the peer sent a command that is not valid on an outgoing connection"
             )

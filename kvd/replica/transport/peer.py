@@ -25,7 +25,7 @@ from kvd.replica.transport.outbound_connection import (
     HelloRejected,
     OutboundConnection,
 )
-from kvd.replica.transport.peer_counts import PeerCounts
+from kvd.replica.transport.peer_counts import PeerTrafficCounters
 from kvd.replica.transport.send_queue import SendQueue
 from kvd.replica.transport.settings import PeerSettings
 
@@ -83,7 +83,7 @@ class Peer:
         self._failures = 0
         self._logged_reason = ""
         self._running = False
-        self.counts = PeerCounts()
+        self.counts = PeerTrafficCounters()
 
     # -- Interface for the transport ---------------------------------------------------
 

@@ -10,7 +10,7 @@ from kvd.base.histogram import Histogram, exponential_bounds
 ROUND_TRIP_SECONDS = exponential_bounds(0.0001, 16)
 
 
-class PeerCounts:
+class PeerTrafficCounters:
     """
     Counters for the traffic sent to one peer.
 
@@ -43,4 +43,4 @@ class PeerMetrics:
     connected: bool
     waiting_bytes: int
     received_bytes: int
-    counts: PeerCounts
+    counts: PeerTrafficCounters

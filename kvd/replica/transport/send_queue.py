@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Final
 from twisted.logger import Logger
 
 from kvd.raft.codec import Data
-from kvd.replica.transport.commands import PAYLOAD_BYTES_MAX, Urgent
-from kvd.replica.transport.message_stream import frame
-from kvd.replica.transport.peer_counts import PeerCounts
+from kvd.replica.transport.commands import PAYLOAD_BYTES_MAX, UrgentMessage
+from kvd.replica.transport.message_stream import frame_message
+from kvd.replica.transport.peer_counts import PeerTrafficCounters
 from kvd.replica.transport.settings import PeerSettings
 
 if TYPE_CHECKING:
@@ -41,7 +41,7 @@ class SendQueue:
         *,
         member_id: int,
         settings: PeerSettings,
-        counts: PeerCounts,
+        counts: PeerTrafficCounters,
     ) -> None:
         self._connection = connection
         self._member_id = member_id
@@ -90,7 +90,7 @@ class SendQueue:
             return False
         self._urgent_writes += 1
         self.counts.sent_bytes += len(message)
-        connection.send_one_way(Urgent, message=message)
+        connection.send_one_way(UrgentMessage, message=message)
         return True
 
     def flush(self) -> None:
@@ -126,7 +126,7 @@ class SendQueue:
                 break
             self._queue.popleft()
             self._queued_bytes -= len(message)
-            framed = frame(message)
+            framed = frame_message(message)
             frames.append(framed)
             size += len(framed)
         return frames[0] if len(frames) == 1 else b"".join(frames)

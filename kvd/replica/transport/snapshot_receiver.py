@@ -15,12 +15,12 @@ from kvd.base.completion import completion_of
 from kvd.errors import InsufficientDiskSpace, PeerError, StorageError
 from kvd.raft.messages import InstallSnapshot
 from kvd.replica.node.interfaces import Persistence, SnapshotWriter
-from kvd.replica.transport.box_connection import printable
+from kvd.replica.transport.box_connection import sanitize_for_log
 from kvd.replica.transport.commands import (
     CHUNKS_IN_FLIGHT_MAX,
     AmpValues,
-    Declined,
-    Received,
+    BytesReceived,
+    RpcDeclined,
 )
 from kvd.replica.transport.inbound_connection import InboundConnection
 from kvd.replica.transport.settings import PeerSettings
@@ -102,7 +102,7 @@ class SnapshotStream:
             # Tell the sender that data is arriving, so that it does not time out. On a
             # slow link, its pings are stuck behind the snapshot chunks that are still
             # in flight.
-            self._connection.send_one_way(Received, size=len(content))
+            self._connection.send_one_way(BytesReceived, size=len(content))
         self._write_or_commit_snapshot()
 
     def finish_transfer(self, checksum: bytes, response: Deferred[AmpValues]) -> None:
@@ -216,7 +216,7 @@ class SnapshotStream:
             self._on_no_space(self, failure.value)
             why = f"the receiver does not have enough disk space: {failure.value}"
             if not response.called:
-                response.errback(Declined(printable(why)))
+                response.errback(RpcDeclined(sanitize_for_log(why)))
             self._connection.finish("not enough disk space for the snapshot")
             self._release_snapshot_writer()
             return

@@ -139,9 +139,9 @@ class SnapshotSender:
         if seconds is None:
             seconds = self._settings.snapshot_stall_seconds
 
-        def timed_out(_: object, seconds: float) -> NoReturn:
+        def raise_stall_error(_: object, seconds: float) -> NoReturn:
             raise PeerError(
                 f"the snapshot transfer made no progress for {seconds:g} seconds"
             )
 
-        return await response.addTimeout(seconds, self._clock, timed_out)
+        return await response.addTimeout(seconds, self._clock, raise_stall_error)

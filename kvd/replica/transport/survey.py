@@ -1,5 +1,5 @@
 """
-Autopilot's ``Survey`` RPC, with which kvd processes ask each other for their status.
+Autopilot's ``AutopilotStatusRequest`` RPC, with which kvd processes ask each other for their status.
 
 This module sends the RPC, and serves it in a process that has not joined a cluster yet.
 """
@@ -19,8 +19,8 @@ from twisted.protocols import amp
 from twisted.python.failure import Failure
 
 from kvd.errors import PeerError
-from kvd.replica.transport.box_connection import BoxConnection
-from kvd.replica.transport.commands import AmpValues, Survey
+from kvd.replica.transport.box_connection import AmpPeerConnection
+from kvd.replica.transport.commands import AmpValues, AutopilotStatusRequest
 from kvd.replica.transport.connector import Connect, dial
 from kvd.replica.transport.settings import (
     OLDEST_VERSION,
@@ -31,19 +31,22 @@ from kvd.replica.transport.settings import (
 _SETTINGS = PeerSettings()
 
 
-def send_survey(
+def request_autopilot_status(
     connect: Connect, clock: IReactorTime, url: str, body: bytes
 ) -> Deferred[bytes]:
     """
-    Send an autopilot status request (``Survey``), and fire with the response body.
+    Send an autopilot status request (``AutopilotStatusRequest``), and fire with the response body.
 
     Each request uses a new connection. Fails with :class:`PeerError` if the peer
     declines it or does not respond in time.
     """
 
-    def send_request(connection: _SurveyConnection) -> Deferred[bytes]:
+    def send_request(connection: _StatusRequestConnection) -> Deferred[bytes]:
         response = connection.callRemote(
-            Survey, newest=PROTOCOL_VERSION, oldest=OLDEST_VERSION, body=body
+            AutopilotStatusRequest,
+            newest=PROTOCOL_VERSION,
+            oldest=OLDEST_VERSION,
+            body=body,
         )
         result: Deferred[bytes] = Deferred(lambda _: connection.drop("canceled"))
 
@@ -58,17 +61,19 @@ def send_survey(
     return dial(
         connect,
         url,
-        new_connection=partial(_SurveyConnection, clock),
+        new_connection=partial(_StatusRequestConnection, clock),
         outcome=send_request,
         clock=clock,
         seconds=_SETTINGS.connect_seconds,
     )
 
 
-class _SurveyConnection(BoxConnection):
+class _StatusRequestConnection(AmpPeerConnection):
     """A connection that carries one autopilot status request, and nothing else."""
 
-    def __init__(self, clock: IReactorTime, port: SurveyPort | None = None) -> None:
+    def __init__(
+        self, clock: IReactorTime, port: StatusRequestFactory | None = None
+    ) -> None:
         super().__init__(clock=clock, settings=_SETTINGS)
         self._port = port
 
@@ -76,11 +81,11 @@ class _SurveyConnection(BoxConnection):
         self.start_ticks(_SETTINGS.hello_seconds, 0)
 
     def command_received(self, name: bytes, box: amp.AmpBox) -> None:
-        if name != Survey.commandName:
+        if name != AutopilotStatusRequest.commandName:
             raise PeerError("this process has not joined a cluster yet")
         self.dispatch(box)
 
-    @Survey.responder
+    @AutopilotStatusRequest.responder
     def _survey_received(self, body: bytes, **_: int) -> AmpValues:
         if self._port is None:
             raise PeerError("the peer sent a request instead of a response")
@@ -92,7 +97,7 @@ class _SurveyConnection(BoxConnection):
             self._port.connections.remove(self)
 
 
-class SurveyPort(Factory):
+class StatusRequestFactory(Factory):
     """
     Serves the peer port of a process that has not joined a cluster yet.
 
@@ -105,12 +110,12 @@ class SurveyPort(Factory):
     def __init__(self, clock: IReactorTime, handler: Callable[[bytes], bytes]) -> None:
         self._clock = clock
         self.handler = handler
-        self.connections: list[_SurveyConnection] = []
+        self.connections: list[_StatusRequestConnection] = []
 
-    def buildProtocol(self, addr: IAddress | None) -> _SurveyConnection:  # noqa: ARG002 -- Twisted's
+    def buildProtocol(self, addr: IAddress | None) -> _StatusRequestConnection:  # noqa: ARG002 -- Twisted's
         if len(self.connections) >= _SETTINGS.pending_handshakes_max:
             self.connections.pop(0).drop("too many connections")
-        self.connections.append(_SurveyConnection(self._clock, self))
+        self.connections.append(_StatusRequestConnection(self._clock, self))
         return self.connections[-1]
 
     def close(self) -> None:

@@ -16,7 +16,7 @@ from kvd.errors import PeerError, StorageError
 from kvd.raft.codec import encode_message
 from kvd.raft.messages import InstallSnapshot, Message
 from kvd.replica.node.interfaces import Persistence, TransportEvents
-from kvd.replica.transport.commands import URGENT, ConnectionPurpose, Declined
+from kvd.replica.transport.commands import URGENT, ConnectionPurpose, RpcDeclined
 from kvd.replica.transport.listener import PeerListener
 from kvd.replica.transport.message_connection import MessageConnection
 from kvd.replica.transport.outbound_connection import Dialer, OutboundConnection
@@ -325,7 +325,7 @@ class AmpTransport:
                 )
                 if not isinstance(result.value, PeerError | StorageError):
                     _log.failure("internal error while sending a snapshot", result)
-                if isinstance(result.value, Declined):
+                if isinstance(result.value, RpcDeclined):
                     return
             else:
                 _log.info(

@@ -18,9 +18,13 @@ from kvd.net.listeners.listeners import ListenerGroup
 from kvd.replica.storage.data_dir import Identity
 from kvd.replica.storage.disk import Disk
 from kvd.replica.storage.open import OpenedStorage
-from kvd.replica.storage.set_aside import set_aside, set_aside_copies, stored_cluster_id
+from kvd.replica.storage.set_aside import (
+    list_unusable_data_copies,
+    set_aside_member_data,
+    stored_cluster_id,
+)
 from kvd.replica.storage.worker import Worker
-from kvd.replica.transport.survey import SurveyPort
+from kvd.replica.transport.survey import StatusRequestFactory
 from kvd.server.autopilot.newcomer import NewMemberStartup, describe_missing_leader
 from kvd.server.autopilot.pilot import MembershipManager
 from kvd.server.autopilot.survey import (
@@ -93,7 +97,9 @@ class Autopilot:
             find_peers=partial(find_peer_urls, config, environment.reactor),
             report=lambda _: StatusReport(record=self._record, has_data=True),
         )
-        self._port = SurveyPort(environment.reactor, self._surveyor.handle_request)
+        self._port = StatusRequestFactory(
+            environment.reactor, self._surveyor.handle_request
+        )
         self._manager: MembershipManager | None = None
         # Typed as Any, because these tasks are only canceled and their results are not
         # read.
@@ -121,7 +127,9 @@ class Autopilot:
 
         await self._wait_for_quorum(why)
         worker = self._create_worker()
-        moved = worker.call(partial(set_aside, self._disk, self._settings, why))
+        moved = worker.call(
+            partial(set_aside_member_data, self._disk, self._settings, why)
+        )
         path = await moved.addBoth(
             lambda result: worker.stop().addCallback(lambda _: result)
         )
@@ -181,7 +189,7 @@ class Autopilot:
             # have been cloned with a machine image. No peer relies on the old ID yet.
             directory = await storage.reset_directory_identity()
         copies = await storage.run(
-            set_aside_copies, self._disk, self._settings.data_dir
+            list_unusable_data_copies, self._disk, self._settings.data_dir
         )
         newcomer = NewMemberStartup(
             config=self._config,

@@ -7,7 +7,7 @@ from typing import Final
 
 import attrs
 
-from kvd.raft.messages import ChangeKind, ConfigChange
+from kvd.raft.messages import ConfigChange, ConfigChangeKind
 from kvd.raft.quorum import majority
 from kvd.store.membership.codec import encode_record
 from kvd.store.membership.members import MemberRecord
@@ -105,7 +105,7 @@ class MembershipPolicy:
         for voter in filter(self._is_stopping_or_unreachable, managed):
             if len(voters) > minimum_voters(size):
                 why = "it is stopping" if voter.is_stopping else "it is unreachable"
-                yield self._remove_or_demote(ChangeKind.ADD_LEARNER, voter, why)
+                yield self._remove_or_demote(ConfigChangeKind.ADD_LEARNER, voter, why)
         for applicant in applicants:
             yield self._decide_admission(applicant)
         is_steady = len(managed) == len(voters) and not any(
@@ -113,13 +113,13 @@ class MembershipPolicy:
         )
         if is_steady and len(voters) > size:
             why = f"cluster-size is {size}"
-            yield self._remove_or_demote(ChangeKind.ADD_LEARNER, managed[0], why)
+            yield self._remove_or_demote(ConfigChangeKind.ADD_LEARNER, managed[0], why)
         for record in self.members:
             silent_seconds = self.silent_seconds.get(record.member_id, 0)
             is_dead = 0 < self.dead_seconds <= silent_seconds
             if is_dead and record.learner and record.cluster_size:
                 why = "it has been unreachable for dead-member-timeout"
-                yield self._remove_or_demote(ChangeKind.REMOVE, record, why)
+                yield self._remove_or_demote(ConfigChangeKind.REMOVE, record, why)
 
     def _decide_admission(self, applicant: MemberRecord) -> Decision:
         """
@@ -139,11 +139,13 @@ class MembershipPolicy:
                         "URL, stops responding"
                     )
                 why = f"{describe_member(applicant)} replaces it"
-                return self._remove_or_demote(ChangeKind.REMOVE, record, why)
+                return self._remove_or_demote(ConfigChangeKind.REMOVE, record, why)
         return Decision(
             f"adding {describe_member(applicant)} as a learner",
             ConfigChange(
-                ChangeKind.ADD_LEARNER, applicant.member_id, encode_record(applicant)
+                ConfigChangeKind.ADD_LEARNER,
+                applicant.member_id,
+                encode_record(applicant),
             ),
         )
 
@@ -156,14 +158,14 @@ class MembershipPolicy:
         return self._is_unresponsive(record, REPLACE_ELECTIONS)
 
     def _remove_or_demote(
-        self, kind: ChangeKind, record: MemberRecord, why: str
+        self, kind: ConfigChangeKind, record: MemberRecord, why: str
     ) -> Decision:
         """
         Decide to remove or demote a member, unless the other voters lack a quorum.
 
         This is safety rule 5.
         """
-        action = "removing" if kind is ChangeKind.REMOVE else "demoting"
+        action = "removing" if kind is ConfigChangeKind.REMOVE else "demoting"
         reason = f"{action} {describe_member(record)} because {why}"
         rest = [voter for voter in self._voters if voter is not record]
         if sum(not self._is_unresponsive(voter) for voter in rest) < majority(

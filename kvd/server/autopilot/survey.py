@@ -28,9 +28,9 @@ from kvd.config import Config
 from kvd.errors import ConfigError, PeerError, RequestError
 from kvd.net.tls.settings import tls_settings
 from kvd.replica.storage.disk import Disk
-from kvd.replica.transport.commands import Declined
+from kvd.replica.transport.commands import RpcDeclined
 from kvd.replica.transport.connector import Connect
-from kvd.replica.transport.survey import send_survey
+from kvd.replica.transport.survey import request_autopilot_status
 from kvd.server.bootstrap.peer_url_check import resolve_host
 from kvd.server.discovery.failures import DiscoveryFailed, Unreachable
 from kvd.server.discovery.srv import peer_urls_in_dns
@@ -224,7 +224,7 @@ class PeerSurveyor:
         try:
             member_id, url = codec.load_json(self._decrypt(request, _REQUEST))
         except (InvalidTag, *_MALFORMED):
-            raise Declined(
+            raise RpcDeclined(
                 "the peer has a different autopilot-secret-file or "
                 "initial-cluster-token"
             ) from None
@@ -293,7 +293,9 @@ class PeerSurveyor:
             codec.dump_json([own.member_id, own.peer_urls[0]]), _REQUEST
         )
         try:
-            response = await send_survey(self._connect, self._clock, url, request)
+            response = await request_autopilot_status(
+                self._connect, self._clock, url, request
+            )
             return _decode_report(self._decrypt(response, request[:_NONCE_BYTES]))
         except PeerError as error:
             return str(error)

@@ -9,7 +9,7 @@ from twisted.logger import Logger
 from kvd.config import Config
 from kvd.errors import ConfigError, StorageError
 from kvd.raft.dispatch import TERM_FIRST_MAX
-from kvd.raft.messages import ChangeKind, ConfigChange
+from kvd.raft.messages import ConfigChange, ConfigChangeKind
 from kvd.replica.apply.request import Request
 from kvd.replica.apply.revision_bump import encode_bump
 from kvd.replica.storage.data_dir import Identity
@@ -210,7 +210,7 @@ def _log_new_membership(
             cluster_id=backup_of.cluster_id,
         )
     for change in changes:
-        if change.kind is ChangeKind.REMOVE:
+        if change.kind is ConfigChangeKind.REMOVE:
             _log.warn(
                 "force-new-cluster: removed member {name}{member_id:x}; stop that "
                 "member and move its data directory aside",

@@ -13,15 +13,21 @@ from collections.abc import Iterable, Sequence
 import attrs
 
 from kvd.errors import RequestError, StorageError, invariant
-from kvd.raft.codec import decode_change
-from kvd.raft.messages import ChangeKind, ConfigChange, Entry, EntryKind, HardState
+from kvd.raft.codec import decode_config_change
+from kvd.raft.messages import (
+    ConfigChange,
+    ConfigChangeKind,
+    Entry,
+    EntryKind,
+    HardState,
+)
 from kvd.replica.apply import revision_bump
 from kvd.replica.apply.request import (
     NO_REQUEST,
     Request,
     decode_request,
     encode_request,
-    untag_change,
+    split_request_id_from_change,
 )
 from kvd.replica.apply.sections import SectionReader
 from kvd.server.bootstrap.identity import membership_change_entries
@@ -64,7 +70,7 @@ def replay_membership(cluster: ClusterMachine, entries: Iterable[Entry]) -> None
     """Apply only the log entries that affect the cluster state machine."""
     for index, _, kind, data in entries:
         if kind is EntryKind.CHANGE:
-            cluster.change(untag_change(decode_change(data))[1])
+            cluster.change(split_request_id_from_change(decode_config_change(data))[1])
         elif kind is EntryKind.NORMAL:
             try:
                 request = decode_request(data)
@@ -89,7 +95,7 @@ def changes_to_single_member(
     invariant(own_id not in cluster.removed, "a removed member cannot be added again")
     changes: list[ConfigChange] = []
 
-    def apply_change(kind: ChangeKind, record: MemberRecord) -> None:
+    def apply_change(kind: ConfigChangeKind, record: MemberRecord) -> None:
         config_change = ConfigChange(kind, record.member_id, encode_record(record))
         outcome = cluster.change(config_change)
         invariant(
@@ -101,22 +107,23 @@ def changes_to_single_member(
     known = cluster.member(own_id)
     last = _voter_to_remove_last(cluster, own)
     if known is not None and known.learner:
-        apply_change(ChangeKind.ADD_VOTER, known)
+        apply_change(ConfigChangeKind.ADD_VOTER, known)
     for record in cluster.members():
         if record.member_id not in {own_id, last.member_id if last else own_id}:
-            apply_change(ChangeKind.REMOVE, record)
+            apply_change(ConfigChangeKind.REMOVE, record)
     if last is not None:
         if not set(last.peer_urls).isdisjoint(own.peer_urls):
             # Peer URLs must be unique at all times, so first move the other member to a
             # placeholder URL.
             placeholder_url = f"http://{last.member_id:x}.invalid:2380"
             apply_change(
-                ChangeKind.UPDATE, attrs.evolve(last, peer_urls=(placeholder_url,))
+                ConfigChangeKind.UPDATE,
+                attrs.evolve(last, peer_urls=(placeholder_url,)),
             )
-        apply_change(ChangeKind.ADD_VOTER, own)
-        apply_change(ChangeKind.REMOVE, last)
+        apply_change(ConfigChangeKind.ADD_VOTER, own)
+        apply_change(ConfigChangeKind.REMOVE, last)
     elif known is None:
-        apply_change(ChangeKind.ADD_VOTER, own)
+        apply_change(ConfigChangeKind.ADD_VOTER, own)
     return tuple(changes)
 
 
@@ -198,7 +205,7 @@ def committed_removals(
     found = []
     for index, _, kind, data in entries:
         if kind is EntryKind.CHANGE and index <= commit:
-            change = decode_change(data)
-            if change.kind is ChangeKind.REMOVE:
+            change = decode_config_change(data)
+            if change.kind is ConfigChangeKind.REMOVE:
                 found.append((index, change.member_id))
     return tuple(found)

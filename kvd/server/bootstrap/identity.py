@@ -7,16 +7,16 @@ from collections.abc import Callable, Iterable, Sequence
 import attrs
 
 from kvd.config import Config
-from kvd.raft.codec import encode_change
+from kvd.raft.codec import encode_config_change
 from kvd.raft.messages import (
-    ChangeKind,
     ConfigChange,
+    ConfigChangeKind,
     Entry,
     EntryKind,
     HardState,
     SnapshotMeta,
 )
-from kvd.replica.apply.request import NO_REQUEST, tag_change
+from kvd.replica.apply.request import NO_REQUEST, add_request_id_to_change
 from kvd.replica.storage.data_dir import Identity
 from kvd.store.membership.codec import encode_record
 from kvd.store.membership.members import (
@@ -90,7 +90,9 @@ def bootstrap_log(
     their logs match without replication from a leader.
     """
     changes = [
-        ConfigChange(ChangeKind.ADD_VOTER, record.member_id, encode_record(record))
+        ConfigChange(
+            ConfigChangeKind.ADD_VOTER, record.member_id, encode_record(record)
+        )
         for record in sorted(members, key=lambda record: record.member_id)
     ]
     entries = membership_change_entries(changes, term=1)
@@ -101,7 +103,10 @@ def membership_change_entries(
     changes: Sequence[ConfigChange], *, term: int, after_index: int = 0
 ) -> tuple[Entry, ...]:
     """Encode membership changes as log entries that belong to no client request."""
-    encoded = [encode_change(tag_change(change, NO_REQUEST)) for change in changes]
+    encoded = [
+        encode_config_change(add_request_id_to_change(change, NO_REQUEST))
+        for change in changes
+    ]
     return tuple(
         Entry(index, term, EntryKind.CHANGE, data)
         for index, data in enumerate(encoded, after_index + 1)

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 import attrs
 
 from kvd.errors import RequestError, StorageError, UpgradeRequired
-from kvd.raft.messages import ChangeKind, ConfigChange
+from kvd.raft.messages import ConfigChange, ConfigChangeKind
 from kvd.store.membership import codec
 from kvd.store.membership.feature_level import AUTOPILOT, FIRST, NEWEST
 from kvd.store.membership.members import MemberRecord, RejectedChange, RejectionReason
@@ -114,16 +114,20 @@ class ClusterMachine(V2WriteSourceBase):
         id_ = change.member_id
         if id_ in self.removed:
             return RejectedChange(RejectionReason.REMOVED, id_)
-        if change.kind is ChangeKind.REMOVE:
+        if change.kind is ConfigChangeKind.REMOVE:
             return self._remove_member(id_)
         old = self._members.get(id_)
-        if old is not None and old.learner and change.kind is ChangeKind.ADD_VOTER:
+        if (
+            old is not None
+            and old.learner
+            and change.kind is ConfigChangeKind.ADD_VOTER
+        ):
             # Promoting a learner emulates no write to etcd's v2 store, because v2
             # clients already see learners as members.
             promoted = attrs.evolve(old, learner=False, stays_learner=False)
             self._members[id_] = promoted
             return promoted
-        is_demotion = change.kind is ChangeKind.ADD_LEARNER and not change.context
+        is_demotion = change.kind is ConfigChangeKind.ADD_LEARNER and not change.context
         if old is not None and is_demotion and self.feature_level >= AUTOPILOT:
             return self._demote_voter(old)
         try:
@@ -132,14 +136,14 @@ class ClusterMachine(V2WriteSourceBase):
             return RejectedChange(RejectionReason.UNDECODABLE, id_)
         if record.member_id != id_ or not record.peer_urls:
             return RejectedChange(RejectionReason.UNDECODABLE, id_)
-        if change.kind is ChangeKind.UPDATE:
+        if change.kind is ConfigChangeKind.UPDATE:
             if old is None:
                 return RejectedChange(RejectionReason.NOT_FOUND, id_)
             record = attrs.evolve(old, peer_urls=record.peer_urls)
         elif old is not None:
             return RejectedChange(RejectionReason.ID_EXISTS, id_)
         else:
-            learner = change.kind is ChangeKind.ADD_LEARNER
+            learner = change.kind is ConfigChangeKind.ADD_LEARNER
             record = attrs.evolve(record, learner=learner)
         others = [other for other in self._members.values() if other is not old]
         taken = {url for other in others for url in other.peer_urls}

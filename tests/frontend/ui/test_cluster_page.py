@@ -13,7 +13,7 @@ from kvd.frontend.ui.overview import (
     member_address,
     member_display_name,
 )
-from kvd.raft.messages import ChangeKind, ConfigChange
+from kvd.raft.messages import ConfigChange, ConfigChangeKind
 from kvd.store.membership.codec import encode_record
 from kvd.store.membership.members import MemberRecord
 from tests.frontend.ui.metric_helpers import UiCluster
@@ -225,7 +225,7 @@ def test_unstarted_learner_does_not_count_toward_fault_tolerance():
     pages = UiCluster(2)
     world = pages.world
     change = ConfigChange(
-        ChangeKind.ADD_LEARNER,
+        ConfigChangeKind.ADD_LEARNER,
         9,
         encode_record(MemberRecord(9, "", ("http://p9:1",), ())),
     )

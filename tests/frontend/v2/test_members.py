@@ -10,7 +10,7 @@ from twisted.logger import LogLevel, globalLogPublisher
 
 from kvd.base.gocompat import json_struct
 from kvd.errors import ReconfigurationRejected, Unavailable, UnavailableReason
-from kvd.raft.messages import ChangeKind, ConfigChange
+from kvd.raft.messages import ConfigChange, ConfigChangeKind
 from kvd.replica.node.interfaces import AppliedResult
 from kvd.store.membership.codec import decode_record, encode_record
 from kvd.store.membership.members import MemberRecord
@@ -32,7 +32,7 @@ def port(make_port):
     port = make_port()
     machine = port.member.cluster
     machine.change(
-        ConfigChange(ChangeKind.ADD_VOTER, 0xA1, encode_record(INITIAL_MEMBER))
+        ConfigChange(ConfigChangeKind.ADD_VOTER, 0xA1, encode_record(INITIAL_MEMBER))
     )
     return port
 
@@ -111,7 +111,10 @@ def start_change(port, method: str, target: str, body: bytes = b""):
 
 @pytest.mark.parametrize(
     ("options", "kind"),
-    [({}, ChangeKind.ADD_LEARNER), ({"join_as_voter": True}, ChangeKind.ADD_VOTER)],
+    [
+        ({}, ConfigChangeKind.ADD_LEARNER),
+        ({"join_as_voter": True}, ConfigChangeKind.ADD_VOTER),
+    ],
 )
 def test_new_member_joins_as_learner_unless_join_as_voter_is_set(
     make_port, options, kind
@@ -128,11 +131,11 @@ def test_member_update_proposes_peer_urls_and_member_removal_proposes_only_the_i
     make_port,
 ):
     _, _, change = start_change(make_port(), "PUT", "/v2/members/1F", BODY)
-    assert change.kind is ChangeKind.UPDATE
+    assert change.kind is ConfigChangeKind.UPDATE
     assert change.member_id == 0x1F
     assert decode_record(change.context).peer_urls == ("http://b:1",)
     _, _, change = start_change(make_port(), "DELETE", "/v2/members/001f")
-    assert change == ConfigChange(ChangeKind.REMOVE, 0x1F, b"")
+    assert change == ConfigChange(ConfigChangeKind.REMOVE, 0x1F, b"")
 
 
 def test_new_member_id_depends_on_the_current_time(port, send_json):

@@ -7,7 +7,7 @@ from kvd.errors import ReconfigurationRejected
 from kvd.frontend.admin.membership import Membership
 from kvd.frontend.v3.cluster import Cluster
 from kvd.frontend.v3.coroutine_calls import coroutine_rpcs
-from kvd.raft.messages import ChangeKind, ChangeRejection, ConfigChange
+from kvd.raft.messages import ConfigChange, ConfigChangeKind, ConfigChangeRejection
 from kvd.store.membership.codec import (
     encode_feature_level_request,
     encode_publish_request,
@@ -32,7 +32,7 @@ def harness(request):
     )
     service = Cluster(harness.context, member.cluster, membership)
     harness.rpcs = coroutine_rpcs("etcdserverpb.Cluster", service)
-    change = ConfigChange(ChangeKind.ADD_VOTER, 1, encode_record(ONE))
+    change = ConfigChange(ConfigChangeKind.ADD_VOTER, 1, encode_record(ONE))
     member.cluster.change(change)
     return harness
 
@@ -116,7 +116,9 @@ def test_invalid_membership_change_is_rejected(harness, method, request_, reject
 
 
 def test_membership_change_rejected_by_the_leader_returns_etcds_error(harness):
-    harness.member.rejection = ReconfigurationRejected(ChangeRejection.UNHEALTHY.value)
+    harness.member.rejection = ReconfigurationRejected(
+        ConfigChangeRejection.UNHEALTHY.value
+    )
     request = pb.MemberAddRequest(peerURLs=["http://b:1"])
     assert harness.call("MemberAdd", request) == rpc_errors.UNHEALTHY
 
@@ -136,7 +138,7 @@ def test_a_member_may_stay_a_learner_until_it_is_promoted(harness):
     assert harness.call("MemberAdd", second) == rpc_errors.TOO_MANY_LEARNERS
     promotion = pb.MemberPromoteRequest(ID=added.ID)
     harness.member.rejection = ReconfigurationRejected(
-        ChangeRejection.NOT_CAUGHT_UP.value
+        ConfigChangeRejection.NOT_CAUGHT_UP.value
     )
     assert harness.call("MemberPromote", promotion) == rpc_errors.LEARNER_NOT_READY
     harness.member.rejection = None

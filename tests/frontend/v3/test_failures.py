@@ -10,7 +10,7 @@ from kvd.errors import (
     UnavailableReason,
 )
 from kvd.frontend.v3.failures import translate_error
-from kvd.raft.messages import ChangeRejection
+from kvd.raft.messages import ConfigChangeRejection
 from kvd.store.mvcc import rpc_errors
 from kvd.store.mvcc.rpc_errors import RequestRejected, Status
 
@@ -38,12 +38,12 @@ def test_every_reason_for_member_unavailability_has_an_rpc_error():
 
 
 def test_transient_membership_rejection_has_a_retryable_status():
-    for reason in ChangeRejection:
+    for reason in ConfigChangeRejection:
         rejection = translate_error(ReconfigurationRejected(reason.value))
         assert rejection.text.startswith("etcdserver: ")
         if reason.value in rejection.text:
             assert rejection.status == Status.UNAVAILABLE
-    unhealthy = ReconfigurationRejected(ChangeRejection.UNHEALTHY.value)
+    unhealthy = ReconfigurationRejected(ConfigChangeRejection.UNHEALTHY.value)
     assert translate_error(unhealthy) == rpc_errors.UNHEALTHY
 
 

@@ -10,7 +10,7 @@ from kvd.frontend.v3 import maintenance, snapshot_stream
 from kvd.frontend.v3.calls import Caller
 from kvd.frontend.v3.coroutine_calls import coroutine_rpcs
 from kvd.frontend.v3.maintenance import Maintenance
-from kvd.raft.messages import ChangeKind, ConfigChange
+from kvd.raft.messages import ConfigChange, ConfigChangeKind
 from kvd.store.bbolt.bolt_file import BoltFile
 from kvd.store.bbolt.export import export_database
 from kvd.store.membership.codec import encode_record
@@ -97,7 +97,7 @@ def harness():
     initial_member = encode_record(
         MemberRecord(0xA1, "a", ("http://a:1",), ("http://c:1",))
     )
-    cluster.change(ConfigChange(ChangeKind.ADD_VOTER, 0xA1, initial_member))
+    cluster.change(ConfigChange(ConfigChangeKind.ADD_VOTER, 0xA1, initial_member))
     harness.rpcs = coroutine_rpcs(
         "etcdserverpb.Maintenance",
         Maintenance(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvd.raft.messages import ChangeKind, ConfigChange, Entry, EntryKind
+from kvd.raft.messages import ConfigChange, ConfigChangeKind, Entry, EntryKind
 from kvd.replica.apply.applier import Applier, ApplyResult
 from kvd.replica.apply.request import Request, RequestId, encode_request
 from kvd.store.membership.codec import (
@@ -71,7 +71,9 @@ class Machines:
         for n in range(members):
             record = self.record(n)
             context = encode_record(record)
-            self.change(ConfigChange(ChangeKind.ADD_VOTER, record.member_id, context))
+            self.change(
+                ConfigChange(ConfigChangeKind.ADD_VOTER, record.member_id, context)
+            )
         for n in range(members):
             record = self.record(n)
             urls = (f"http://h{n}:2379",)

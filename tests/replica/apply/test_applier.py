@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from kvd.errors import InvariantViolated, RequestError, StorageError
-from kvd.raft.messages import ChangeKind, ConfigChange, Entry, EntryKind
+from kvd.raft.messages import ConfigChange, ConfigChangeKind, Entry, EntryKind
 from kvd.replica.apply.applier import Applier, ApplyResult
 from kvd.replica.apply.request import Request, RequestId, encode_request
 from kvd.store.membership.machine import ClusterMachine
@@ -59,7 +59,7 @@ def test_undecodable_entry_returns_an_error_without_a_request_id(machines):
 def test_applier_rejects_normal_and_config_change_entries_passed_to_the_wrong_method(
     machines,
 ):
-    change = ConfigChange(ChangeKind.REMOVE, 1)
+    change = ConfigChange(ConfigChangeKind.REMOVE, 1)
     with pytest.raises(InvariantViolated):
         machines.applier.apply(Entry(1, 1, EntryKind.CHANGE, b""))
     with pytest.raises(InvariantViolated):
@@ -126,12 +126,16 @@ def test_membership_changes_advance_the_v2_index_like_etcd_without_events(machin
         return encode_record(machines.record(n, **fields))
 
     added = machines.record(7)
-    assert cost(ConfigChange(ChangeKind.ADD_VOTER, added.member_id, record(7))) == 1
-    assert cost(ConfigChange(ChangeKind.ADD_VOTER, added.member_id, record(7))) == 0
-    update = ConfigChange(ChangeKind.UPDATE, first, record(0))
+    assert (
+        cost(ConfigChange(ConfigChangeKind.ADD_VOTER, added.member_id, record(7))) == 1
+    )
+    assert (
+        cost(ConfigChange(ConfigChangeKind.ADD_VOTER, added.member_id, record(7))) == 0
+    )
+    update = ConfigChange(ConfigChangeKind.UPDATE, first, record(0))
     assert cost(update) == 1
-    assert cost(ConfigChange(ChangeKind.REMOVE, first)) == 2
-    assert cost(ConfigChange(ChangeKind.REMOVE, first)) == 0
+    assert cost(ConfigChange(ConfigChangeKind.REMOVE, first)) == 2
+    assert cost(ConfigChange(ConfigChangeKind.REMOVE, first)) == 0
     before = machines.v2.index
     machines.request("cluster", encode_publish_request(added.member_id, "m7", ()))
     machines.request("cluster", encode_publish_request(first, "gone", ()))
@@ -318,11 +322,11 @@ def test_state_and_snapshot_do_not_depend_on_the_python_hash_seed(request):
 def test_snapshot_restores_all_state_machines(machines):
     machines.bootstrap(3)
     machines.set("/k", "1")
-    machines.change(ConfigChange(ChangeKind.REMOVE, machines.record(0).member_id))
+    machines.change(ConfigChange(ConfigChangeKind.REMOVE, machines.record(0).member_id))
     again = machines.restarted()
     assert again.digest() == machines.digest()
     rejected = again.change(
-        ConfigChange(ChangeKind.REMOVE, machines.record(0).member_id)
+        ConfigChange(ConfigChangeKind.REMOVE, machines.record(0).member_id)
     )
     assert isinstance(rejected.value, RejectedChange)
 

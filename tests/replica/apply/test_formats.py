@@ -11,17 +11,17 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kvd.errors import InvariantViolated, RequestError, StorageError
-from kvd.raft.messages import ChangeKind, ConfigChange, Entry, EntryKind
+from kvd.raft.messages import ConfigChange, ConfigChangeKind, Entry, EntryKind
 from kvd.replica.apply.request import (
     NO_REQUEST,
     Request,
     RequestId,
+    add_request_id_to_change,
     decode_request,
     encode_request,
     peek_request_id,
     select_requests,
-    tag_change,
-    untag_change,
+    split_request_id_from_change,
 )
 from kvd.replica.apply.sections import DATA_MAX, SectionReader, encode_sections
 from kvd.store.state_machine import SnapshotSection
@@ -188,11 +188,13 @@ def test_leaving_part_of_a_snapshot_section_unread_is_an_error():
 
 
 def test_membership_change_round_trips_with_its_request_id():
-    change = ConfigChange(ChangeKind.REMOVE, 9, b"record")
+    change = ConfigChange(ConfigChangeKind.REMOVE, 9, b"record")
     request_id = NO_REQUEST._replace(member_id=1, sequence=2)
-    assert untag_change(tag_change(change, request_id)) == (request_id, change)
+    assert split_request_id_from_change(
+        add_request_id_to_change(change, request_id)
+    ) == (request_id, change)
     with pytest.raises(InvariantViolated):
-        untag_change(change)
+        split_request_id_from_change(change)
 
 
 def test_requests_can_be_filtered_by_state_machine_name_and_first_body_byte():

@@ -7,7 +7,7 @@ from twisted.internet.defer import succeed
 from twisted.internet.task import deferLater
 
 from kvd.config import Config
-from kvd.replica.archive.replay import LATEST, choose_timeline, replay
+from kvd.replica.archive.replay import LATEST, choose_backup_timeline, replay
 from kvd.replica.archive.stores import ArchiveError
 from kvd.replica.archive.timelines import read_timelines
 from kvd.server import components
@@ -54,7 +54,9 @@ class MemoryStore:
             del self.objects[directory, name]
 
     def recover(self, target=LATEST):
-        return replay(self, choose_timeline(read_timelines(self), target), target)
+        return replay(
+            self, choose_backup_timeline(read_timelines(self), target), target
+        )
 
 
 def checksum(holder):

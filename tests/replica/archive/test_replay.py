@@ -6,17 +6,17 @@ from datetime import datetime
 import pytest
 
 from kvd.client.v3 import prefix
-from kvd.replica.archive.replay import LATEST, RecoveryTarget, choose_timeline
+from kvd.replica.archive.replay import LATEST, RecoveryTarget, choose_backup_timeline
 from kvd.replica.archive.stores import ArchiveError
 from kvd.replica.archive.timelines import (
+    BackupTimeline,
     BaseSnapshotWriter,
-    ChainLink,
+    HashChainLink,
     RestorePoint,
-    Timeline,
-    append_entries,
-    delete_expired,
+    delete_expired_timelines,
     read_timelines,
     timeline_names,
+    upload_log_entries,
 )
 from tests.replica.archive.conftest import checksum
 
@@ -110,7 +110,7 @@ def test_replay_that_diverges_from_the_recorded_revision_fails(start, store):
     start()
     (timeline,) = read_timelines(store)
     wrong = timeline.end._replace(revision=9)
-    append_entries(store, timeline.name, timeline.chain[-1], (), wrong)
+    upload_log_entries(store, timeline.name, timeline.chain[-1], (), wrong)
     with pytest.raises(ArchiveError, match="does not lead to"):
         store.recover()
 
@@ -119,8 +119,8 @@ def timeline(cluster, times, revisions, *, has_base=True):
     points = [
         RestorePoint(r, r, t * SECOND) for r, t in zip(revisions, times, strict=True)
     ]
-    chain = tuple(ChainLink(point, "", "") for point in points if has_base)
-    return Timeline(f"{times[0]}-{cluster}-0", chain, points[-1])
+    chain = tuple(HashChainLink(point, "", "") for point in points if has_base)
+    return BackupTimeline(f"{times[0]}-{cluster}-0", chain, points[-1])
 
 
 PRODUCTION = timeline("a", (0, 100), (1, 50))
@@ -141,7 +141,7 @@ RESTORED = timeline("b", (200, 300), (9000, 9050))
 def test_restore_picks_the_archived_history_that_covers_the_target_point(
     other, target, is_chosen
 ):
-    chosen = choose_timeline([PRODUCTION, other], target)
+    chosen = choose_backup_timeline([PRODUCTION, other], target)
     assert chosen is (other if is_chosen else PRODUCTION)
 
 
@@ -159,7 +159,7 @@ def test_restore_does_not_silently_choose_between_unrelated_archived_histories(
     other, target
 ):
     with pytest.raises(ArchiveError, match="different histories"):
-        choose_timeline([PRODUCTION, other], target)
+        choose_backup_timeline([PRODUCTION, other], target)
 
 
 @pytest.mark.parametrize("cluster", ["a", "b"])
@@ -170,9 +170,12 @@ def test_restore_does_not_pick_a_newer_empty_cluster_over_the_lost_clusters_hist
     second = timeline(cluster, (310, 400), (85, 90))
     for found in ([PRODUCTION, first], [PRODUCTION, first, second]):
         with pytest.raises(ArchiveError, match="different histories"):
-            choose_timeline(found, LATEST)
+            choose_backup_timeline(found, LATEST)
     restored = timeline("c", (500, 600), (9000, 9050))
-    assert choose_timeline([PRODUCTION, first, second, restored], LATEST) is restored
+    assert (
+        choose_backup_timeline([PRODUCTION, first, second, restored], LATEST)
+        is restored
+    )
 
 
 def stored(store, start, end, *, cluster=1, has_base=True):
@@ -182,7 +185,7 @@ def stored(store, start, end, *, cluster=1, has_base=True):
     base.write([b"snapshot"])
     if has_base:
         base.finish()
-    append_entries(
+    upload_log_entries(
         store, base.timeline, base.link, (), RestorePoint(1, 1, end * SECOND)
     )
     return base.timeline
@@ -203,7 +206,7 @@ def test_expired_history_is_deleted_only_if_a_newer_intact_history_exists(
 ):
     foreign = stored(store, 1, 2, cluster=3)
     old, new = stored(store, 10, old_end), stored(store, **successor)
-    delete_expired(store, 1, cutoff_ns=100 * SECOND)
+    delete_expired_timelines(store, 1, cutoff_ns=100 * SECOND)
     assert timeline_names(store) == [foreign, *[old] * (not is_deleted), new]
 
 
@@ -217,5 +220,5 @@ def test_retention_keeps_a_history_if_the_next_one_has_a_corrupt_base_snapshot(
     store.objects[key] = DAMAGE[damage](store.objects[key])
     if damage == "missing":
         del store.objects[key]
-    delete_expired(store, 1, cutoff_ns=100 * SECOND)
+    delete_expired_timelines(store, 1, cutoff_ns=100 * SECOND)
     assert timeline_names(store) == [old, new]

@@ -240,7 +240,7 @@ def test_leader_starts_a_new_archived_history_if_another_writer_is_ahead_of_it(
     live = start()
     (shared,) = read_timelines(store)
     ahead = shared.end._replace(revision=9000)
-    timelines.append_entries(store, shared.name, shared.chain[-1], (), ahead)
+    timelines.upload_log_entries(store, shared.name, shared.chain[-1], (), ahead)
     live.write()
     live.advance(4)
     (own,) = (it for it in read_timelines(store) if it.name != shared.name)

@@ -7,7 +7,7 @@ import pytest
 
 from kvd.config import Config
 from kvd.errors import Unavailable, UnavailableReason
-from kvd.raft.messages import ChangeKind, ConfigChange, EntryKind
+from kvd.raft.messages import ConfigChange, ConfigChangeKind, EntryKind
 from kvd.replica.apply import checksums
 from kvd.replica.apply.request import Request as Envelope
 from kvd.replica.apply.request import RequestId, encode_request
@@ -294,7 +294,7 @@ def test_only_membership_changes_succeed_below_half_the_reserved_disk_space():
     set_free_space(world, RESERVE // 2 - 1)
     for one in world.all():
         assert world.result(delete(one)).reason is UnavailableReason.DISK_FULL
-    change = ConfigChange(ChangeKind.REMOVE, world.followers[0].member_id)
+    change = ConfigChange(ConfigChangeKind.REMOVE, world.followers[0].member_id)
     assert isinstance(
         world.result(world.followers[1].node.reconfigure(change)), AppliedResult
     )

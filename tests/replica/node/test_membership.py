@@ -5,7 +5,7 @@ import pytest
 from twisted.logger import capturedLogs, formatEvent
 
 from kvd.errors import Unavailable
-from kvd.raft.messages import ChangeKind, ConfigChange, HardState, RequestVote
+from kvd.raft.messages import ConfigChange, ConfigChangeKind, HardState, RequestVote
 from kvd.replica.node.interfaces import AppliedResult
 from kvd.replica.node.membership import (
     LEADERLESS_TICKS,
@@ -21,7 +21,9 @@ TICK_SECONDS = 0.1
 
 
 def remove(world: World, one: FakeMember):
-    return world.leader.node.reconfigure(ConfigChange(ChangeKind.REMOVE, one.member_id))
+    return world.leader.node.reconfigure(
+        ConfigChange(ConfigChangeKind.REMOVE, one.member_id)
+    )
 
 
 def report_removal(one: FakeMember, *others: FakeMember, times: int = 1) -> list[str]:
@@ -154,7 +156,7 @@ def test_learner_counts_itself_in_the_majority_needed_to_confirm_its_removal():
         learner=True,
         stays_learner=True,
     )
-    change = ConfigChange(ChangeKind.ADD_LEARNER, 3, encode_record(record))
+    change = ConfigChange(ConfigChangeKind.ADD_LEARNER, 3, encode_record(record))
     world.result(world.leader.node.reconfigure(change))
     learner = world.network.members[3] = FakeMember(world, 3)
     learner.remotes = world.leader.cluster.members()
@@ -245,7 +247,7 @@ def test_removed_member_keeps_voting_until_its_removal_is_confirmed():
 def test_member_responds_to_the_request_that_removes_it_before_it_stops():
     world = World(3).start()
     victim = world.followers[0]
-    change = ConfigChange(ChangeKind.REMOVE, victim.member_id)
+    change = ConfigChange(ConfigChangeKind.REMOVE, victim.member_id)
     result = victim.node.reconfigure(change)
     world.run(1.0)
     assert not result.called, "the removal is not confirmed yet"

@@ -18,13 +18,13 @@ from kvd.errors import (
     WatchersFailed,
 )
 from kvd.net.admission.scheduler import QUANTUM_SECONDS
-from kvd.raft.codec import encode_change
+from kvd.raft.codec import encode_config_change
 from kvd.raft.messages import (
     AppendEntries,
-    ChangeKind,
-    ChangeRejected,
-    ChangeRejection,
     ConfigChange,
+    ConfigChangeKind,
+    ConfigChangeRejected,
+    ConfigChangeRejection,
     EntryKind,
     InstallSnapshot,
     Propose,
@@ -35,8 +35,8 @@ from kvd.replica.apply.request import (
     NO_REQUEST,
     Request,
     RequestId,
+    add_request_id_to_change,
     encode_request,
-    tag_change,
 )
 from kvd.replica.node import driver
 from kvd.replica.node.interfaces import AppliedResult
@@ -370,11 +370,11 @@ def test_forwarded_write_is_never_proposed_twice():
 def test_forwarded_membership_change_is_deduplicated():
     world = World(3).start()
     leader = world.leader
-    change = tag_change(
-        ConfigChange(ChangeKind.REMOVE, 99), NO_REQUEST._replace(sequence=5)
+    change = add_request_id_to_change(
+        ConfigChange(ConfigChangeKind.REMOVE, 99), NO_REQUEST._replace(sequence=5)
     )
     message = Propose(
-        leader.member_id, 2, 0, ((EntryKind.CHANGE, encode_change(change)),)
+        leader.member_id, 2, 0, ((EntryKind.CHANGE, encode_config_change(change)),)
     )
     before = leader.node.status().raft.last_index
     leader.node.message_received(message)
@@ -414,7 +414,7 @@ def test_request_is_rejected_immediately_when_too_many_are_pending():
     reads = [world[1].node.read_index() for _ in range(3)]
     assert world.result(reads[2]).reason is UnavailableReason.TOO_MANY_REQUESTS
     assert isinstance(world.result(pending[0]), AppliedResult)
-    change = ConfigChange(ChangeKind.REMOVE, 9)
+    change = ConfigChange(ConfigChangeKind.REMOVE, 9)
     put(world[1], "/a", "1")
     put(world[1], "/a", "1")
     error = world.result(world[1].node.reconfigure(change))
@@ -445,7 +445,7 @@ def test_failed_wal_write_stops_the_member_and_acknowledges_nothing():
     assert one.fatal == [one.disk.broken]
     for send_request in (one.node.propose("v2", b""), one.node.read_index()):
         assert world.result(send_request).reason is UnavailableReason.STOPPED
-    change = ConfigChange(ChangeKind.REMOVE, 9)
+    change = ConfigChange(ConfigChangeKind.REMOVE, 9)
     assert world.result(one.node.reconfigure(change)).reason is (
         UnavailableReason.STOPPED
     )
@@ -674,7 +674,7 @@ def test_restarted_single_member_is_ready_within_a_tick():
 def test_forwarded_request_without_an_id_is_a_peer_error():
     world = World(3).start()
     leader = world.leader
-    change = encode_change(ConfigChange(ChangeKind.REMOVE, 9))
+    change = encode_config_change(ConfigChange(ConfigChangeKind.REMOVE, 9))
     cut = encode_request(Request("v2", RequestId(9, 1), 0, b""))[:-1]
     for proposal in (
         (EntryKind.NORMAL, b""),
@@ -1020,7 +1020,9 @@ def test_write_forwarded_during_a_leadership_transfer_is_applied_once():
     world.run(0.05)
     assert not handover.called
     assert leader.node.proposals.has_queued_proposals
-    change = encode_change(tag_change(ConfigChange(ChangeKind.REMOVE, 9), NO_REQUEST))
+    change = encode_config_change(
+        add_request_id_to_change(ConfigChange(ConfigChangeKind.REMOVE, 9), NO_REQUEST)
+    )
     leader.node.message_received(
         Propose(leader.member_id, 2, 0, ((EntryKind.CHANGE, change),))
     )
@@ -1053,7 +1055,7 @@ def test_leader_change_callbacks_receive_the_new_leader():
 
 def learner_9(**fields):
     record = MemberRecord(9, "", ("http://peer-9:2380",), (), learner=True, **fields)
-    return record, ConfigChange(ChangeKind.ADD_LEARNER, 9, encode_record(record))
+    return record, ConfigChange(ConfigChangeKind.ADD_LEARNER, 9, encode_record(record))
 
 
 def test_a_learner_joins_and_is_promoted_by_the_leader():
@@ -1107,10 +1109,10 @@ def test_permanent_learner_becomes_a_voter_only_by_explicit_promotion():
     leader = world.leader
     record, change = learner_9(stays_learner=True)
     assert world.result(leader.node.reconfigure(change)).value == record
-    promotion = ConfigChange(ChangeKind.ADD_VOTER, 9)
+    promotion = ConfigChange(ConfigChangeKind.ADD_VOTER, 9)
     # A learner that never started (T35) could still return with an empty disk and vote.
     rejection = world.result(leader.node.reconfigure(promotion))
-    assert str(rejection) == ChangeRejection.NOT_CAUGHT_UP.value
+    assert str(rejection) == ConfigChangeRejection.NOT_CAUGHT_UP.value
     newcomer = world.network.members[9] = FakeMember(world, 9).start()
     world.run_until(lambda: leader.cluster.member(9).client_urls)
     world.run(5.0)
@@ -1163,7 +1165,7 @@ def test_rejected_learner_promotion_is_retried():
     ]
     promotion.tick()
     promotion.tick()
-    assert requested == [ConfigChange(ChangeKind.ADD_VOTER, 9)], "one at a time"
+    assert requested == [ConfigChange(ConfigChangeKind.ADD_VOTER, 9)], "one at a time"
     first.errback(ReconfigurationRejected("another one is on its way"))
     promotion.tick()
     assert len(requested) == 1, "retried after a pause"
@@ -1184,7 +1186,7 @@ def test_leaders_rejection_of_a_membership_change_reaches_the_follower():
     _, change = learner_9()
     pending = [
         one.node.reconfigure(change),
-        two.node.reconfigure(ConfigChange(ChangeKind.REMOVE, 77)),
+        two.node.reconfigure(ConfigChange(ConfigChangeKind.REMOVE, 77)),
     ]
     started_at = world.clock.seconds()
     results = [world.result(result) for result in pending]
@@ -1213,9 +1215,9 @@ def test_duplicate_of_a_rejected_membership_change_is_never_applied():
     leader = world.leader
     leader.node.disk_space.record_free_space(0)
     _, change = learner_9()
-    tagged = tag_change(change, RequestId(2, 5))
+    tagged = add_request_id_to_change(change, RequestId(2, 5))
     message = Propose(
-        leader.member_id, 2, 0, ((EntryKind.CHANGE, encode_change(tagged)),)
+        leader.member_id, 2, 0, ((EntryKind.CHANGE, encode_config_change(tagged)),)
     )
     leader.node.message_received(message)
     leader.node.disk_space.record_free_space(1 << 40)
@@ -1226,14 +1228,18 @@ def test_duplicate_of_a_rejected_membership_change_is_never_applied():
 
 def test_undecodable_change_rejection_is_a_peer_error():
     world = World(1).start()
-    change = encode_change(ConfigChange(ChangeKind.REMOVE, 9, b"short"))
-    rejected = ChangeRejected(1, 2, 0, ChangeRejection.PENDING, change)
+    change = encode_config_change(ConfigChange(ConfigChangeKind.REMOVE, 9, b"short"))
+    rejected = ConfigChangeRejected(1, 2, 0, ConfigChangeRejection.PENDING, change)
     with pytest.raises(PeerError):
         world[1].node.message_received(rejected)
     # A rejection for another member or for a completed request is ignored.
     for request_id in (RequestId(2, 1), RequestId(1, 1)):
-        tagged = tag_change(ConfigChange(ChangeKind.REMOVE, 9), request_id)
-        world[1].node.message_received(rejected._replace(change=encode_change(tagged)))
+        tagged = add_request_id_to_change(
+            ConfigChange(ConfigChangeKind.REMOVE, 9), request_id
+        )
+        world[1].node.message_received(
+            rejected._replace(change=encode_config_change(tagged))
+        )
 
 
 def test_only_one_membership_change_can_be_in_flight():
@@ -1242,12 +1248,12 @@ def test_only_one_membership_change_can_be_in_flight():
     leader = world.leader
     first = leader.node.reconfigure(
         ConfigChange(
-            ChangeKind.ADD_LEARNER,
+            ConfigChangeKind.ADD_LEARNER,
             9,
             encode_record(MemberRecord(9, "", ("http://peer-9:1",), ())),
         )
     )
-    second = leader.node.reconfigure(ConfigChange(ChangeKind.REMOVE, 9))
+    second = leader.node.reconfigure(ConfigChange(ConfigChangeKind.REMOVE, 9))
     assert isinstance(world.result(second), ReconfigurationRejected)
     assert isinstance(world.result(first), AppliedResult)
 
@@ -1255,7 +1261,7 @@ def test_only_one_membership_change_can_be_in_flight():
 def test_rejected_membership_change_leaves_the_voters_unchanged():
     world = World(3).start()
     applied = world.result(
-        world.leader.node.reconfigure(ConfigChange(ChangeKind.REMOVE, 77))
+        world.leader.node.reconfigure(ConfigChange(ConfigChangeKind.REMOVE, 77))
     )
     assert not isinstance(applied.value, MemberRecord)
     assert world.leader.node.status().raft.configuration.voters == {1, 2, 3}
@@ -1276,7 +1282,7 @@ def test_removed_member_stays_connected_until_it_is_told_that_its_removal_commit
     leader.link.set_peers = set_peers
     rest = {1, 2, 3} - {leader.member_id, victim.member_id}
     world.result(
-        leader.node.reconfigure(ConfigChange(ChangeKind.REMOVE, victim.member_id))
+        leader.node.reconfigure(ConfigChange(ConfigChangeKind.REMOVE, victim.member_id))
     )
     assert notified == [rest | {victim.member_id}]
     world.run(0.2)
@@ -1287,7 +1293,9 @@ def test_removal_callback_is_called_once():
     world = World(3).start()
     victim = world.followers[0]
     world.result(
-        world.leader.node.reconfigure(ConfigChange(ChangeKind.REMOVE, victim.member_id))
+        world.leader.node.reconfigure(
+            ConfigChange(ConfigChangeKind.REMOVE, victim.member_id)
+        )
     )
     world.run(2.0)
     victim.node.removal_reported(world.leader.member_id, "again")
@@ -1299,7 +1307,7 @@ def test_a_leader_that_removes_itself_leaves_the_rest_able_to_elect():
     world = World(2).start()
     leader, other = world.leader, world.followers[0]
     world.result(
-        leader.node.reconfigure(ConfigChange(ChangeKind.REMOVE, leader.member_id))
+        leader.node.reconfigure(ConfigChange(ConfigChangeKind.REMOVE, leader.member_id))
     )
     world.run_until(lambda: bool(leader.removed))
     leader.stop()
@@ -1502,7 +1510,9 @@ def test_result_callback_runs_even_if_the_caller_stopped_waiting_for_the_proposa
     node.abandon_proposal(
         node.propose_with_listener(RecordingListener(), "v2", body, results.append)
     )
-    removal = ConfigChange(ChangeKind.REMOVE, world.followers[1].node.member_id, b"")
+    removal = ConfigChange(
+        ConfigChangeKind.REMOVE, world.followers[1].node.member_id, b""
+    )
     for waiter in (
         node.propose("v2", body, results.append),
         node.reconfigure(removal, results.append),

@@ -15,7 +15,7 @@ from kvd.replica.storage import contents as contents_module
 from kvd.replica.storage.backup import back_up, create_data_dir_from_snapshot
 from kvd.replica.storage.contents import read_contents
 from kvd.replica.storage.data_dir import Identity, StorageSettings
-from kvd.replica.storage.live_view import LiveView
+from kvd.replica.storage.live_view import LiveDataDirView
 from kvd.replica.storage.records import SEGMENT_HEADER_BYTES
 from kvd.replica.storage.snapshots import SnapshotDirectory
 from tests.replica.storage.fakes import (
@@ -327,14 +327,14 @@ def test_backup_retries_when_source_files_are_deleted_concurrently():
 
 def test_backup_gives_up_after_the_maximum_number_of_attempts(monkeypatch):
     machine = with_log()
-    real, tries = LiveView.open_files, []
+    real, tries = LiveDataDirView.open_files, []
 
     def flicker(self):
         tries.append(1)
         real(self)
         raise StorageError(f"trouble {len(tries)}")
 
-    monkeypatch.setattr(LiveView, "open_files", flicker)
+    monkeypatch.setattr(LiveDataDirView, "open_files", flicker)
     with pytest.raises(StorageError, match="trouble 100"):
         back_up_machine(machine)
     assert machine.disk.holding == 0

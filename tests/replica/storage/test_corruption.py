@@ -11,7 +11,7 @@ import pytest
 from kvd.errors import CorruptionError, StorageError
 from kvd.replica.storage.contents import read_contents
 from kvd.replica.storage.records import RECORD_HEADER_BYTES, SEGMENT_HEADER_BYTES
-from kvd.replica.storage.tail import flipped_bit
+from kvd.replica.storage.tail import find_flipped_bit
 from tests.replica.storage.fakes import (
     SECTOR,
     WAL,
@@ -374,6 +374,6 @@ def test_crc_locates_any_single_flipped_bit_and_does_not_mistake_two_for_one():
     for bit in range(8 * len(data)):
         changed = bytearray(data)
         changed[bit // 8] ^= 1 << bit % 8
-        assert flipped_bit(bytes(changed), crc32(data)) == bit
+        assert find_flipped_bit(bytes(changed), crc32(data)) == bit
         changed[(bit // 8 + 7) % len(data)] ^= 1
-        assert flipped_bit(bytes(changed), crc32(data)) == -1
+        assert find_flipped_bit(bytes(changed), crc32(data)) == -1

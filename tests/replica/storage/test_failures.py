@@ -8,7 +8,12 @@ import pytest
 from kvd.errors import InsufficientDiskSpace, InvariantViolated, StorageError
 from kvd.replica.storage.data_dir import StorageSettings
 from kvd.replica.storage.persistence import Storage
-from kvd.replica.storage.records import EMPTY_SAVE, RecordType, SaveRecord, encode_save
+from kvd.replica.storage.records import (
+    EMPTY_SAVE,
+    RaftStateRecord,
+    RecordType,
+    encode_record_body,
+)
 from kvd.replica.storage.wal import Wal
 from tests.replica.storage.fakes import (
     IDENTITY,
@@ -487,8 +492,11 @@ def test_hard_state_and_entries_are_saved_atomically():
 
 def test_planted_bug_saving_hard_state_after_entries_is_caught(monkeypatch):
     def two_records(self, save):
-        self._write(RecordType.SAVE, encode_save(save._replace(hard_state=None)))
-        self._write(RecordType.SAVE, encode_save(SaveRecord(save.hard_state, (), None)))
+        self._write(RecordType.SAVE, encode_record_body(save._replace(hard_state=None)))
+        self._write(
+            RecordType.SAVE,
+            encode_record_body(RaftStateRecord(save.hard_state, (), None)),
+        )
 
     monkeypatch.setattr(Wal, "save", two_records)
     with pytest.raises((AssertionError, StorageError)):

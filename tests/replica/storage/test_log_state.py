@@ -5,7 +5,7 @@ import pytest
 from kvd.errors import InvariantViolated
 from kvd.raft.messages import HardState
 from kvd.replica.storage.log_state import LogState
-from kvd.replica.storage.records import SaveRecord, SnapshotMark
+from kvd.replica.storage.records import RaftStateRecord, SnapshotReference
 from tests.replica.storage.fakes import entries, state
 
 
@@ -14,7 +14,7 @@ def log_with_ten_entries():
     Return a log with ten entries of term 2, commit index 6 and a vote for member 3.
     """
     log = LogState(HardState(), last_index=0, last_term=0)
-    log.advance(SaveRecord(state(2, 3, 6), entries(1, 10, term=2), None))
+    log.advance(RaftStateRecord(state(2, 3, 6), entries(1, 10, term=2), None))
     return log
 
 
@@ -24,42 +24,45 @@ def assert_rejected(save, why):
 
 
 def test_records_that_violate_raft_invariants_are_rejected():
-    assert_rejected(SaveRecord(state(1, 0, 6), (), None), "current term decreased")
-    assert_rejected(SaveRecord(state(2, 4, 6), (), None), "vote twice")
-    assert_rejected(SaveRecord(state(2, 0, 6), (), None), "vote twice")
-    assert_rejected(SaveRecord(state(2, 3, 5), (), None), "commit index decreased")
+    assert_rejected(RaftStateRecord(state(1, 0, 6), (), None), "current term decreased")
+    assert_rejected(RaftStateRecord(state(2, 4, 6), (), None), "vote twice")
+    assert_rejected(RaftStateRecord(state(2, 0, 6), (), None), "vote twice")
+    assert_rejected(RaftStateRecord(state(2, 3, 5), (), None), "commit index decreased")
     assert_rejected(
-        SaveRecord(state(2, 3, 11), (), None), "beyond the end of the Raft log"
+        RaftStateRecord(state(2, 3, 11), (), None), "beyond the end of the Raft log"
     )
-    assert_rejected(SaveRecord(None, entries(12, 12, term=2), None), "gap")
+    assert_rejected(RaftStateRecord(None, entries(12, 12, term=2), None), "gap")
     assert_rejected(
-        SaveRecord(None, entries(6, 6, term=2), None), "overwrite committed"
-    )
-    assert_rejected(
-        SaveRecord(None, entries(11, 11, term=1), None), "entry's term is lower"
+        RaftStateRecord(None, entries(6, 6, term=2), None), "overwrite committed"
     )
     assert_rejected(
-        SaveRecord(None, entries(11, 11, term=3), None), "higher than the current term"
+        RaftStateRecord(None, entries(11, 11, term=1), None), "entry's term is lower"
     )
     assert_rejected(
-        SaveRecord(None, (), SnapshotMark(6, 2, resets=True)),
+        RaftStateRecord(None, entries(11, 11, term=3), None),
+        "higher than the current term",
+    )
+    assert_rejected(
+        RaftStateRecord(None, (), SnapshotReference(6, 2, resets=True)),
         "newer than the commit index",
     )
 
 
 def test_valid_wal_records_update_the_tracked_raft_log_state():
     log = log_with_ten_entries()
-    log.advance(SaveRecord(state(3, 5, 8), entries(9, 9, term=3), None))
+    log.advance(RaftStateRecord(state(3, 5, 8), entries(9, 9, term=3), None))
     assert (log.last_index, log.last_term) == (9, 3)
-    log.advance(SaveRecord(state(4, 0, 8), (), None))
-    log.advance(SaveRecord(state(4, 1, 9), (), SnapshotMark(8, 2, resets=False)))
+    log.advance(RaftStateRecord(state(4, 0, 8), (), None))
+    log.advance(
+        RaftStateRecord(state(4, 1, 9), (), SnapshotReference(8, 2, resets=False))
+    )
     assert (log.mark_index, log.base_index) == (8, 0)
-    log.advance(SaveRecord(None, (), SnapshotMark(20, 4, resets=True)))
+    log.advance(RaftStateRecord(None, (), SnapshotReference(20, 4, resets=True)))
     assert (log.mark_index, log.base_index, log.last_index) == (20, 20, 20)
     assert log.hard_state == state(4, 1, 20)
-    log.advance(SaveRecord(None, (), SnapshotMark(15, 4, resets=False)))
+    log.advance(RaftStateRecord(None, (), SnapshotReference(15, 4, resets=False)))
     assert log.mark_index == 20
-    log.advance(SaveRecord(None, (), SnapshotMark(30, 6, resets=True)))
+    log.advance(RaftStateRecord(None, (), SnapshotReference(30, 6, resets=True)))
     assert log.hard_state == state(6, 0, 30)
     log.raise_commit(29)
     assert log.hard_state.commit == 30

@@ -6,7 +6,7 @@ import pytest
 
 from kvd.errors import InvariantViolated, StorageError
 from kvd.replica.storage.persistence import SnapshotFileWriter, Storage
-from kvd.replica.storage.snapshots import SnapshotDraft
+from kvd.replica.storage.snapshots import TemporarySnapshotFile
 from tests.replica.storage.fakes import (
     DATA_DIR,
     SNAP,
@@ -226,13 +226,13 @@ def check_own_crash_points():
 
 
 def test_planted_bug_renaming_a_snapshot_before_fsync_is_caught(monkeypatch):
-    real = SnapshotDraft.finish
+    real = TemporarySnapshotFile.finish
 
     def hasty(self):
         self._open().sync = lambda: None
         real(self)
 
-    monkeypatch.setattr(SnapshotDraft, "finish", hasty)
+    monkeypatch.setattr(TemporarySnapshotFile, "finish", hasty)
     with pytest.raises((AssertionError, StorageError)):
         check_own_crash_points()
 

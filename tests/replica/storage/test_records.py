@@ -14,17 +14,17 @@ from kvd.replica.storage import records
 from kvd.replica.storage.records import (
     RECORD_HEADER_BYTES,
     SEGMENT_HEADER_BYTES,
-    CorruptBytes,
+    CorruptDataError,
+    RaftStateRecord,
     RecordHeader,
     RecordType,
-    SaveRecord,
     SegmentHeader,
-    SnapshotMark,
+    SnapshotReference,
+    decode_record_body,
     decode_record_header,
-    decode_save,
     decode_segment_header,
     encode_record,
-    encode_save,
+    encode_record_body,
     encode_segment_header,
 )
 from tests.replica.storage.fakes import as_version_1, entries, entry, state
@@ -43,51 +43,51 @@ def saves(draw):
             draw(st.lists(st.binary(max_size=40), max_size=6))
         )
     )
-    mark = st.builds(SnapshotMark, U64, U64, st.booleans())
-    return SaveRecord(draw(st.none() | HARD_STATES), made, draw(st.none() | mark))
+    mark = st.builds(SnapshotReference, U64, U64, st.booleans())
+    return RaftStateRecord(draw(st.none() | HARD_STATES), made, draw(st.none() | mark))
 
 
 @given(save=saves())
 def test_wal_record_with_entries_and_hard_state_round_trips(save):
-    found = decode_save(encode_save(save))
+    found = decode_record_body(encode_record_body(save))
     assert found == save
     assert all(type(item.kind) is EntryKind for item in found.entries)
 
 
 @given(save=saves(), data=st.data())
 def test_wal_record_with_missing_or_extra_bytes_is_rejected(save, data):
-    body = encode_save(save)
+    body = encode_record_body(save)
     cut = data.draw(st.integers(0, len(body) - 1))
-    with pytest.raises(CorruptBytes):
-        decode_save(body[:cut])
-    with pytest.raises(CorruptBytes):
-        decode_save(body + b"x")
+    with pytest.raises(CorruptDataError):
+        decode_record_body(body[:cut])
+    with pytest.raises(CorruptDataError):
+        decode_record_body(body + b"x")
 
 
 @given(body=st.binary(max_size=120))
 def test_random_bytes_decode_to_a_wal_record_or_are_rejected(body):
     try:
-        save = decode_save(body)
-    except CorruptBytes:
+        save = decode_record_body(body)
+    except CorruptDataError:
         return
-    assert decode_save(encode_save(save)) == save
+    assert decode_record_body(encode_record_body(save)) == save
 
 
 def test_unknown_entry_kind_is_rejected():
-    body = bytearray(encode_save(SaveRecord(None, (entry(1),), None)))
+    body = bytearray(encode_record_body(RaftStateRecord(None, (entry(1),), None)))
     body[1 + 12 + 8] = 9
-    with pytest.raises(CorruptBytes):
-        decode_save(bytes(body))
+    with pytest.raises(CorruptDataError):
+        decode_record_body(bytes(body))
 
 
 def test_entry_count_beyond_the_record_body_is_rejected():
-    with pytest.raises(CorruptBytes):
-        decode_save(b"\0" + struct.pack("<QI", 1, 2**32 - 1))
+    with pytest.raises(CorruptDataError):
+        decode_record_body(b"\0" + struct.pack("<QI", 1, 2**32 - 1))
 
 
 def test_entries_with_a_gap_in_their_indexes_are_not_written():
     with pytest.raises(InvariantViolated):
-        encode_save(SaveRecord(None, (entry(1), entry(3)), None))
+        encode_record_body(RaftStateRecord(None, (entry(1), entry(3)), None))
 
 
 HEADERS = st.builds(
@@ -110,9 +110,9 @@ def test_segment_header_round_trips_and_detects_corruption(header, at):
     assert decode_segment_header(data) == (header, crc)
     bad = bytearray(data)
     bad[at] ^= 0x40
-    with pytest.raises(CorruptBytes):
+    with pytest.raises(CorruptDataError):
         decode_segment_header(bytes(bad))
-    with pytest.raises(CorruptBytes):
+    with pytest.raises(CorruptDataError):
         decode_segment_header(data[:at])
 
 
@@ -167,7 +167,7 @@ def test_version_1_segment_header_has_no_salt(header):
     assert found == attrs.evolve(header, random=b"")
     assert found.size == 84
     assert crc == crc32(data[:80])
-    with pytest.raises(CorruptBytes):
+    with pytest.raises(CorruptDataError):
         decode_segment_header(data[:83])
 
 
@@ -204,9 +204,11 @@ def test_wal_encoding_has_the_documented_byte_layout():
         "09000000"  # previous
         "01020304" + crc.to_bytes(4, "little").hex()  # random
     )
-    body = encode_save(
-        SaveRecord(
-            state(1, 2, 3), entries(4, 5, term=6)[:1], SnapshotMark(7, 8, resets=True)
+    body = encode_record_body(
+        RaftStateRecord(
+            state(1, 2, 3),
+            entries(4, 5, term=6)[:1],
+            SnapshotReference(7, 8, resets=True),
         )
     )
     assert body.hex() == (

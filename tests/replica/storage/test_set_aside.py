@@ -8,7 +8,11 @@ import pytest
 
 from kvd.errors import Quarantined, StorageError
 from kvd.replica.storage.data_dir import DataDir, Identity, StorageSettings
-from kvd.replica.storage.set_aside import COPIES_MAX, set_aside, stored_cluster_id
+from kvd.replica.storage.set_aside import (
+    COPIES_MAX,
+    set_aside_member_data,
+    stored_cluster_id,
+)
 from kvd.testing.clock import SimulatedCrash
 from kvd.testing.disk import SimulatedDisk
 
@@ -31,7 +35,7 @@ def test_data_stays_quarantined_if_power_fails_while_it_is_being_moved_aside():
         disk = add_member(SimulatedDisk(Random(operations)))
         disk.crash_after = operations
         try:
-            set_aside(disk, SETTINGS, "corrupt")
+            set_aside_member_data(disk, SETTINGS, "corrupt")
             break
         except SimulatedCrash:
             disk.power_cut()
@@ -45,10 +49,12 @@ def test_data_stays_quarantined_if_power_fails_while_it_is_being_moved_aside():
 
 def test_corrupt_data_is_not_moved_aside_if_too_many_earlier_copies_exist():
     disk = SimulatedDisk(Random(0))
-    paths = [set_aside(add_member(disk), SETTINGS, "") for _ in range(COPIES_MAX)]
+    paths = [
+        set_aside_member_data(add_member(disk), SETTINGS, "") for _ in range(COPIES_MAX)
+    ]
     assert len(set(paths)) == COPIES_MAX
     with pytest.raises(StorageError, match="check the disk"):
-        set_aside(add_member(disk), SETTINGS, "")
+        set_aside_member_data(add_member(disk), SETTINGS, "")
     assert DataDir(disk, SETTINGS).open() == Identity(1, 2)
 
 
@@ -56,7 +62,7 @@ def test_data_dir_in_use_by_another_process_is_not_moved_aside():
     disk = add_member(SimulatedDisk(Random(0)))
     DataDir(disk, SETTINGS).open()
     with pytest.raises(StorageError, match="in use"):
-        set_aside(disk, SETTINGS, "")
+        set_aside_member_data(disk, SETTINGS, "")
 
 
 def test_cluster_id_of_quarantined_data_is_known_unless_its_identity_is_unreadable():
@@ -72,7 +78,7 @@ def test_cluster_id_of_quarantined_data_is_known_unless_its_identity_is_unreadab
 def test_unrelated_files_in_the_wal_directory_stay_where_they_are():
     disk = add_member(SimulatedDisk(Random(0)))
     disk.create("/wal/notes.txt").sync()
-    set_aside(disk, SETTINGS, "corrupt")
+    set_aside_member_data(disk, SETTINGS, "corrupt")
     assert disk.exists("/wal/notes.txt")
     assert disk.list("/wal/set-aside/1") == ["1.wal", "2.wal"]
 
@@ -85,7 +91,7 @@ def test_disk_error_is_reported_as_a_storage_error(monkeypatch):
 
     monkeypatch.setattr(SimulatedDisk, "rename", fail)
     with pytest.raises(StorageError, match="Input/output error"):
-        set_aside(disk, SETTINGS, "corrupt")
+        set_aside_member_data(disk, SETTINGS, "corrupt")
     assert disk.exists("/data/member/identity")
 
 
@@ -96,5 +102,5 @@ def test_data_without_a_separate_wal_directory_is_moved_in_one_piece():
     data.open()
     data.write_identity(Identity(1, 2))
     data.release()
-    assert "identity" in disk.list(set_aside(disk, settings, "corrupt"))
+    assert "identity" in disk.list(set_aside_member_data(disk, settings, "corrupt"))
     assert DataDir(disk, settings).open() is None

@@ -10,7 +10,7 @@ from kvd.errors import InvariantViolated, StorageError
 from kvd.raft.messages import Configuration, SnapshotMeta
 from kvd.replica.storage import snapshots
 from kvd.replica.storage.data_dir import Identity
-from kvd.replica.storage.records import CorruptBytes
+from kvd.replica.storage.records import CorruptDataError
 from kvd.replica.storage.snapshots import (
     decode_header,
     encode_header,
@@ -56,9 +56,9 @@ def test_snapshot_header_round_trips_and_detects_corruption(meta, member, own, a
     assert decode_header(data) == (meta, identity, own)
     bad = bytearray(data)
     bad[at % len(data)] ^= 2
-    with pytest.raises(CorruptBytes):
+    with pytest.raises(CorruptDataError):
         decode_header(bytes(bad))
-    with pytest.raises(CorruptBytes):
+    with pytest.raises(CorruptDataError):
         decode_header(data[: at % len(data)])
 
 
@@ -66,7 +66,7 @@ def test_snapshot_header_with_wrong_member_counts_is_rejected():
     data = bytearray(encode_header(meta_at(1), IDENTITY, own=True)[:-4])
     struct.pack_into("<I", data, 52, 9)
     crc = struct.pack("<I", snapshots.crc32(bytes(data)))
-    with pytest.raises(CorruptBytes, match="cluster membership"):
+    with pytest.raises(CorruptDataError, match="cluster membership"):
         decode_header(bytes(data) + crc)
 
 
@@ -117,13 +117,13 @@ def test_any_corrupt_byte_or_truncation_of_a_snapshot_is_detected():
         bad = bytearray(good)
         bad[at] ^= 8
         machine.set_bytes(snap(4), bad)
-        with pytest.raises(CorruptBytes):
+        with pytest.raises(CorruptDataError):
             check()
         machine.set_bytes(snap(4), good[:at])
-        with pytest.raises(CorruptBytes):
+        with pytest.raises(CorruptDataError):
             check()
     machine.set_bytes(snap(4), good + b"\0")
-    with pytest.raises(CorruptBytes):
+    with pytest.raises(CorruptDataError):
         check()
 
 

@@ -12,7 +12,12 @@ from zope.interface import implementer
 
 from kvd.base.after_reading import AfterReading
 from kvd.errors import InsufficientDiskSpace, StorageError
-from kvd.raft.messages import ChangeKind, ConfigChange, Configuration, SnapshotMeta
+from kvd.raft.messages import (
+    ConfigChange,
+    ConfigChangeKind,
+    Configuration,
+    SnapshotMeta,
+)
 from kvd.replica.transport.settings import PeerIdentity, PeerSettings
 from kvd.replica.transport.transport import AmpTransport
 from kvd.store.membership.cluster_info import ClusterInfo
@@ -373,7 +378,9 @@ class Member:
 
     def _add(self, member_id):
         record = MemberRecord(member_id, "", (f"http://m{member_id}:2380",), ())
-        change = ConfigChange(ChangeKind.ADD_VOTER, member_id, encode_record(record))
+        change = ConfigChange(
+            ConfigChangeKind.ADD_VOTER, member_id, encode_record(record)
+        )
         self._cluster.change(change)
 
     def apply_publish(self, member_id, directory_id):

@@ -10,7 +10,7 @@ from kvd.replica.transport.bootstrap_transport import BootstrapTransport
 from kvd.replica.transport.inbound_connection import InboundConnection
 from kvd.replica.transport.listener import PeerListener
 from kvd.replica.transport.member_query import query_members
-from kvd.replica.transport.message_stream import batch_box, frame
+from kvd.replica.transport.message_stream import encode_batch_box, frame_message
 from kvd.replica.transport.settings import PeerIdentity
 from kvd.store.membership.directory_ids import UNKNOWN, BootstrapState, InitialMembers
 from tests.replica.transport.network import FEATURE_LEVEL, World, directory_id_of
@@ -236,7 +236,7 @@ def test_bootstrap_connection_carries_no_raft_messages():
     one, two = world.members
     one.initial_members[2] = directory_id_of(2)
     vote = RequestVote(1, 2, 9, 5, 5, False, True)
-    box = batch_box(frame(encode_message(vote)))
+    box = encode_batch_box(frame_message(encode_message(vote)))
     requested = RawPeerClient(world, one).hello(
         purpose=b"founding", folder=directory_id_of(2)
     )

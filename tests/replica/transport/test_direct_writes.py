@@ -10,7 +10,7 @@ from twisted.internet.tcp import Client
 
 from kvd.replica.transport.commands import PAYLOAD_BYTES_MAX
 from kvd.replica.transport.message_connection import MessageConnection
-from kvd.replica.transport.message_stream import batch_box
+from kvd.replica.transport.message_stream import encode_batch_box
 from kvd.replica.transport.settings import PeerIdentity, PeerSettings
 
 
@@ -55,7 +55,7 @@ def test_message_is_written_without_waiting_for_the_reactor(
     connection, reactor, sockets
 ):
     connection.send_batch(b"hello")
-    assert sockets[1].recv(1000) == batch_box(b"hello")
+    assert sockets[1].recv(1000) == encode_batch_box(b"hello")
     assert reactor.writers == set()
 
 
@@ -73,7 +73,7 @@ def test_data_beyond_the_socket_buffer_is_queued_in_order(connection, reactor, s
             break
     waiting = transport.dataBuffer + b"".join(transport._tempDataBuffer)
     assert received
-    assert received + waiting == b"".join(map(batch_box, chunks))
+    assert received + waiting == b"".join(map(encode_batch_box, chunks))
 
 
 def test_socket_error_on_an_immediate_write_is_left_for_the_reactor_to_handle(

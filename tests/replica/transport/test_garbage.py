@@ -17,10 +17,14 @@ import kvd
 from kvd.errors import PeerError
 from kvd.raft.codec import decode_message, encode_message
 from kvd.raft.messages import AppendEntries, Heartbeat
-from kvd.replica.transport.box_connection import BoxConnection
+from kvd.replica.transport.box_connection import AmpPeerConnection
 from kvd.replica.transport.commands import Hello, UInt64
 from kvd.replica.transport.inbound_connection import InboundConnection
-from kvd.replica.transport.message_stream import MessageReassembler, batch_box, frame
+from kvd.replica.transport.message_stream import (
+    MessageReassembler,
+    encode_batch_box,
+    frame_message,
+)
 from kvd.replica.transport.settings import PeerSettings
 from tests.replica.transport.network import World
 from tests.replica.transport.test_hello import RawPeerClient
@@ -81,9 +85,9 @@ def garbage_boxes():
     yield box(one=bytes(60_000), other=bytes(60_000), third=b"")
     yield box(_command=b"Batch", piece=b"\0\0\0\0")  # an empty message
     yield box(_command=b"Batch", piece=b"\xff\xff\xff\xff")  # a 4 GiB message
-    yield batch_box(frame(b"\0"))
-    yield batch_box(frame(b"\xff" * 100))
-    yield batch_box(frame(pickle.dumps({"a": 1})))
+    yield encode_batch_box(frame_message(b"\0"))
+    yield encode_batch_box(frame_message(b"\xff" * 100))
+    yield encode_batch_box(frame_message(pickle.dumps({"a": 1})))
 
 
 def test_malformed_amp_input_closes_the_connection_without_an_error_log(
@@ -221,7 +225,7 @@ def test_a_pickle_on_the_wire_is_never_loaded():
     assert (
         RawPeerClient(world, one)
         .hello()
-        .write(batch_box(frame(pickle.dumps(Bomb()))))
+        .write(encode_batch_box(frame_message(pickle.dumps(Bomb()))))
         .closed
     )
 
@@ -239,7 +243,7 @@ def test_exception_in_the_node_is_not_swallowed_as_a_protocol_error():
     server = raw.stream.other
     with pytest.raises(ZeroDivisionError):
         server.protocol.dataReceived(
-            batch_box(frame(encode_message(Heartbeat(1, 2, 1, 0, 3))))
+            encode_batch_box(frame_message(encode_message(Heartbeat(1, 2, 1, 0, 3))))
         )
 
 
@@ -336,7 +340,7 @@ def test_random_amp_boxes_on_inbound_and_outbound_connections_never_raise(
 @given(st.lists(st.binary(min_size=1, max_size=300), max_size=20), st.randoms())
 @settings(max_examples=100, deadline=None)
 def test_messages_are_reassembled_from_arbitrarily_split_chunks(messages, chance):
-    stream = b"".join(map(frame, messages))
+    stream = b"".join(map(frame_message, messages))
     reassembly = MessageReassembler(1000)
     got = []
     while stream:
@@ -350,7 +354,7 @@ def test_messages_are_reassembled_from_arbitrarily_split_chunks(messages, chance
 @given(
     st.lists(
         st.one_of(
-            st.binary(max_size=300).map(batch_box),
+            st.binary(max_size=300).map(encode_batch_box),
             st.sampled_from(
                 [
                     box(_command=b"Ping", _ask=b"1"),
@@ -380,7 +384,7 @@ def test_fast_parser_for_message_batches_matches_twisteds_amp_parser(boxes, chan
                 seen.append(part)
 
             if not short:
-                receive_boxes = BoxConnection.receive_boxes
+                receive_boxes = AmpPeerConnection.receive_boxes
 
         connection = Connection(
             clock=Clock(), settings=PeerSettings(), identity=None, listener=None
@@ -432,7 +436,7 @@ def test_uint64_argument_must_be_eight_bytes():
 
 
 def test_amp_connection_base_class_leaves_its_hook_methods_abstract():
-    class Bare(BoxConnection):
+    class Bare(AmpPeerConnection):
         pass
 
     bare = Bare(clock=None, settings=None)

@@ -9,7 +9,7 @@ from kvd.raft.messages import Heartbeat, InstallSnapshot, RequestVote
 from kvd.replica.transport.commands import ConnectionPurpose, Hello, RejectionCode
 from kvd.replica.transport.inbound_connection import InboundConnection
 from kvd.replica.transport.listener import REJECTION_LOG_SECONDS, PeerListener
-from kvd.replica.transport.message_stream import batch_box, frame
+from kvd.replica.transport.message_stream import encode_batch_box, frame_message
 from kvd.replica.transport.settings import PROTOCOL_VERSION, PeerSettings
 from tests.replica.transport.network import META, Member, Network, World
 
@@ -70,7 +70,7 @@ def test_unauthenticated_peer_cannot_change_the_raft_term():
     # P02: no Raft data is decoded before the Hello is accepted.
     world = World().start()
     one, _two = world.members
-    box = batch_box(frame(encode_message(vote())))
+    box = encode_batch_box(frame_message(encode_message(vote())))
     assert RawPeerClient(world, one).write(box).closed
     assert RawPeerClient(world, one).hello(cluster=0xC2).write(box).closed
     assert RawPeerClient(world, one).hello(member=77).write(box).closed
@@ -106,7 +106,7 @@ def test_misaddressed_raft_message_closes_the_connection():
         world = World(3).start()
         one = world.members[0]
         raw = RawPeerClient(world, one).hello()
-        raw.write(batch_box(frame(encode_message(message))))
+        raw.write(encode_batch_box(frame_message(encode_message(message))))
         assert raw.closed
         assert one.messages == []
 
@@ -116,7 +116,7 @@ def test_snapshot_sent_on_a_connection_for_raft_messages_is_rejected():
     one = world.members[0]
     message = InstallSnapshot(1, 2, 8, META)
     raw = RawPeerClient(world, one).hello()
-    assert raw.write(batch_box(frame(encode_message(message)))).closed
+    assert raw.write(encode_batch_box(frame_message(encode_message(message)))).closed
     assert one.messages == []
 
 

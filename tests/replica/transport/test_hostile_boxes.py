@@ -20,7 +20,7 @@ from kvd.raft.messages import (
 from kvd.replica.apply.request import Request, RequestId, encode_request
 from kvd.replica.node.proposals import BATCH_BYTES_MAX
 from kvd.replica.transport.commands import PAYLOAD_BYTES_MAX
-from kvd.replica.transport.message_stream import batch_box, frame
+from kvd.replica.transport.message_stream import encode_batch_box, frame_message
 from kvd.replica.transport.settings import PROTOCOL_VERSION
 from tests.reactor_timing import ITERATION_MAX_MS, IterationRunner, longest_iteration_ms
 from tests.replica.transport.network import Stream, World
@@ -57,9 +57,9 @@ def box(**values: bytes) -> bytes:
 
 def as_batch_boxes(message: bytes) -> bytes:
     """Encode a Raft message as the ``Batch`` boxes that carry it."""
-    framed = frame(message)
+    framed = frame_message(message)
     return b"".join(
-        batch_box(framed[at : at + PAYLOAD_BYTES_MAX])
+        encode_batch_box(framed[at : at + PAYLOAD_BYTES_MAX])
         for at in range(0, len(framed), PAYLOAD_BYTES_MAX)
     )
 
@@ -89,13 +89,13 @@ MEMBERS = {
     "urgent": repeated(
         box(_command=b"Urgent", message=encode_message(Heartbeat(1, 2, 1, 0, 3)))
     ),
-    "empty pieces": repeated(batch_box(b"")),
-    "small messages": batch_box(
-        repeated(frame(encode_message(TimeoutNow(1, 2, 1))), PAYLOAD_BYTES_MAX)
+    "empty pieces": repeated(encode_batch_box(b"")),
+    "small messages": encode_batch_box(
+        repeated(frame_message(encode_message(TimeoutNow(1, 2, 1))), PAYLOAD_BYTES_MAX)
     ),
-    "votes": batch_box(
+    "votes": encode_batch_box(
         repeated(
-            frame(encode_message(RequestVote(1, 2, 1, 5, 5, False, True))),
+            frame_message(encode_message(RequestVote(1, 2, 1, 5, 5, False, True))),
             PAYLOAD_BYTES_MAX,
         )
     ),

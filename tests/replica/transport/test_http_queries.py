@@ -6,7 +6,7 @@ import pytest
 from twisted.internet.testing import StringTransport
 from twisted.logger import capturedLogs
 
-from kvd.replica.transport.http_queries import HEAD_BYTES_MAX, respond_to_get
+from kvd.replica.transport.http_queries import HEADER_BYTES_MAX, respond_to_get
 from kvd.store.membership.cluster_info import ClusterInfo
 from kvd.store.membership.members import MemberRecord
 from tests.client_port import parse_responses
@@ -86,4 +86,4 @@ def test_client_request_on_the_peer_port_is_told_where_to_connect():
 
 
 def test_endless_http_request_on_the_peer_port_is_dropped():
-    assert send_bytewise(b"GET /" + b"x" * HEAD_BYTES_MAX)[0] == []
+    assert send_bytewise(b"GET /" + b"x" * HEADER_BYTES_MAX)[0] == []

@@ -10,11 +10,11 @@ from kvd.raft.messages import RequestVote
 from kvd.replica.transport.commands import (
     MEMBER_LIST_BYTES_MAX,
     PAYLOAD_BYTES_MAX,
-    Members,
+    MemberListRequest,
 )
 from kvd.replica.transport.inbound_connection import InboundConnection
 from kvd.replica.transport.member_query import QUERY_TIMEOUT_SECONDS, query_members
-from kvd.replica.transport.message_stream import batch_box, frame
+from kvd.replica.transport.message_stream import encode_batch_box, frame_message
 from kvd.replica.transport.settings import PROTOCOL_VERSION, PeerSettings
 from kvd.store.membership.cluster_info import ClusterInfo
 from kvd.store.membership.members import MemberRecord
@@ -60,7 +60,7 @@ def cluster_with_records(records=RECORDS):
 
 def members_request(start=0, newest=PROTOCOL_VERSION, oldest=PROTOCOL_VERSION):
     values = {"newest": newest, "oldest": oldest, "start": start}
-    box = Members.makeArguments(values, None)
+    box = MemberListRequest.makeArguments(values, None)
     box[b"_command"], box[b"_ask"] = b"Members", b"1"
     return box.serialize()
 
@@ -83,11 +83,15 @@ def test_long_member_list_is_sent_in_chunks_that_all_come_from_one_version_of_it
     one = world.members[0]
     raw = RawPeerClient(world, one).write(members_request())
     one.records = RECORDS
-    first = Members.parseResponse(amp.parseString(bytes(raw.received))[0], None)
+    first = MemberListRequest.parseResponse(
+        amp.parseString(bytes(raw.received))[0], None
+    )
     assert len(first["piece"]) == PAYLOAD_BYTES_MAX < first["size"]
     raw.received.clear()
     raw.write(members_request(start=PAYLOAD_BYTES_MAX))
-    second = Members.parseResponse(amp.parseString(bytes(raw.received))[0], None)
+    second = MemberListRequest.parseResponse(
+        amp.parseString(bytes(raw.received))[0], None
+    )
     assert second["size"] == first["size"]
     assert MemberQuery(world, "http://m2:2380").result.members == records
 
@@ -143,7 +147,7 @@ def test_query_canceled_during_the_response_closes_its_connection():
 
 def vote_box():
     vote = RequestVote(1, 2, 1_000_000, 5, 5, False, True)
-    return batch_box(frame(encode_message(vote)))
+    return encode_batch_box(frame_message(encode_message(vote)))
 
 
 def test_member_query_connection_cannot_deliver_raft_messages():
@@ -202,7 +206,9 @@ def test_member_list_query_with_no_common_protocol_version_gets_an_empty_respons
     raw = RawPeerClient(world, world.members[0]).write(
         members_request(newest=9, oldest=9)
     )
-    values = Members.parseResponse(amp.parseString(bytes(raw.received))[0], None)
+    values = MemberListRequest.parseResponse(
+        amp.parseString(bytes(raw.received))[0], None
+    )
     assert values == {"version": PROTOCOL_VERSION, "size": 0, "piece": b""}
     assert raw.closed
 
@@ -223,9 +229,11 @@ def test_member_list_query_with_no_common_protocol_version_gets_an_empty_respons
 )
 def test_malformed_member_list_response_is_a_peer_error(monkeypatch, changes, problem):
     world = cluster_with_records()
-    was = Members.makeResponse
+    was = MemberListRequest.makeResponse
     monkeypatch.setattr(
-        Members, "makeResponse", lambda values, amp: was(values | changes, amp)
+        MemberListRequest,
+        "makeResponse",
+        lambda values, amp: was(values | changes, amp),
     )
     assert problem in MemberQuery(world, "http://m1:2380").problem
 

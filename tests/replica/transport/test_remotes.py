@@ -16,9 +16,9 @@ from kvd.replica.transport.commands import (
     RejectionCode,
     SnapshotChunk,
 )
-from kvd.replica.transport.listener import REMOTES_MAX, PeerListener
+from kvd.replica.transport.listener import UNLISTED_PEERS_MAX, PeerListener
 from kvd.replica.transport.message_connection import UNREAD_MAX
-from kvd.replica.transport.message_stream import batch_box, frame
+from kvd.replica.transport.message_stream import encode_batch_box, frame_message
 from kvd.replica.transport.settings import PeerSettings
 from tests.replica.transport.network import BUFFER_BYTES, META, World, directory_id_of
 from tests.replica.transport.test_hello import RawPeerClient
@@ -99,7 +99,7 @@ def test_member_that_has_a_leader_rejects_connections_from_unknown_members(log_l
     world = World().start()
     one, _two = world.members
     vote = RequestVote(1, 77, 1_000_000, 5, 5, False, True)
-    box = batch_box(frame(encode_message(vote)))
+    box = encode_batch_box(frame_message(encode_message(vote)))
     assert RawPeerClient(world, one).hello(member=77).write(box).closed
     assert one.messages == []
     one.leader = 77  # The unknown peer is the current leader, and is reconnecting.
@@ -160,10 +160,10 @@ def test_connections_from_unknown_members_are_limited():
     _, two = world.members
     raws = [
         RawPeerClient(world, two).hello(member=100 + item, expected=2)
-        for item in range(REMOTES_MAX)
+        for item in range(UNLISTED_PEERS_MAX)
     ]
     # Member 1 also counts.
-    assert sum(not raw.closed for raw in raws) == REMOTES_MAX - 1
+    assert sum(not raw.closed for raw in raws) == UNLISTED_PEERS_MAX - 1
     raws[0].stream.abortConnection()
     world.run(0.01)
     assert not RawPeerClient(world, two).hello(member=200, expected=2).closed
@@ -192,7 +192,7 @@ def test_misaddressed_message_closes_an_outbound_connection():
         world = leader_and_newcomer()
         one, _ = world.members
         (client, server) = world.streams(one, world.members[1])[0]
-        server.protocol.send_batch(frame(encode_message(message)))
+        server.protocol.send_batch(frame_message(encode_message(message)))
         world.run(0.01)
         assert client.lost
         assert one.messages == []
@@ -208,7 +208,7 @@ def test_raft_message_on_an_outbound_bootstrap_connection_closes_it():
     ).addCallback(found.append)
     world.run(0.01)
     _, _, server = world.network.connections[-1]
-    server.protocol.send_batch(frame(encode_message(HEARTBEAT_RESPONSE)))
+    server.protocol.send_batch(frame_message(encode_message(HEARTBEAT_RESPONSE)))
     world.run(0.01)
     assert found[0].closed
     assert one.messages == []

@@ -8,7 +8,7 @@ from twisted.protocols import amp
 
 from kvd.errors import PeerError
 from kvd.replica.transport.box_connection import BOX_KEYS_MAX, REQUESTS_PER_READ_MAX
-from kvd.replica.transport.commands import Declined, Ping, Question, Received
+from kvd.replica.transport.commands import BytesReceived, GenericRpc, Ping, RpcDeclined
 from tests.replica.transport.network import World
 from tests.replica.transport.test_garbage import box
 from tests.replica.transport.test_hello import RawPeerClient
@@ -32,9 +32,11 @@ def test_rpc_requests_responses_and_errors_keep_the_wire_format_of_release_1_0()
     client.written.clear()
     server.written.clear()
     client.protocol.callRemote(Ping)
-    client.protocol.send_one_way(Received, size=1)  # uses no tag
-    client.protocol.callRemote(Question, kind=b"k", body=b"b")
-    client.protocol.callRemote(Question, kind=b"k", body=b"").addErrback(lambda _: None)
+    client.protocol.send_one_way(BytesReceived, size=1)  # uses no tag
+    client.protocol.callRemote(GenericRpc, kind=b"k", body=b"b")
+    client.protocol.callRemote(GenericRpc, kind=b"k", body=b"").addErrback(
+        lambda _: None
+    )
     world.run(0.001)
     assert client.written == (
         box(_ask=first, _command=b"Ping")
@@ -63,13 +65,13 @@ def test_any_amp_error_response_reaches_a_caller_that_adds_its_errback_late(
     world, two, client, server = connected()
     two.events.rpc_received = lambda *_: Deferred()
     client.written.clear()
-    response = client.protocol.callRemote(Question, kind=b"", body=b"")
+    response = client.protocol.callRemote(GenericRpc, kind=b"", body=b"")
     (request,) = amp.parseString(bytes(client.written))
     server.write(box(_error=request[b"_ask"], **fields))
     world.run(0.001)
     failures = []
     response.addErrback(failures.append)
-    assert [(f.type, str(f.value)) for f in failures] == [(Declined, message)]
+    assert [(f.type, str(f.value)) for f in failures] == [(RpcDeclined, message)]
     assert not client.lost
 
 
@@ -78,7 +80,9 @@ def test_a_bug_in_a_responder_is_logged_and_drops_the_connection(logged_failures
     server.protocol.rpc_received = lambda *_: 1 / 0
     server.written.clear()
     failures = []
-    client.protocol.callRemote(Question, kind=b"", body=b"").addErrback(failures.append)
+    client.protocol.callRemote(GenericRpc, kind=b"", body=b"").addErrback(
+        failures.append
+    )
     world.run(0.001)
     assert logged_failures.pop().type is ZeroDivisionError
     assert failures[0].type is PeerError

@@ -7,9 +7,9 @@ from twisted.internet.defer import fail
 from twisted.protocols import amp
 
 from kvd.raft.messages import AppendEntries, Entry, EntryKind, Heartbeat, RequestVote
-from kvd.replica.transport.commands import PAYLOAD_BYTES_MAX, Batch, Ping
+from kvd.replica.transport.commands import PAYLOAD_BYTES_MAX, MessageBatch, Ping
 from kvd.replica.transport.listener import PeerListener
-from kvd.replica.transport.message_stream import batch_box
+from kvd.replica.transport.message_stream import encode_batch_box
 from kvd.replica.transport.send_queue import SendQueue
 from kvd.replica.transport.settings import PeerSettings
 from tests.replica.transport.network import BUFFER_BYTES, Member, World
@@ -107,10 +107,10 @@ def test_flush_writes_queued_messages_immediately():
 
 def test_encoded_message_batch_matches_twisteds_amp_serialization():
     chunk = bytes(range(256)) * 3
-    box = Batch.makeArguments({"piece": chunk}, None)
+    box = MessageBatch.makeArguments({"piece": chunk}, None)
     box[b"_command"] = b"Batch"
-    assert batch_box(chunk) == box.serialize()
-    assert batch_box(memoryview(chunk)) == box.serialize()
+    assert encode_batch_box(chunk) == box.serialize()
+    assert encode_batch_box(memoryview(chunk)) == box.serialize()
 
 
 def test_append_larger_than_an_amp_box_is_chunked():
@@ -131,7 +131,7 @@ def test_message_batch_encoder_rejects_a_payload_over_the_amp_size_limit():
     one, two = world.members
     assert PAYLOAD_BYTES_MAX < 65_536
     with pytest.raises(Exception, match="format requires"):
-        batch_box(bytes(65_536))
+        encode_batch_box(bytes(65_536))
     one.transport.send([append(bytes(70_000))])
     world.run(0.01)
     assert len(two.messages) == 1

@@ -8,7 +8,7 @@ from twisted.internet.task import Clock
 
 from kvd.config import Config
 from kvd.errors import ConfigError
-from kvd.replica.transport.commands import Declined
+from kvd.replica.transport.commands import RpcDeclined
 from kvd.server.autopilot import survey
 from kvd.server.autopilot.survey import PeerSurveyor, StatusReport, derive_shared_key
 from kvd.server.discovery.failures import DiscoveryFailed, Unreachable
@@ -108,19 +108,21 @@ def test_replayed_or_reflected_response_to_a_peer_query_is_rejected(monkeypatch)
         responses.append(peer.handle_request(request))
         return succeed(responses[0])
 
-    monkeypatch.setattr(survey, "send_survey", respond_with_first_response)
+    monkeypatch.setattr(survey, "request_autopilot_status", respond_with_first_response)
     assert result_of(caller.query_all_peers()).reports == [peer.report(1)]
     rejected = survey.SurveyResult(
         [], [], ["http://m2:1: the response is not authentic"]
     )
     assert result_of(caller.query_all_peers()) == rejected
-    monkeypatch.setattr(survey, "send_survey", lambda *args: succeed(args[-1]))
+    monkeypatch.setattr(
+        survey, "request_autopilot_status", lambda *args: succeed(args[-1])
+    )
     assert result_of(caller.query_all_peers()) == rejected
 
 
 @pytest.mark.parametrize("request_body", [b"", b"x" * 11, b"x" * 100])
 def test_peer_query_without_the_shared_key_is_declined(request_body):
-    with pytest.raises(Declined):
+    with pytest.raises(RpcDeclined):
         surveyor(1).handle_request(request_body)
 
 

@@ -13,11 +13,11 @@ from twisted.logger import globalLogPublisher
 
 from kvd.config import Config
 from kvd.errors import ConfigError, StorageError, UpgradeRequired
-from kvd.raft.codec import encode_change
+from kvd.raft.codec import encode_config_change
 from kvd.raft.messages import (
     AppendEntries,
-    ChangeKind,
     ConfigChange,
+    ConfigChangeKind,
     Configuration,
     Entry,
     EntryKind,
@@ -28,8 +28,8 @@ from kvd.replica.apply.request import (
     NO_REQUEST,
     Request,
     RequestId,
+    add_request_id_to_change,
     encode_request,
-    tag_change,
 )
 from kvd.replica.storage.backup import back_up
 from kvd.replica.storage.data_dir import Identity, StorageSettings
@@ -419,7 +419,7 @@ def bootstrapped_storage(*, snapshot=False):
         machines = Machines()
         for member in three_member_records():
             change = ConfigChange(
-                ChangeKind.ADD_VOTER, member.member_id, encode_record(member)
+                ConfigChangeKind.ADD_VOTER, member.member_id, encode_record(member)
             )
             machines.change(change)
         meta = SnapshotMeta(3, 1, Configuration(frozenset({ME, 2, 3})))
@@ -434,7 +434,9 @@ def storage_with_committed_snapshot():
     machines = Machines()
     for member in three_member_records():
         machines.change(
-            ConfigChange(ChangeKind.ADD_VOTER, member.member_id, encode_record(member))
+            ConfigChange(
+                ConfigChangeKind.ADD_VOTER, member.member_id, encode_record(member)
+            )
         )
     for index in range(4, 8):
         machines.applier.apply(entry(index, 2))
@@ -460,7 +462,7 @@ def final_member_ids(machine):
     cluster = ClusterMachine()
     if machine.recovered.snapshot:
         for member in three_member_records():
-            kind, id_ = ChangeKind.ADD_VOTER, member.member_id
+            kind, id_ = ConfigChangeKind.ADD_VOTER, member.member_id
             cluster.change(ConfigChange(kind, id_, encode_record(member)))
     replay_membership(cluster, machine.recovered.entries)
     return [record.member_id for record in cluster.members()]
@@ -484,8 +486,10 @@ def test_force_new_cluster_keeps_uncommitted_entries():
 def with_pending_removals(machine):
     """Append removals of the other members to this member's Raft log only."""
     for index, member_id in enumerate((2, 3), 8):
-        change = tag_change(ConfigChange(ChangeKind.REMOVE, member_id), NO_REQUEST)
-        entry_ = Entry(index, 2, EntryKind.CHANGE, encode_change(change))
+        change = add_request_id_to_change(
+            ConfigChange(ConfigChangeKind.REMOVE, member_id), NO_REQUEST
+        )
+        entry_ = Entry(index, 2, EntryKind.CHANGE, encode_config_change(change))
         machine.save(HardState(term=2, vote=2, commit=index - 1), [entry_])
     return machine
 
@@ -508,8 +512,10 @@ def test_force_new_cluster_commits_a_removal_that_lacked_a_quorum():
 
 def test_force_new_cluster_on_a_removed_member_fails_with_advice():
     machine = bootstrapped_storage()
-    change = tag_change(ConfigChange(ChangeKind.REMOVE, ME), NO_REQUEST)
-    gone = Entry(8, 2, EntryKind.CHANGE, encode_change(change))
+    change = add_request_id_to_change(
+        ConfigChange(ConfigChangeKind.REMOVE, ME), NO_REQUEST
+    )
+    gone = Entry(8, 2, EntryKind.CHANGE, encode_config_change(change))
     machine.save(HardState(term=2, vote=2, commit=8), [gone])
     machine.reopen()
     with pytest.raises(

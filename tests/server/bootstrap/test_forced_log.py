@@ -5,11 +5,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvd.errors import InvariantViolated
-from kvd.raft.codec import encode_change
-from kvd.raft.membership import configuration_after
+from kvd.raft.codec import encode_config_change
+from kvd.raft.membership import configuration_after_change
 from kvd.raft.messages import (
-    ChangeKind,
     ConfigChange,
+    ConfigChangeKind,
     Configuration,
     Entry,
     EntryKind,
@@ -19,8 +19,8 @@ from kvd.replica.apply.request import (
     NO_REQUEST,
     Request,
     RequestId,
+    add_request_id_to_change,
     encode_request,
-    tag_change,
 )
 from kvd.server.bootstrap.forced_log import (
     build_committed_entries,
@@ -43,7 +43,9 @@ def record(member_id, *urls, learner=False, name=""):
 
 
 def add_member_change(member):
-    kind = ChangeKind.ADD_LEARNER if member.learner else ChangeKind.ADD_VOTER
+    kind = (
+        ConfigChangeKind.ADD_LEARNER if member.learner else ConfigChangeKind.ADD_VOTER
+    )
     return ConfigChange(kind, member.member_id, encode_record(member))
 
 
@@ -118,7 +120,7 @@ def test_member_is_added_to_an_empty_cluster():
 
 def test_removed_member_cannot_be_added_again():
     cluster = cluster_of(record(1), record(2))
-    cluster.change(ConfigChange(ChangeKind.REMOVE, 2))
+    cluster.change(ConfigChange(ConfigChangeKind.REMOVE, 2))
     with pytest.raises(InvariantViolated):
         changes_to_single_member(cluster, record(2))
 
@@ -147,7 +149,7 @@ def test_forcing_a_new_cluster_reduces_any_membership_to_a_single_voter(
     changes = changes_to_single_member(cluster, record(me, HERE, name="own"))
     configuration = before
     for change in changes:
-        configuration = configuration_after(configuration, change)
+        configuration = configuration_after_change(configuration, change)
         assert configuration.voters, "there is always a voter"
     assert configuration == Configuration(frozenset({me}))
     assert configuration_of(cluster) == configuration
@@ -155,7 +157,10 @@ def test_forcing_a_new_cluster_reduces_any_membership_to_a_single_voter(
 
 
 def test_forcing_a_new_cluster_commits_the_whole_log_in_a_new_term():
-    changes = [ConfigChange(ChangeKind.REMOVE, 1), ConfigChange(ChangeKind.REMOVE, 2)]
+    changes = [
+        ConfigChange(ConfigChangeKind.REMOVE, 1),
+        ConfigChange(ConfigChangeKind.REMOVE, 2),
+    ]
     hard_state, entries = build_committed_entries(
         changes, last_index=7, member_id=3, term=4
     )
@@ -174,8 +179,8 @@ def entry(index, kind, data):
 
 def test_rebuilding_membership_from_the_log_applies_only_membership_entries():
     cluster = ClusterMachine()
-    change = encode_change(
-        tag_change(add_member_change(record(1, name="old")), NO_REQUEST)
+    change = encode_config_change(
+        add_request_id_to_change(add_member_change(record(1, name="old")), NO_REQUEST)
     )
     reported = encode_publish_request(1, "new", ("http://127.0.0.1:2379",))
 

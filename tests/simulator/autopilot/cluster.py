@@ -19,7 +19,7 @@ from twisted.internet.defer import CancelledError
 
 from kvd.config import Config
 from kvd.errors import Quarantined, RequestError
-from kvd.raft.messages import ChangeKind
+from kvd.raft.messages import ConfigChangeKind
 from kvd.raft.quorum import majority
 from kvd.replica.storage.data_dir import decode_identity
 from kvd.replica.storage.directory_identity import decode_directory_identity
@@ -302,11 +302,11 @@ class AutopilotCluster(World):
     def _check_change(self, leader, change) -> None:
         own, now = leader.identity.member_id, self.timeline.now
         target = leader.cluster.member(change.member_id)
-        if target is None or change.kind is ChangeKind.ADD_VOTER:
+        if target is None or change.kind is ConfigChangeKind.ADD_VOTER:
             self.counts["added" if target is None else "promoted"] += 1
             return
         self._record_reachability()
-        is_removal = change.kind is ChangeKind.REMOVE
+        is_removal = change.kind is ConfigChangeKind.REMOVE
         self.counts["removed" if is_removal else "demoted"] += 1
         # Reconnecting after a partition takes a few seconds, because of the backoff.
         link = frozenset((own, target.member_id))

@@ -8,7 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kvd.errors import RequestError, StorageError
-from kvd.raft.messages import ChangeKind, ConfigChange
+from kvd.raft.messages import ConfigChange, ConfigChangeKind
 from kvd.store.membership.codec import (
     decode_record,
     encode_publish_request,
@@ -31,7 +31,7 @@ def record(n: int, **fields: object) -> MemberRecord:
     return attrs.evolve(MemberRecord(n, "", (f"http://h{n}:2380",), ()), **fields)
 
 
-def add(cluster, made, kind=ChangeKind.ADD_VOTER):
+def add(cluster, made, kind=ConfigChangeKind.ADD_VOTER):
     return cluster.change(ConfigChange(kind, made.member_id, encode_record(made)))
 
 
@@ -58,9 +58,9 @@ def test_membership_changes_increment_the_v2_read_statistics_as_in_etcd(cluster)
     here, gone = "/0/members", "/0/removed_members"
     add(cluster, record(1))  # rejected
     assert looks() == [(here, True), (gone, False)]
-    cluster.change(ConfigChange(ChangeKind.REMOVE, 2))
+    cluster.change(ConfigChange(ConfigChangeKind.REMOVE, 2))
     assert looks() == [(here, True), (gone, False)]
-    cluster.change(ConfigChange(ChangeKind.REMOVE, 2))
+    cluster.change(ConfigChange(ConfigChangeKind.REMOVE, 2))
     assert looks() == [(here, True), (gone, True)]
 
 
@@ -117,23 +117,23 @@ def test_duplicate_member_id_or_peer_url_is_rejected(cluster):
 def test_most_recently_removed_member_ids_are_remembered(cluster):
     for n in range(4, FORMER_MAX + 6):
         add(cluster, record(n))
-        cluster.change(ConfigChange(ChangeKind.REMOVE, n))
+        cluster.change(ConfigChange(ConfigChangeKind.REMOVE, n))
     assert len(cluster.former) == FORMER_MAX
     assert next(iter(cluster.former)) == 6
     assert cluster.former[6] == record(6)
 
 
 def test_removed_member_id_cannot_be_reused(cluster):
-    assert cluster.change(ConfigChange(ChangeKind.REMOVE, 0xAB)) == RejectedChange(
-        RejectionReason.NOT_FOUND, 0xAB
-    )
-    assert cluster.change(ConfigChange(ChangeKind.REMOVE, 3)) == record(3)
+    assert cluster.change(
+        ConfigChange(ConfigChangeKind.REMOVE, 0xAB)
+    ) == RejectedChange(RejectionReason.NOT_FOUND, 0xAB)
+    assert cluster.change(ConfigChange(ConfigChangeKind.REMOVE, 3)) == record(3)
     assert writes(cluster) == [
         ("delete", "/0/members/3"),
         ("create", "/0/removed_members/3"),
     ]
     assert cluster.removed == {3}
-    for kind in ChangeKind:
+    for kind in ConfigChangeKind:
         change = ConfigChange(kind, 3, encode_record(record(3)))
         assert rejection_reason(cluster.change(change)) is RejectionReason.REMOVED
     notified = apply_request(cluster, encode_publish_request(3, "again", ()))
@@ -142,44 +142,44 @@ def test_removed_member_id_cannot_be_reused(cluster):
 
 
 def test_last_voter_cannot_be_removed(cluster):
-    cluster.change(ConfigChange(ChangeKind.REMOVE, 1))
-    cluster.change(ConfigChange(ChangeKind.REMOVE, 2))
-    add(cluster, record(4), ChangeKind.ADD_LEARNER)
-    last = cluster.change(ConfigChange(ChangeKind.REMOVE, 3))
+    cluster.change(ConfigChange(ConfigChangeKind.REMOVE, 1))
+    cluster.change(ConfigChange(ConfigChangeKind.REMOVE, 2))
+    add(cluster, record(4), ConfigChangeKind.ADD_LEARNER)
+    last = cluster.change(ConfigChange(ConfigChangeKind.REMOVE, 3))
     assert rejection_reason(last) is RejectionReason.LAST_VOTER
-    assert cluster.change(ConfigChange(ChangeKind.REMOVE, 4)).learner
+    assert cluster.change(ConfigChange(ConfigChangeKind.REMOVE, 4)).learner
 
 
 def test_member_update_changes_only_the_peer_urls(cluster):
     apply_request(cluster, encode_publish_request(1, "one", ("http://c:1",)))
     cluster.take_v2_writes()
     given = record(1, peer_urls=("http://new:1",), name="ignored")
-    updated = add(cluster, given, ChangeKind.UPDATE)
+    updated = add(cluster, given, ConfigChangeKind.UPDATE)
     assert updated == record(
         1, name="one", peer_urls=("http://new:1",), client_urls=("http://c:1",)
     )
     (write,) = only_writes(cluster)
     assert write[:2] == ("update", "/0/members/1/raftAttributes")
     assert write.value == '{"peerURLs": ["http://new:1"]}'
-    own = add(cluster, given, ChangeKind.UPDATE)
+    own = add(cluster, given, ConfigChangeKind.UPDATE)
     assert own == updated  # Keeping its own URL is allowed, and consumes an index.
     assert len(writes(cluster)) == 1
-    missing = add(cluster, record(9), ChangeKind.UPDATE)
+    missing = add(cluster, record(9), ConfigChangeKind.UPDATE)
     assert rejection_reason(missing) is RejectionReason.NOT_FOUND
     taken = record(1, peer_urls=("http://h2:2380",))
-    assert rejection_reason(add(cluster, taken, ChangeKind.UPDATE)) is (
+    assert rejection_reason(add(cluster, taken, ConfigChangeKind.UPDATE)) is (
         RejectionReason.PEER_URL_EXISTS
     )
 
 
 def test_a_learner_is_promoted_by_adding_it_as_a_voter(cluster):
-    learner = add(cluster, record(4), ChangeKind.ADD_LEARNER)
+    learner = add(cluster, record(4), ConfigChangeKind.ADD_LEARNER)
     assert learner.learner
     (write,) = only_writes(cluster)
     assert write.value == '{"peerURLs": ["http://h4:2380"]}'
-    again = add(cluster, record(4), ChangeKind.ADD_LEARNER)
+    again = add(cluster, record(4), ConfigChangeKind.ADD_LEARNER)
     assert rejection_reason(again) is RejectionReason.ID_EXISTS
-    promoted = cluster.change(ConfigChange(ChangeKind.ADD_VOTER, 4))
+    promoted = cluster.change(ConfigChange(ConfigChangeKind.ADD_VOTER, 4))
     assert promoted == record(4)
     assert cluster.member(4) == promoted
     assert writes(cluster) == [], "the v2 index would change"
@@ -192,26 +192,28 @@ def manual_learner(n: int) -> MemberRecord:
 def test_cluster_allows_only_one_learner_that_is_exempt_from_automatic_promotion(
     cluster,
 ):
-    learner = add(cluster, manual_learner(4), ChangeKind.ADD_LEARNER)
+    learner = add(cluster, manual_learner(4), ConfigChangeKind.ADD_LEARNER)
     assert (learner.learner, learner.stays_learner) == (True, True)
     assert [id_ for id_ in range(1, 6) if cluster.stays_learner(id_)] == [4]
-    second = add(cluster, manual_learner(5), ChangeKind.ADD_LEARNER)
+    second = add(cluster, manual_learner(5), ConfigChangeKind.ADD_LEARNER)
     assert rejection_reason(second) is RejectionReason.TOO_MANY_LEARNERS
-    again = add(cluster, manual_learner(4), ChangeKind.ADD_LEARNER)
+    again = add(cluster, manual_learner(4), ConfigChangeKind.ADD_LEARNER)
     assert rejection_reason(again) is RejectionReason.ID_EXISTS
     same_url = attrs.evolve(manual_learner(5), peer_urls=learner.peer_urls)
-    outcome = add(cluster, same_url, ChangeKind.ADD_LEARNER)
+    outcome = add(cluster, same_url, ConfigChangeKind.ADD_LEARNER)
     assert rejection_reason(outcome) is RejectionReason.PEER_URL_EXISTS
-    assert add(cluster, record(5), ChangeKind.ADD_LEARNER).learner
-    promoted = cluster.change(ConfigChange(ChangeKind.ADD_VOTER, 4))
+    assert add(cluster, record(5), ConfigChangeKind.ADD_LEARNER).learner
+    promoted = cluster.change(ConfigChange(ConfigChangeKind.ADD_VOTER, 4))
     assert promoted == record(4)
-    assert add(cluster, manual_learner(6), ChangeKind.ADD_LEARNER).stays_learner
+    assert add(cluster, manual_learner(6), ConfigChangeKind.ADD_LEARNER).stays_learner
 
 
 def test_learner_stays_a_learner_when_its_peer_urls_change(cluster):
     # etcd had a bug that promoted such a learner (T33).
-    learner = add(cluster, manual_learner(4), ChangeKind.ADD_LEARNER)
-    moved = add(cluster, record(4, peer_urls=("http://new:1",)), ChangeKind.UPDATE)
+    learner = add(cluster, manual_learner(4), ConfigChangeKind.ADD_LEARNER)
+    moved = add(
+        cluster, record(4, peer_urls=("http://new:1",)), ConfigChangeKind.UPDATE
+    )
     assert moved == attrs.evolve(learner, peer_urls=("http://new:1",))
 
 
@@ -234,7 +236,7 @@ def test_learner_stays_a_learner_when_its_peer_urls_change(cluster):
     ],
 )
 def test_malformed_member_record_is_rejected(cluster, context):
-    change = ConfigChange(ChangeKind.ADD_VOTER, 4, context)
+    change = ConfigChange(ConfigChangeKind.ADD_VOTER, 4, context)
     assert rejection_reason(cluster.change(change)) is RejectionReason.UNDECODABLE
     assert len(cluster.members()) == 3
 
@@ -287,8 +289,8 @@ def test_member_record_round_trips(made):
 
 
 def test_snapshot_preserves_members_removed_member_ids_and_the_cluster_version(cluster):
-    cluster.change(ConfigChange(ChangeKind.REMOVE, 3))
-    add(cluster, record(2**64 - 1), ChangeKind.ADD_LEARNER)
+    cluster.change(ConfigChange(ConfigChangeKind.REMOVE, 3))
+    add(cluster, record(2**64 - 1), ConfigChangeKind.ADD_LEARNER)
     apply_request(cluster, encode_publish_request(1, "one", ("http://c:1",)))
     apply_request(cluster, encode_version_request("3.4.0"))
     section = cluster.snapshot()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import attrs
 import pytest
 
-from kvd.raft.messages import ChangeKind, ConfigChange
+from kvd.raft.messages import ConfigChange, ConfigChangeKind
 from kvd.store.membership.cluster_info import (
     ClusterInfo,
     decode_cluster_info,
@@ -62,7 +62,7 @@ def test_data_directory_ids_logged_before_the_local_member_joined_are_ignored(cl
 def test_removed_member_still_knows_the_data_directory_ids_of_the_members(cluster):
     """A removed leader must not count responses from a member that lost its data."""
     apply_request(cluster, encode_publish_request(2, "two", ("http://c2:2379",), 0xF2))
-    cluster.change(ConfigChange(ChangeKind.REMOVE, 3))
+    cluster.change(ConfigChange(ConfigChangeKind.REMOVE, 3))
     assert directory_ids(cluster, initial_members={}, own_id=3).id_of(2) == 0xF2
 
 

@@ -3,7 +3,7 @@
 import pytest
 
 from kvd.errors import UpgradeRequired
-from kvd.raft.messages import ChangeKind, ConfigChange
+from kvd.raft.messages import ConfigChange, ConfigChangeKind
 from kvd.store.membership.cluster_info import (
     ClusterInfo,
     decode_cluster_info,
@@ -20,7 +20,7 @@ from kvd.store.membership.members import MemberRecord, RejectionReason
 from kvd.store.state_machine import run_to_completion
 
 
-def add(cluster, member_id, kind=ChangeKind.ADD_VOTER):
+def add(cluster, member_id, kind=ConfigChangeKind.ADD_VOTER):
     record = MemberRecord(member_id, "", (f"http://h{member_id}:2380",), ())
     cluster.change(ConfigChange(kind, member_id, encode_record(record)))
 
@@ -76,7 +76,7 @@ def test_feature_level_rises_only_as_far_as_all_members_support_and_never_falls(
 
 def test_learners_and_unstarted_members_limit_the_feature_level():
     cluster = cluster_of(2, 2)
-    add(cluster, 3, ChangeKind.ADD_LEARNER)
+    add(cluster, 3, ConfigChangeKind.ADD_LEARNER)
     assert raise_level(cluster, 2) == 1
     publish(cluster, 3, 2)
     assert raise_level(cluster, 2) == 2
@@ -84,7 +84,7 @@ def test_learners_and_unstarted_members_limit_the_feature_level():
 
 def test_removed_member_does_not_limit_the_feature_level():
     cluster = cluster_of(2, 1)
-    cluster.change(ConfigChange(ChangeKind.REMOVE, 2))
+    cluster.change(ConfigChange(ConfigChangeKind.REMOVE, 2))
     assert raise_level(cluster, 2) == 2
 
 
@@ -156,7 +156,7 @@ def test_autopilot_attributes_are_stored_only_from_feature_level_5(level, stored
 
 def test_voter_can_be_demoted_only_from_feature_level_5_and_if_other_voters_remain():
     def demote(member_id):
-        return cluster.change(ConfigChange(ChangeKind.ADD_LEARNER, member_id))
+        return cluster.change(ConfigChange(ConfigChangeKind.ADD_LEARNER, member_id))
 
     cluster = cluster_of(5, 5)
     assert demote(2).reason is RejectionReason.UNDECODABLE
