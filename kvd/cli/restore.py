@@ -193,7 +193,7 @@ def _state_from_v3_store(v3: V3) -> ReplayedState:
     # Serialize the state to a kvd snapshot and load it again, which also proves that a
     # member will be able to read the data.
     state = ReplayedState()
-    state.load(applier.snapshot())
+    state.load_snapshot(applier.snapshot())
     return state
 
 

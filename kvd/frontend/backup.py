@@ -47,7 +47,7 @@ class BackupApi:
             await source.node.read_index()
             if not await self._port.is_from_root(request):
                 return plain_error(401, "a backup needs a user with the root role")
-            point = await source.current_point()
+            point = await source.current_restore_point()
         except Unavailable as error:
             return plain_error(503, str(error))
         if len(self._streams) >= STREAMS_MAX:

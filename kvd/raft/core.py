@@ -57,12 +57,12 @@ class Raft(State):
         return self.me
 
     @property
-    def is_transferring(self) -> bool:
+    def is_transferring_leadership(self) -> bool:
         """True during a leadership transfer; the leader rejects proposals meanwhile."""
         return self.transferring_to != NOBODY
 
     @property
-    def is_leaving(self) -> bool:
+    def is_being_removed(self) -> bool:
         """
         True while this leader's own removal or demotion is in progress.
 
@@ -71,7 +71,7 @@ class Raft(State):
         """
         return self.leaving_at != 0
 
-    def applied_bytes(self, after: int) -> int:
+    def applied_bytes_after(self, after: int) -> int:
         """Return the size in bytes of the applied log entries above index ``after``."""
         return self.log.bytes_between(after, self.applied_index)
 
@@ -141,7 +141,9 @@ class Raft(State):
         )
         return True
 
-    def propose_change(self, change: ConfigChange) -> ConfigChangeRejection | None:
+    def propose_config_change(
+        self, change: ConfigChange
+    ) -> ConfigChangeRejection | None:
         """
         Append a membership change to the Raft log, or forward it to the leader.
 
@@ -167,7 +169,7 @@ class Raft(State):
         """
         return reads.request_read_index(self, context)
 
-    def transfer(self, target: int) -> bool:
+    def transfer_leadership(self, target: int) -> bool:
         """Start a leadership transfer to ``target``; return False if impossible."""
         return transfer.start(self, target)
 
@@ -191,23 +193,23 @@ class Raft(State):
         """
         ready.on_persisted(self, persist)
 
-    def applied(self, index: int) -> None:
+    def report_applied(self, index: int) -> None:
         """Record that the state machines have applied all entries up to ``index``."""
         ready.on_applied(self, index)
 
-    def apply_change(self, change: ConfigChange) -> Configuration:
-        """Apply a committed membership change. Call this before :meth:`applied`."""
+    def apply_config_change(self, change: ConfigChange) -> Configuration:
+        """Apply a committed membership change. Call this before :meth:`report_applied`."""
         return membership.apply(self, change)
 
-    def skip_change(self) -> None:
+    def skip_config_change(self) -> None:
         """Skip a committed membership change that the state machine rejected."""
-        membership.skip_change(self)
+        membership.skip_config_change(self)
 
-    def restored(self, meta: SnapshotMeta) -> None:
+    def report_snapshot_restored(self, meta: SnapshotMeta) -> None:
         """Record that the state machines loaded the snapshot from ``Ready.restore``."""
         snapshots.on_snapshot_restored(self, meta)
 
-    def snapshot_made(self, meta: SnapshotMeta) -> None:
+    def report_snapshot_saved(self, meta: SnapshotMeta) -> None:
         """Record that a locally created snapshot is durable."""
         snapshots.on_snapshot_created(self, meta)
 

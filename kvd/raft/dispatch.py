@@ -58,7 +58,7 @@ TERM_FIRST_MAX: Final = 1 << 62
 def step(state: State, message: Message) -> None:
     """Process a Raft message from a peer."""
     if message.to != state.me or message.sender == state.me:
-        state.notice("misaddressed_message", sender=f"{message.sender:x}")
+        state.record_event("misaddressed_message", sender=f"{message.sender:x}")
         return
     if message.term - state.term > TERM_STEP_MAX and (
         state.term or message.term > TERM_FIRST_MAX
@@ -117,7 +117,7 @@ def _log_implausible_term(state: State, message: Message) -> None:
     """
     if message.sender != state.last_rejected_sender:
         state.last_rejected_sender = message.sender
-        state.notice(
+        state.record_event(
             "term_rejected",
             sender=f"{message.sender:x}",
             term=message.term,
@@ -207,7 +207,7 @@ def _handle_propose(state: State, message: Propose) -> None:
     if normal and (
         state.role is not Role.LEADER or not replication.propose(state, normal)
     ):
-        state.notice("proposals_dropped", sender=f"{message.sender:x}")
+        state.record_event("proposals_dropped", sender=f"{message.sender:x}")
     for kind, data in message.proposals:
         if kind is EntryKind.CHANGE:
             membership.handle_forwarded_change(state, message.sender, data)

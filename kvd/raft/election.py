@@ -44,7 +44,7 @@ def _tick_leader(state: State) -> None:
     if state.election_elapsed >= config.election_ticks:
         state.election_elapsed = 0
         if config.check_quorum and not is_quorum_active(state):
-            state.notice("stepped_down", reason="lost contact with a quorum")
+            state.record_event("stepped_down", reason="lost contact with a quorum")
             roles.become_follower(state, state.term, NOBODY)
             return
         for progress in state.progress.values():
@@ -92,7 +92,7 @@ def campaign(state: State, *, transfer: bool = False) -> None:
 
 def _start_election(state: State, *, transfer: bool) -> None:
     roles.become_candidate(state)
-    state.notice("campaigning", term=state.term)
+    state.record_event("campaigning", term=state.term)
     _request_votes(state, state.term, pre=False, transfer=transfer)
 
 
@@ -199,7 +199,7 @@ def is_log_up_to_date(state: State, message: RequestVote) -> bool:
 
 def _commit_index_and_term(state: State) -> tuple[int, int]:
     """Return the commit index and its term, to include in vote messages."""
-    commit = state.settled_commit
+    commit = state.announceable_commit_index
     return commit, max(state.log.term(commit), 0)
 
 
@@ -219,7 +219,7 @@ def adopt_commit_index(state: State, message: RequestVote | VoteResponse) -> Non
         or state.log.term(commit) != message.commit_term
     ):
         return
-    outdated = state.log.has_change_between(state.commit, commit)
+    outdated = state.log.has_config_change_between(state.commit, commit)
     state.commit_to(commit)
     if outdated and state.role is not Role.FOLLOWER:
         roles.become_follower(state, state.term, NOBODY)

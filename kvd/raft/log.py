@@ -55,15 +55,15 @@ class Log:
 
     __slots__ = (
         "_base",
-        "_ends",
         "_cached_slice",
+        "_ends",
         "changes",
         "entries",
-        "submitted",
         "last",
         "offset",
         "offset_term",
         "stable",
+        "submitted",
     )
 
     def __init__(self, offset: int, offset_term: int) -> None:
@@ -137,7 +137,7 @@ class Log:
         position = bisect_right(self._ends, limit, start, last - self.offset)
         return max(self.offset + position, first)
 
-    def start_of_tail_within(self, last: int, bytes_max: int) -> int:
+    def compaction_index_keeping_bytes(self, last: int, bytes_max: int) -> int:
         """
         Find the longest run of entries that ends at ``last`` and fits in ``bytes_max``.
 
@@ -148,7 +148,7 @@ class Log:
             return self.offset
         return self.offset + bisect_left(self._ends, threshold) + 1
 
-    def last_index_up_to_term(self, index: int, term: int) -> int:
+    def find_conflict_by_term(self, index: int, term: int) -> int:
         """
         Return the highest index up to ``index`` whose term is at most ``term``.
 
@@ -162,7 +162,7 @@ class Log:
             return max(self.offset - 1, 0)
         return self.offset + position
 
-    def has_change_between(self, after: int, last: int) -> bool:
+    def has_config_change_between(self, after: int, last: int) -> bool:
         """True if there is a membership change entry in (``after``, ``last``]."""
         return any(after < index <= last for index in self.changes)
 
@@ -209,7 +209,7 @@ class Log:
         self.changes = [change for change in self.changes if change > index]
         self._cached_slice = (0, 0, ())
 
-    def load_durable(self, entries: Iterable[Entry]) -> None:
+    def load_durable_entries(self, entries: Iterable[Entry]) -> None:
         """Append entries that were recovered from disk, and mark them as durable."""
         found = list(entries)
         for before, entry in pairwise(found):

@@ -64,7 +64,7 @@ def propose(state: State, change: ConfigChange) -> ConfigChangeRejection | None:
     """
     if state.leader == NOBODY:
         return ConfigChangeRejection.NO_LEADER
-    if state.has_unapplied_change:
+    if state.has_unapplied_config_change:
         return ConfigChangeRejection.PENDING
     data = encode_config_change(change)
     if state.role is not Role.LEADER:
@@ -89,7 +89,7 @@ def handle_forwarded_change(state: State, sender: int, data: bytes) -> None:
     if state.role is Role.LEADER:
         rejection = propose(state, decode_config_change(data))
     if rejection is not None:
-        state.notice("change_rejected", reason=rejection.value)
+        state.record_event("change_rejected", reason=rejection.value)
         state.messages.append(
             ConfigChangeRejected(sender, state.me, 0, rejection, data)
         )
@@ -109,7 +109,7 @@ def _detect_own_removal(state: State) -> None:
 
 def _pending_configuration(state: State) -> Configuration:
     """Return the configuration that will apply after any pending membership change."""
-    if not state.has_unapplied_change:
+    if not state.has_unapplied_config_change:
         return state.configuration
     index = state.log.changes[-1]
     change = decode_config_change(state.log.slice(index, index)[0].data)
@@ -127,7 +127,7 @@ def is_leader_being_removed(state: State) -> bool:
 
 def on_elected_leader(state: State) -> None:
     """After an election, check whether an unapplied change removes this new leader."""
-    if state.has_unapplied_change:
+    if state.has_unapplied_config_change:
         _detect_own_removal(state)
 
 
@@ -170,7 +170,7 @@ def promotable_learner(state: State, among: Mapping[int, int]) -> int:
     The learner must be accepting appends and lag very little, because a quorum may
     depend on it as soon as it becomes a voter.
     """
-    if state.role is Role.LEADER and not state.has_unapplied_change:
+    if state.role is Role.LEADER and not state.has_unapplied_config_change:
         for learner in sorted(state.configuration.learners.intersection(among)):
             progress = state.progress[learner]
             if progress.match < among[learner]:
@@ -220,7 +220,7 @@ def apply(state: State, change: ConfigChange) -> Configuration:
     state.configuration = configuration_after_change(before, change)
     state.pending_changes -= 1
     if state.configuration != before:
-        state.notice(
+        state.record_event(
             "configuration_changed",
             change=change.kind.name,
             member=f"{change.member_id:x}",
@@ -269,17 +269,19 @@ def advance_established_index(state: State) -> None:
     """
     settled = highest_value_on_quorum(
         [
-            state.settled_commit if voter == state.me else state.progress[voter].settled
+            state.announceable_commit_index
+            if voter == state.me
+            else state.progress[voter].settled
             for voter in state.configuration.voters
         ]
     )
     before = state.established
     state.established = max(before, min(settled, state.applied_index))
-    if state.log.has_change_between(before, state.established):
+    if state.log.has_config_change_between(before, state.established):
         # Send heartbeats now, to tell followers that a majority has stored the commit
         # of the membership change.
         reads.start_heartbeat_round(state)
-    if not state.is_voter and state.is_established:
+    if not state.is_voter and state.is_config_known_to_quorum:
         _step_down(state)
 
 
@@ -295,11 +297,11 @@ def _step_down(state: State) -> None:
     voters = [state.progress[voter] for voter in state.configuration.voters]
     best = max(voters, key=lambda it: (it.match, it.writable, it.member_id))
     state.messages.append(TimeoutNow(best.member_id, state.me, state.term))
-    state.notice("stepped_down", reason="removed")
+    state.record_event("stepped_down", reason="removed")
     roles.become_follower(state, state.term, NOBODY)
 
 
-def skip_change(state: State) -> None:
+def skip_config_change(state: State) -> None:
     """Skip a committed membership change that the state machine rejected."""
     state.pending_changes -= 1
     if state.is_voter:

@@ -94,7 +94,7 @@ def start_heartbeat_round(state: State) -> None:
     """Send a round of heartbeats, which also confirms the waiting reads."""
     state.round += 1
     me, term, commit, number = state.me, state.term, state.commit, state.round
-    safe_commit = state.settled_commit
+    safe_commit = state.announceable_commit_index
     reads, learners = state.reads, state.configuration.learners
     for member_id, progress in state.progress.items():
         if member_id != me:

@@ -66,7 +66,7 @@ def _must_persist(state: State) -> bool:
         or state.term != handed.term
         or state.vote != handed.vote
         or state.incoming is not None
-        or state.log.has_change_between(handed.commit, state.commit)
+        or state.log.has_config_change_between(handed.commit, state.commit)
     )
 
 
@@ -111,7 +111,7 @@ def _last_index_to_apply(state: State) -> int:
     """
     if state.log.offset > state.delivered_index:
         return state.delivered_index
-    return min(state.settled_commit, state.log.stable)
+    return min(state.announceable_commit_index, state.log.stable)
 
 
 def _next_committed_entries(state: State) -> tuple[Entry, ...]:
@@ -134,9 +134,9 @@ def on_persisted(state: State, persist: PersistRequest) -> None:
     )
     state.persisting = None
     if persist.hard_state is not None:
-        settled = state.settled_commit
+        settled = state.announceable_commit_index
         state.durable_state = persist.hard_state
-        if state.settled_commit > settled:
+        if state.announceable_commit_index > settled:
             # The disk now records that a membership change is committed, so this member
             # may tell its peers about that commit.
             if state.role is Role.LEADER:

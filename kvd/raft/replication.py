@@ -79,7 +79,7 @@ def send(state: State, progress: Progress) -> None:
         while progress.next <= last and not _is_inflight_window_full(state, progress):
             if not _send_entries(state, progress):
                 return
-        if progress.sent_commit < state.settled_commit:
+        if progress.sent_commit < state.announceable_commit_index:
             send_empty_append(state, progress)
     elif (
         progress.state is ProgressState.PROBE
@@ -134,7 +134,7 @@ def _queue_append_message(
     state: State, progress: Progress, entries: tuple[Entry, ...]
 ) -> None:
     """Queue an AppendEntries message that starts at ``progress.next``."""
-    prev, commit = progress.next - 1, state.settled_commit
+    prev, commit = progress.next - 1, state.announceable_commit_index
     to, term = progress.member_id, state.log.term(prev)
     state.messages.append(
         AppendEntries(to, state.me, state.term, prev, term, entries, commit)
@@ -164,7 +164,7 @@ def _send_snapshot(state: State, progress: Progress) -> None:
         InstallSnapshot(progress.member_id, state.me, state.term, meta)
     )
     progress.become_snapshot(meta.index)
-    state.notice("snapshot_sent", to=f"{progress.member_id:x}", index=meta.index)
+    state.record_event("snapshot_sent", to=f"{progress.member_id:x}", index=meta.index)
 
 
 # -- Leader: responses -----------------------------------------------------------------
@@ -177,14 +177,14 @@ def handle_append_response(state: State, message: AppendResponse) -> None:
     if message.rejected:
         hint = message.hint_index
         if message.hint_term > 0:
-            hint = state.log.last_index_up_to_term(hint, message.hint_term)
+            hint = state.log.find_conflict_by_term(hint, message.hint_term)
         if progress.record_rejection(message.index, hint):
             state.send_wanted = True
         return
     index = message.index
     last = state.log.last
     if index > last:
-        state.notice(
+        state.record_event(
             "invalid_append_response", sender=f"{message.sender:x}", index=index
         )
         return
@@ -213,7 +213,7 @@ def handle_heartbeat_response(state: State, message: HeartbeatResponse) -> None:
         # lost its disk.
         if progress.match and not message.settled:
             handle_unreachable(state, message.sender)
-        elif progress.stalled and message.settled < state.settled_commit:
+        elif progress.stalled and message.settled < state.announceable_commit_index:
             # Heartbeats to learners carry no commit index, so resend it in an append.
             progress.sent_commit = 0
             if progress.state is ProgressState.PROBE:
@@ -351,7 +351,7 @@ def _reject_append(state: State, message: AppendEntries) -> None:
     5.3).
     """
     log = state.log
-    hint = log.last_index_up_to_term(
+    hint = log.find_conflict_by_term(
         min(message.prev_index, log.last), message.prev_term
     )
     hint_term = max(log.term(hint), 0)
@@ -378,7 +378,7 @@ def handle_heartbeat(state: State, message: Heartbeat) -> None:
 
 def send_heartbeat_response(state: State, number: int) -> None:
     """
-    Send the leader a heartbeat response with this member's ``settled_commit``.
+    Send the leader a heartbeat response with this member's ``announceable_commit_index``.
 
     That is the commit index, held back before any membership change whose commit is not
     on the local disk yet. The response does not wait for the disk, so a slow disk
@@ -393,7 +393,7 @@ def send_heartbeat_response(state: State, number: int) -> None:
             state.me,
             state.term,
             number,
-            state.settled_commit,
+            state.announceable_commit_index,
             state.writable,
         )
     )

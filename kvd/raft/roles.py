@@ -30,7 +30,7 @@ def _change_role(state: State, role: Role, term: int, leader: int) -> None:
         state.after_sync.clear()  # Drop unsent responses from the old term.
     if leader != state.leader:
         state.leader = leader
-        state.notice("leader_changed", leader=f"{leader:x}", term=term)
+        state.record_event("leader_changed", leader=f"{leader:x}", term=term)
     state.role = role
     state.votes = {}
     state.transferring_to = NOBODY
@@ -88,4 +88,4 @@ def become_leader(state: State) -> None:
     state.progress[state.me].match = log.stable
     log.append(make_entries(log.last + 1, state.term, EntryKind.NOOP, (b"",)))
     state.send_wanted = True
-    state.notice("elected", term=state.term)
+    state.record_event("elected", term=state.term)

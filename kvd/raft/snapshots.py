@@ -33,7 +33,7 @@ def handle_install_snapshot(state: State, message: InstallSnapshot) -> None:
         log.reset(meta.index, meta.term)
         state.commit_to(meta.index)
         state.incoming = meta
-        state.notice("snapshot_accepted", index=meta.index, term=meta.term)
+        state.record_event("snapshot_accepted", index=meta.index, term=meta.term)
         acknowledge_append(state, message.sender, meta.index)
 
 
@@ -83,7 +83,7 @@ def on_transfer_finished(state: State, member_id: int, ok: bool) -> None:
     if not ok:
         progress.snapshot_index = 0
     progress.become_probe(paused=True)
-    state.notice("snapshot_transfer_finished", to=f"{member_id:x}", ok=ok)
+    state.record_event("snapshot_transfer_finished", to=f"{member_id:x}", ok=ok)
 
 
 def tick(state: State) -> None:

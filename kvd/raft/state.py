@@ -99,9 +99,9 @@ class State:
         self.snapshot = snapshot
         at = snapshot.index if snapshot is not None else 0
         self.log = Log(at, snapshot.term if snapshot is not None else 0)
-        self.log.load_durable(entries)
+        self.log.load_durable_entries(entries)
         self.commit = max(hard_state.commit, at)
-        self._infer_commit_from_changes()
+        self._infer_commit_from_config_changes()
         invariant(
             self.commit <= self.log.last,
             f"index {self.commit} is committed, but the Raft log ends at "
@@ -149,7 +149,7 @@ class State:
         self.last_rejected_sender = NOBODY
         self.persisting: PersistRequest | None = None
 
-    def _infer_commit_from_changes(self) -> None:
+    def _infer_commit_from_config_changes(self) -> None:
         """
         Advance the commit index to the second-to-last membership change in the log.
 
@@ -167,7 +167,7 @@ class State:
         ticks = self.config.election_ticks
         self.election_timeout = ticks + self.randbelow(ticks)
 
-    def notice(self, kind: str, **fields: object) -> None:
+    def record_event(self, kind: str, **fields: object) -> None:
         """Record a Raft event, such as a leader change, for the node to log."""
         self.notices.append(RaftEvent(kind, tuple(fields.items())))
 
@@ -177,7 +177,7 @@ class State:
         self.commit = index
 
     @property
-    def settled_commit(self) -> int:
+    def announceable_commit_index(self) -> int:
         """
         The commit index, capped below any membership change not yet committed on disk.
 
@@ -197,7 +197,7 @@ class State:
         return min(self.commit, first - 1)
 
     @property
-    def is_established(self) -> bool:
+    def is_config_known_to_quorum(self) -> bool:
         """
         True if a majority has recorded each applied membership change as committed.
 
@@ -223,7 +223,7 @@ class State:
         return member_id in configuration.voters or member_id in configuration.learners
 
     @property
-    def has_unapplied_change(self) -> bool:
+    def has_unapplied_config_change(self) -> bool:
         """
         True if the log contains a membership change that has not been applied.
 
@@ -263,7 +263,7 @@ class State:
             and self.restore is None
             and self.restoring is None
             and not self._is_saving_snapshot
-            and not self.log.has_change_between(self.applied_index, self.commit)
+            and not self.log.has_config_change_between(self.applied_index, self.commit)
         )
 
     @property

@@ -33,7 +33,7 @@ def start(state: State, target: int) -> bool:
     if target != state.transferring_to:
         state.transferring_to = target
         state.transfer_elapsed = 0
-        state.notice("transfer_started", target=f"{target:x}")
+        state.record_event("transfer_started", target=f"{target:x}")
         state.send_wanted = True
         maybe_send_timeout_now(state, state.progress[target])
     return True
@@ -49,7 +49,9 @@ def handle_transfer_request(state: State, message: LeadershipTransferRequest) ->
 
 def abort(state: State, reason: str) -> None:
     """Abort the leadership transfer and remain the leader."""
-    state.notice("transfer_aborted", target=f"{state.transferring_to:x}", reason=reason)
+    state.record_event(
+        "transfer_aborted", target=f"{state.transferring_to:x}", reason=reason
+    )
     state.transferring_to = NOBODY
 
 

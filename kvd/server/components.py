@@ -287,7 +287,7 @@ class Components:
             ),
             persistence=self.storage,
             is_removed=lambda member_id: member_id in cluster.removed,
-            is_removal_established=lambda: self.raft.is_established,
+            is_removal_established=lambda: self.raft.is_config_known_to_quorum,
             directory_ids=DirectoryIds(
                 initial_members=self.directory.initial_members,
                 has_started=True,
@@ -295,7 +295,7 @@ class Components:
                 cluster=cluster,
             ),
             may_lead=self.raft.could_be_leader,
-            facts=self._describe_cluster,
+            cluster_info=self._describe_cluster,
             version=partial(version_document, cluster, self.config),
             settings=PeerSettings(queue_bytes_max=self.config.peer_queue_bytes_max),
         )
@@ -325,7 +325,7 @@ class Components:
             on_fatal=self.fatal,
             on_removed=self.removed,
         )
-        self.transport.set_events(node)
+        self.transport.set_event_receiver(node)
         return node
 
     @cached_property
@@ -478,7 +478,7 @@ class Components:
             lease_seconds=self.v3_api.leases.seconds_left,
             client_of=self.audit_log.client_of if self.audit_log else lambda _: "",
             metrics=lambda: self.metrics_page.values(METRICS),
-            sync=lambda: self.storage.log.slowest_sync if self.storage.log else None,
+            sync=lambda: self.storage.wal.slowest_sync if self.storage.wal else None,
             loop_lag=self.watchdog.longest_lag,
             latencies=lambda: self.site.request_latencies(),  # noqa: PLW0108 -- lazy
         )

@@ -213,7 +213,7 @@ class SimulatedDisk:
             raise
         inode.append(data)
 
-    def allocate(self, inode: Inode, size: int) -> bool:
+    def preallocate(self, inode: Inode, size: int) -> bool:
         """Preallocate zeros in a file. A power loss may allocate only some of them."""
         self._check_alive()
         try:
@@ -224,7 +224,7 @@ class SimulatedDisk:
         inode.preallocated += size
         return True
 
-    def trim(self, inode: Inode) -> None:
+    def truncate_preallocated(self, inode: Inode) -> None:
         self._start_mutation()
         self._truncate_and_sync(inode, len(inode.data))
 

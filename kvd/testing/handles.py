@@ -29,11 +29,11 @@ class SimulatedFile:
     def append(self, data: bytes) -> None:
         self._disk_if_open().append(self._inode, data)
 
-    def allocate(self, size: int) -> bool:
-        return self._disk_if_open().allocate(self._inode, size)
+    def preallocate(self, size: int) -> bool:
+        return self._disk_if_open().preallocate(self._inode, size)
 
-    def trim(self) -> None:
-        self._disk_if_open().trim(self._inode)
+    def truncate_preallocated(self) -> None:
+        self._disk_if_open().truncate_preallocated(self._inode)
 
     def sync(self) -> None:
         self._disk_if_open().sync(self._inode)

@@ -90,7 +90,7 @@ def test_zeroed_last_wal_record_fails_startup_once_it_was_marked_durable(make_cl
         seals = path.parent.glob("*.seal.tmp")
         return any(int(seal.name[17:33], 16) > at for seal in seals)
 
-    until(is_sealed, "the tail seal")
+    until(is_sealed, "the sync marker")
     server.kill()
     data = path.read_bytes()
     path.write_bytes(data[:88].ljust(len(data), b"\0"))

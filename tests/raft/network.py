@@ -165,11 +165,11 @@ class Member:
                 self.applied = list(
                     self.network.snapshots.get((meta.index, meta.term), ())
                 )
-                self.raft.restored(meta)
+                self.raft.report_snapshot_restored(meta)
             for entry in ready.committed:
                 self.apply(entry)
             if ready.committed:
-                self.raft.applied(ready.committed[-1].index)
+                self.raft.report_applied(ready.committed[-1].index)
             for read in ready.reads:
                 assert read.context not in self.reads, "a read was confirmed twice"
                 self.reads[read.context] = read.index
@@ -179,7 +179,7 @@ class Member:
 
     def apply(self, entry):
         if entry.kind is EntryKind.CHANGE:
-            self.raft.apply_change(decode_config_change(entry.data))
+            self.raft.apply_config_change(decode_config_change(entry.data))
         self.applied.append((entry.index, entry.term, entry.data))
         self.network.note_applied(self.id, entry)
 
@@ -211,7 +211,7 @@ class Member:
         return accepted
 
     def change(self, kind, member_id):
-        rejection = self.raft.propose_change(ConfigChange(kind, member_id))
+        rejection = self.raft.propose_config_change(ConfigChange(kind, member_id))
         self.process_ready()
         return rejection
 
@@ -221,7 +221,7 @@ class Member:
         return accepted
 
     def transfer(self, target):
-        accepted = self.raft.transfer(target)
+        accepted = self.raft.transfer_leadership(target)
         self.process_ready()
         return accepted
 
@@ -235,7 +235,7 @@ class Member:
         )
         self.network.snapshots[meta.index, meta.term] = list(self.applied)
         self.disk.snapshot = meta
-        self.raft.snapshot_made(meta)
+        self.raft.report_snapshot_saved(meta)
         self.raft.compact(meta.index - keep)
         self.process_ready()
         return meta

@@ -44,7 +44,7 @@ def test_gaps_and_decreasing_terms_are_rejected():
         with pytest.raises(InvariantViolated):
             log.append([wrong])
     with pytest.raises(InvariantViolated):
-        Log(0, 0).load_durable([normal_entry(1, 1), normal_entry(3, 1)])
+        Log(0, 0).load_durable_entries([normal_entry(1, 1), normal_entry(3, 1)])
     with pytest.raises(InvariantViolated):
         log.slice(0, 2)
     log.stable = 1
@@ -64,8 +64,8 @@ def test_log_tracks_the_indexes_of_membership_changes():
     log.append([change_entry(2, 1, ConfigChangeKind.REMOVE, 9), normal_entry(3, 1)])
     log.append([change_entry(4, 1, ConfigChangeKind.REMOVE, 9)])
     assert log.changes == [2, 4]
-    assert log.has_change_between(1, 2)
-    assert not log.has_change_between(2, 3)
+    assert log.has_config_change_between(1, 2)
+    assert not log.has_config_change_between(2, 3)
     log.stable = 4
     log.compact(2)
     assert log.changes == [4]
@@ -84,7 +84,7 @@ def test_index_search_by_term_matches_a_linear_search(terms, compacted, index, t
     log = filled(terms)
     log.stable = log.last
     log.compact(min(compacted, log.last))
-    found = log.last_index_up_to_term(index, term)
+    found = log.find_conflict_by_term(index, term)
     known = {0: 0, **dict(enumerate(terms, 1))}
     wanted = max(i for i, t in known.items() if i <= index and t <= term)
     if index < log.offset:
@@ -131,7 +131,7 @@ def test_log_tail_is_the_longest_that_fits_the_byte_limit(payloads, limit, data)
     log.stable = log.last
     log.compact(data.draw(st.integers(0, len(payloads) - 1)))
     last = data.draw(st.integers(log.offset, len(payloads)))
-    start = log.start_of_tail_within(last, limit)
+    start = log.compaction_index_keeping_bytes(last, limit)
     assert log.offset <= start <= last
     assert log.bytes_between(start, last) <= limit
     assert start == log.offset or log.bytes_between(start - 1, last) > limit
@@ -139,8 +139,8 @@ def test_log_tail_is_the_longest_that_fits_the_byte_limit(payloads, limit, data)
 
 def test_entries_loaded_from_disk_count_as_durable():
     log = Log(0, 0)
-    log.load_durable(log_of([1, 1, 2]))
+    log.load_durable_entries(log_of([1, 1, 2]))
     assert (log.stable, log.submitted, log.last, log.last_term) == (3, 3, 3, 2)
     log = Log(7, 3)
-    log.load_durable([])
+    log.load_durable_entries([])
     assert (log.stable, log.last, log.last_term) == (7, 7, 3)

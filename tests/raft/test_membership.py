@@ -121,7 +121,7 @@ def test_only_one_config_change_can_be_in_flight():  # M02, thesis 4.1
     member.raft.step(AppendResponse(1, 2, member.raft.term, last, False, 0, 0))
     assert member.raft.commit == last
     assert (
-        member.raft.propose_change(ConfigChange(ConfigChangeKind.ADD_LEARNER, 5))
+        member.raft.propose_config_change(ConfigChange(ConfigChangeKind.ADD_LEARNER, 5))
         is ConfigChangeRejection.PENDING
     )
     member.process_ready()
@@ -152,7 +152,9 @@ def test_new_leader_finds_a_pending_config_change_in_its_log():  # M03
     # Our own entry commits, and the change with it, but it is not applied yet.
     member.raft.step(AppendResponse(1, 2, member.raft.term, 3, False, 0, 0))
     assert member.raft.commit == 3
-    rejection = member.raft.propose_change(ConfigChange(ConfigChangeKind.REMOVE, 2))
+    rejection = member.raft.propose_config_change(
+        ConfigChange(ConfigChangeKind.REMOVE, 2)
+    )
     assert rejection is ConfigChangeRejection.PENDING
     member.process_ready()
     ack(member, 2, 3)
@@ -291,7 +293,7 @@ def test_leader_being_removed_rejects_leadership_transfers():
     # A member that still uses the old configuration could otherwise depose it.
     member = make_ready_leader(voters=(1, 2, 3))
     assert member.change(ConfigChangeKind.REMOVE, 1) is None
-    assert member.raft.is_leaving
+    assert member.raft.is_being_removed
     assert not member.transfer(2)
     member.step(LeadershipTransferRequest(1, 3, 0, 2))
     ack(member, 2, 3)
@@ -361,13 +363,13 @@ def test_all_members_learn_when_a_quorum_has_persisted_a_config_change_commit():
     network[2].saved()
     network.settle()
     assert leader.state.configuration == configuration(1, 2, 3)
-    assert not leader.raft.is_established, "it is durable only on the leader"
+    assert not leader.raft.is_config_known_to_quorum, "it is durable only on the leader"
     while network[2].saving:
         network[2].saved()
         network.settle()
     for member_id in (1, 2, 3):
         assert network[member_id].raft.established == leader.log.last
-    assert network[2].raft.is_established
+    assert network[2].raft.is_config_known_to_quorum
 
 
 def test_vote_messages_tell_peers_that_a_member_removal_is_committed():
@@ -390,7 +392,7 @@ def check_election_when_longest_log_missed_removal():
 
     network.lose = lost
     network.cut = {(3, 1)}
-    leader.raft.propose_change(ConfigChange(ConfigChangeKind.REMOVE, 4))
+    leader.raft.propose_config_change(ConfigChange(ConfigChangeKind.REMOVE, 4))
     leader.process_ready()
     leader.propose(b"x")
     network.settle()
@@ -524,7 +526,7 @@ def test_new_leader_detects_its_own_pending_removal():
     assert not member.propose(b"x")
     # The state machine rejects the removal, so the leader stays.
     member.apply = lambda entry: (
-        entry.kind is EntryKind.CHANGE and (member.raft.skip_change())
+        entry.kind is EntryKind.CHANGE and (member.raft.skip_config_change())
     )
     ack(member, 2)
     assert member.raft.applied_index == 2
@@ -675,10 +677,10 @@ def test_truncated_config_change_rolls_back():  # M11
     member = start_lone_member((1,), commit=1)
     pending = change_entry(2, 1, ConfigChangeKind.REMOVE, 3)
     member.step(AppendEntries(1, 2, 1, 1, 1, (pending,), 1))
-    assert member.state.has_unapplied_change
+    assert member.state.has_unapplied_config_change
     assert member.state.configuration == configuration(1, 2, 3)
     member.step(AppendEntries(1, 3, 2, 1, 1, (normal_entry(2, 2),), 2))
-    assert not member.state.has_unapplied_change
+    assert not member.state.has_unapplied_config_change
     assert member.state.configuration == configuration(1, 2, 3)
     assert member.raft.applied_index == 2
     assert member.log.changes == []
@@ -933,7 +935,7 @@ def test_config_change_is_rejected_when_too_many_entries_are_uncommitted():
 
 def test_change_skipped_at_apply_leaves_the_configuration_unchanged():
     member = make_ready_leader()
-    member.apply = lambda entry: member.raft.skip_change()
+    member.apply = lambda entry: member.raft.skip_config_change()
     member.change(ConfigChangeKind.REMOVE, 3)
     ack(member, 2, 3)
     assert member.state.configuration == configuration(1, 2, 3)
@@ -952,7 +954,7 @@ def test_committed_config_change_that_is_neither_applied_nor_skipped_is_an_error
     member.raft.report_persisted(ready.persist)
     ready = member.raft.ready()
     with pytest.raises(InvariantViolated, match="neither applied nor skipped"):
-        member.raft.applied(ready.committed[-1].index)
+        member.raft.report_applied(ready.committed[-1].index)
 
 
 def test_removing_an_unknown_member_changes_nothing():
@@ -978,7 +980,7 @@ def test_log_of_an_empty_follower_is_filled_from_the_first_entry():
 
 def test_learner_can_skip_a_config_change_that_was_rejected_at_apply_time():
     member = start_lone_member(voters=(2, 3), learners=(1,))
-    member.apply = lambda entry: member.raft.skip_change()
+    member.apply = lambda entry: member.raft.skip_config_change()
     rejected = change_entry(1, 1, ConfigChangeKind.REMOVE, 3)
     member.step(AppendEntries(1, 2, 1, 0, 0, (rejected,), 1))
     assert member.raft.applied_index == 1
@@ -1002,7 +1004,7 @@ def test_follower_that_compacted_its_log_learns_that_a_removal_is_durable_on_quo
     network[2].snapshot()
     network.tick(1, 2, count=30)
     assert network[1].raft.role is Role.LEADER
-    assert network[2].raft.is_established
+    assert network[2].raft.is_config_known_to_quorum
 
 
 @pytest.mark.parametrize(
@@ -1023,14 +1025,16 @@ def test_raft_core_exposes_its_id_configuration_and_leadership_transfer_state():
     core = member.raft
     assert core.member_id == 1
     assert core.configuration == configuration(1, 2, 3)
-    assert not core.is_transferring
+    assert not core.is_transferring_leadership
     assert member.transfer(2)
-    assert core.is_transferring
+    assert core.is_transferring_leadership
 
 
 def test_applied_byte_count_agrees_with_the_byte_size_of_the_applied_log_entries():
     core = make_ready_leader().raft
     last = core.applied_index
-    assert core.applied_bytes(last) == 0
-    assert core.log.start_of_tail_within(last, 0) == last
-    assert core.log.start_of_tail_within(last, core.applied_bytes(0)) == 0
+    assert core.applied_bytes_after(last) == 0
+    assert core.log.compaction_index_keeping_bytes(last, 0) == last
+    assert (
+        core.log.compaction_index_keeping_bytes(last, core.applied_bytes_after(0)) == 0
+    )

@@ -296,7 +296,7 @@ def losing_leadership_says_that_proposals_failed(patch):
 
     def hasty(state, term, leader):
         if state.role is Role.LEADER:
-            state.notice("proposals_refused")
+            state.record_event("proposals_refused")
         original(state, term, leader)
 
     patch.setattr(roles, "become_follower", hasty)
@@ -314,7 +314,7 @@ def change_before_a_commit_in_the_term(patch):
 
 
 def changes_overlap(patch):
-    patch.setattr(State, "has_unapplied_change", property(lambda state: False))
+    patch.setattr(State, "has_unapplied_config_change", property(lambda state: False))
 
 
 def new_leader_forgets_the_pending_change(patch):
@@ -326,7 +326,7 @@ def new_leader_forgets_the_pending_change(patch):
             and state.log.term(changes[-1]) == state.term
         )
 
-    patch.setattr(State, "has_unapplied_change", property(own))
+    patch.setattr(State, "has_unapplied_config_change", property(own))
 
 
 def removed_leader_stays(patch):
@@ -443,7 +443,9 @@ def campaign_with_an_unapplied_change(patch):
 
 
 def changes_are_announced_before_durable(patch):
-    patch.setattr(State, "settled_commit", property(lambda state: state.commit))
+    patch.setattr(
+        State, "announceable_commit_index", property(lambda state: state.commit)
+    )
 
 
 E = test_election

@@ -770,24 +770,24 @@ def test_member_neither_applies_entries_nor_campaigns_while_restoring_a_snapshot
         raft.tick()
     assert raft.role is Role.FOLLOWER
     assert not raft.ready().committed
-    raft.restored(meta(9, 1))
+    raft.report_snapshot_restored(meta(9, 1))
     assert [e.index for e in raft.ready().committed] == [10]
     with pytest.raises(InvariantViolated):
-        raft.restored(meta(9, 1))
+        raft.report_snapshot_restored(meta(9, 1))
 
 
 def test_compaction_is_limited_to_the_snapshot_index():
     member = start_lone_member((1, 1, 1, 1), commit=3)
     member.raft.compact(2)
     assert member.log.offset == 0
-    member.raft.snapshot_made(meta(2, 1))
-    member.raft.snapshot_made(meta(1, 1))
+    member.raft.report_snapshot_saved(meta(2, 1))
+    member.raft.report_snapshot_saved(meta(1, 1))
     member.raft.compact(3)
     assert (member.log.offset, member.log.offset_term) == (2, 1)
     member.raft.compact(1)
     assert member.log.offset == 2
     with pytest.raises(InvariantViolated):
-        member.raft.snapshot_made(meta(4, 1))
+        member.raft.report_snapshot_saved(meta(4, 1))
 
 
 def test_member_stops_if_its_log_is_compacted_but_it_has_no_snapshot():
@@ -845,7 +845,7 @@ def test_committed_entries_are_delivered_in_bounded_batches():
     while raft.has_ready():
         committed = raft.ready().committed
         sizes.append(len(committed))
-        raft.applied(committed[-1].index)
+        raft.report_applied(committed[-1].index)
     assert sizes == [2, 2, 2]
 
 
@@ -855,7 +855,7 @@ def test_committed_entries_not_yet_applied_are_delivered_to_the_application_agai
     while raft.has_ready():
         committed = raft.ready().committed
         handed.append([entry.index for entry in committed])
-        raft.applied(committed[:4][-1].index)
+        raft.report_applied(committed[:4][-1].index)
     assert handed == [[1, 2, 3, 4, 5, 6], [5, 6]]
     assert raft.applied_index == 6
 
@@ -865,7 +865,7 @@ def test_reporting_a_save_or_apply_that_raft_never_requested_violates_an_invaria
     with pytest.raises(InvariantViolated, match="not the one in progress"):
         member.raft.report_persisted(PersistRequest(None, (), None, ()))
     with pytest.raises(InvariantViolated, match="handed out"):
-        member.raft.applied(2)
+        member.raft.report_applied(2)
 
 
 def test_status_reports_indexes_and_follower_progress():

@@ -21,7 +21,7 @@ def first_problem():
 
 
 def test_simulator_finds_corrupt_last_record_truncated_as_torn(monkeypatch):
-    """F2: kvd 1.0 had no tail seal, and treated any invalid last record as torn."""
+    """F2: kvd 1.0 had no sync marker, and treated any invalid last record as torn."""
     monkeypatch.setattr(recovery, "last_synced_position", lambda names: START)
     monkeypatch.setattr(segments, "_is_torn_body", lambda *_: True)
     monkeypatch.setattr(segments, "_is_torn_header", lambda *_, **__: True)
@@ -29,12 +29,12 @@ def test_simulator_finds_corrupt_last_record_truncated_as_torn(monkeypatch):
 
 
 def test_simulator_finds_recovery_that_skips_corrupt_records(monkeypatch):
-    saves = segments.SegmentReader.saves
+    saves = segments.SegmentReader.read_records
 
     def without_errors(self, *, last):
         found = saves(self, last=last)
         return (item for item in found if not isinstance(item[1], Exception))
 
     monkeypatch.setattr(recovery, "last_synced_position", lambda names: START)
-    monkeypatch.setattr(segments.SegmentReader, "saves", without_errors)
+    monkeypatch.setattr(segments.SegmentReader, "read_records", without_errors)
     assert "restart forgot" in first_problem()

@@ -277,7 +277,7 @@ def test_simulator_finds_torn_wal_tail_accepted_as_valid(monkeypatch):  # S01
     monkeypatch.setattr(
         segments.SegmentReader,
         "_read_valid_body",
-        lambda self, offset, header: self.window.take(
+        lambda self, offset, header: self.window.read_at(
             offset + segments.RECORD_HEADER_BYTES, header.length
         ).ljust(header.length, b"\0"),
     )
@@ -675,12 +675,12 @@ def test_simulator_finds_snapshot_with_outdated_configuration():  # M10
 
 def test_simulator_finds_configuration_changes_not_replayed_at_restart():  # M12
     class Deaf(Raft):
-        def apply_change(self, change):
+        def apply_config_change(self, change):
             status = self.status()
             if self._recovered_commit >= status.applied + 4:
-                self.skip_change()
+                self.skip_config_change()
                 return status.configuration
-            return super().apply_change(change)
+            return super().apply_config_change(change)
 
         def __init__(self, config, *, hard_state, **rest):
             self._recovered_commit = hard_state.commit
@@ -727,7 +727,9 @@ def test_simulator_finds_member_that_rejects_connections_from_unknown_peers(
 
 
 def test_simulator_finds_removal_acknowledged_before_it_is_durable(monkeypatch):  # M05
-    monkeypatch.setattr(State, "settled_commit", property(lambda state: state.commit))
+    monkeypatch.setattr(
+        State, "announceable_commit_index", property(lambda state: state.commit)
+    )
     assert not all(survives_loss_after_removal(seed, members=2) for seed in range(20))
 
 
@@ -797,7 +799,7 @@ def test_simulator_finds_removed_leader_that_trusts_unsynced_commit_index(monkey
 
 def test_simulator_finds_learner_promoted_before_catching_up(monkeypatch):  # M15
     def promotable(state, among):
-        if state.role is not Role.LEADER or state.has_unapplied_change:
+        if state.role is not Role.LEADER or state.has_unapplied_config_change:
             return NOBODY
         return min(state.configuration.learners, default=NOBODY)
 

@@ -290,10 +290,10 @@ def core_breaks():
     class Clumsy(Raft):
         broken = 0
 
-        def applied(self, index):
+        def report_applied(self, index):
             if Clumsy.broken == self.status().member_id:
                 raise Broken("half done")
-            super().applied(index)
+            super().report_applied(index)
 
     world = World(3, factories=Factories(raft=Clumsy))
     leader = world.lead()

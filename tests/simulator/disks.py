@@ -93,11 +93,11 @@ class FaultyDisk(SimulatedDisk):
         if len(data) > free_bytes:
             raise OSError(errno.ENOSPC, "no space left on device")
 
-    def allocate(self, inode: Inode, size: int) -> bool:
+    def preallocate(self, inode: Inode, size: int) -> bool:
         if size > self.capacity - self.used:
             self._start_mutation()
             return False
-        return super().allocate(inode, size)
+        return super().preallocate(inode, size)
 
     def read_from(self, inode: Inode, offset: int, size: int) -> bytes:
         self._check_alive()

@@ -290,7 +290,7 @@ class CheckedRun(Run):
         raft, cluster, identity = self.raft, self.cluster, self._identity
         settings = PeerSettings()
 
-        def facts() -> ClusterInfo:
+        def cluster_info() -> ClusterInfo:
             known = raft.applied_index >= log.hard_state.commit
             return ClusterInfo(
                 identity.cluster_id,
@@ -311,10 +311,10 @@ class CheckedRun(Run):
             ),
             peers=self.transport.peers,
             is_removed=lambda member_id: member_id in cluster.removed,
-            is_removal_established=lambda: raft.is_established,
+            is_removal_established=lambda: raft.is_config_known_to_quorum,
             directory_ids=self._directories,
             may_lead=raft.could_be_leader,
-            facts=facts,
+            cluster_info=cluster_info,
             deliver=lambda _: None,
         )
         reception.start()

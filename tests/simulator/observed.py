@@ -46,8 +46,8 @@ class ObservedApplier:
         self._applied(entry, ApplyResult(request, value))
         return value
 
-    def apply_change(self, entry: Entry, change: ConfigChange) -> ApplyResult:
-        outcome = self._inner.apply_change(entry, change)
+    def apply_config_change(self, entry: Entry, change: ConfigChange) -> ApplyResult:
+        outcome = self._inner.apply_config_change(entry, change)
         self._run.invariants.configured(entry.index, self._run.membership())
         self._applied(entry, outcome)
         return outcome

@@ -343,7 +343,7 @@ class Run:
         """
         if (
             member_id in self.cluster.removed
-            and self.raft.is_established
+            and self.raft.is_config_known_to_quorum
             and not self.transport.knows(member_id)
         ):
             return "the member has been permanently removed from the cluster"

@@ -41,11 +41,11 @@ def _is_leaving(run: CheckedRun) -> bool:
 
 
 def _has_pending_change(run: CheckedRun) -> bool:
-    return run.ready and run.core.has_unapplied_change
+    return run.ready and run.core.has_unapplied_config_change
 
 
 def _is_transferring(run: CheckedRun) -> bool:
-    return run.ready and run.raft.is_transferring
+    return run.ready and run.raft.is_transferring_leadership
 
 
 def _holds_requests(run: CheckedRun) -> bool:

@@ -83,7 +83,7 @@ def test_power_loss_keeps_any_prefix_of_unsynced_bytes_possibly_padded_with_zero
 def test_allocated_space_reads_as_zeros_until_it_is_written(disk):
     file = disk.create("/d/a")
     file.append(b"one")
-    assert file.allocate(10)
+    assert file.preallocate(10)
     assert content(disk, "/d/a") == b"one" + bytes(10)
     assert disk.read("/d/a", 2, 3) == b"e\0\0"
     file.append(b"two")
@@ -98,8 +98,8 @@ def test_allocated_space_reads_as_zeros_until_it_is_written(disk):
 def test_full_disk_fails_preallocation_but_accepts_preallocated_writes(disk):
     disk.capacity = 10
     file = disk.create("/d/a")
-    assert file.allocate(8)
-    assert not file.allocate(3)
+    assert file.preallocate(8)
+    assert not file.preallocate(3)
     file.append(b"12345678")
     with pytest.raises(OSError, match="no space left"):
         file.append(b"abc")
@@ -113,7 +113,7 @@ def test_preallocated_file_keeps_its_length_but_may_lose_any_sector():
         disk = fresh(seed)
         file = disk.create("/d/a")
         disk.sync_directory("/d")
-        assert file.allocate(10 * SECTOR_BYTES)
+        assert file.preallocate(10 * SECTOR_BYTES)
         file.sync()
         file.append(sectors(b"abc"))
         disk.power_cut()
@@ -128,7 +128,7 @@ def test_an_allocation_that_was_not_synced_may_be_lost():
         disk = fresh(seed)
         file = disk.create("/d/a")
         disk.sync_directory("/d")
-        file.allocate(10)
+        file.preallocate(10)
         file.append(b"abc")
         disk.power_cut()
         assert b"abc".startswith(content(disk, "/d/a").rstrip(b"\0"))
@@ -138,9 +138,9 @@ def test_an_allocation_that_was_not_synced_may_be_lost():
 
 def test_trimming_a_file_frees_its_unused_preallocated_space(disk):
     file = disk.create("/d/a")
-    file.allocate(10)
+    file.preallocate(10)
     file.append(b"abc")
-    file.trim()
+    file.truncate_preallocated()
     assert content(disk, "/d/a") == b"abc"
     assert disk.used == 3
 
@@ -153,7 +153,7 @@ def test_power_loss_during_preallocation_may_keep_any_part_of_the_allocated_spac
         disk.sync_directory("/d")
         disk.crash_after = 0
         with pytest.raises(SimulatedCrash):
-            file.allocate(5)
+            file.preallocate(5)
         disk.power_cut()
         sizes.add(disk.size("/d/a"))
         assert not any(content(disk, "/d/a"))

@@ -145,7 +145,7 @@ def list_timelines(context: Context) -> None:
         if timeline.chain:
             state = "ok" if timeline.is_intact else "a later segment is missing"
             end = timeline.chain[-1].point
-            rows.append((timeline.name, str(timeline.start), str(end), state))
+            rows.append((timeline.name, str(timeline.start_point), str(end), state))
         else:
             rows.append((timeline.name, "-", "-", "no base snapshot"))
     context.print_lines(*align_columns(rows))
@@ -206,7 +206,7 @@ def _compare_with_cluster(context: Context, store: ObjectStore) -> None:
             for it in read_timelines(store)
             if it.cluster_id == cluster_id
             and it.chain
-            and it.start.log_index <= point.log_index <= it.end.log_index
+            and it.start_point.log_index <= point.log_index <= it.end.log_index
         ]
         if covering:
             break
@@ -257,5 +257,5 @@ def recover(
         raise ArchiveError("from: expected s3://BUCKET/PREFIX or file:///ABSOLUTE/PATH")
     state = ReplayedState()
     with open(source, "rb") as file:
-        state.load(iter(lambda: file.read(OBJECT_BYTES), b""))
+        state.load_snapshot(iter(lambda: file.read(OBJECT_BYTES), b""))
     return state

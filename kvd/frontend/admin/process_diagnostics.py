@@ -39,7 +39,7 @@ class ProcessDiagnostics:
         """
         Describe a stuck disk operation, or return an empty string if there is none.
         """
-        seconds = self.load.job_seconds
+        seconds = self.load.current_job_seconds
         if seconds <= self.stuck_seconds:
             return ""
         return f"a disk operation has been running for {seconds:.0f} s"

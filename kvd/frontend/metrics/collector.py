@@ -237,14 +237,14 @@ class MemberCollector(Collector):
 
     def _disk_samples(self) -> Iterator[Sample]:
         member, storage = self.site.member, self.storage
-        snapshots, log = self.node.snapshots, storage.log
+        snapshots, log = self.node.snapshots, storage.wal
         if log is not None:
             yield Sample("etcd_disk_wal_fsync_duration_seconds", log.fsync_seconds)
             yield Sample("etcd_disk_wal_write_bytes_total", log.written_bytes)
         yield from unlabeled_samples(
             etcd_debugging_snap_save_total_duration_seconds=snapshots.save_seconds,
-            kvd_storage_jobs=storage.load.jobs,
-            kvd_storage_job_seconds=storage.load.job_seconds,
+            kvd_storage_jobs=storage.load.pending_jobs,
+            kvd_storage_job_seconds=storage.load.current_job_seconds,
             kvd_save_seconds=self.node.driver.wal_write_seconds,
             kvd_disk_free_bytes=self.node.disk_space.free_bytes,
             kvd_disk_reserve_bytes=member.config.disk_reserve_bytes,
@@ -262,7 +262,7 @@ class MemberCollector(Collector):
 
     def _network_samples(self, raft: RaftStatus) -> Iterator[Sample]:
         local = f"{raft.member_id:x}"
-        for peer in self.transport.peers():
+        for peer in self.transport.peer_metrics():
             to = (f"{peer.member_id:x}",)
             both = (local, *to)
             counts, received = peer.counts, peer.received_bytes
@@ -275,7 +275,7 @@ class MemberCollector(Collector):
                 yield Sample("etcd_network_peer_sent_failures_total", dropped, to)
             trips = counts.round_trip_seconds
             yield Sample("etcd_network_peer_round_trip_time_seconds", trips, to)
-            yield Sample("kvd_peer_queue_bytes", peer.waiting_bytes, to)
+            yield Sample("kvd_peer_queue_bytes", peer.unsent_bytes, to)
         if raft.leader == raft.member_id:
             for follower in raft.progress:
                 lag = raft.last_index - follower.match
@@ -290,7 +290,9 @@ class MemberCollector(Collector):
         yield Sample("kvd_reads_pending", len(node.reads))
         watchers = max(site.watches.watcher_count, self.watches.watcher_count)
         pending, checks = max(len(node.proposals), len(node.reads)), len(self.checks)
-        queued = max((peer.waiting_bytes for peer in self.transport.peers()), default=0)
+        queued = max(
+            (peer.unsent_bytes for peer in self.transport.peer_metrics()), default=0
+        )
         for event in EVENTS:
             count = site.admission.events[event]
             yield Sample("kvd_admission_events_total", count, (event,))

@@ -90,7 +90,7 @@ class Applier:
         self._check_next_index(index)
         invariant(
             kind != EntryKind.CHANGE,
-            "a membership change must be applied with apply_change()",
+            "a membership change must be applied with apply_config_change()",
         )
         outcome = ApplyResult(None, None)
         if kind == EntryKind.NORMAL:
@@ -98,14 +98,14 @@ class Applier:
         self.applied_index = index
         return outcome
 
-    def apply_change(self, entry: Entry, change: ConfigChange) -> ApplyResult:
+    def apply_config_change(self, entry: Entry, change: ConfigChange) -> ApplyResult:
         """
         Apply a membership change, and return the member's record or the rejection.
         """
         self._check_next_index(entry.index)
         invariant(
             entry.kind == EntryKind.CHANGE,
-            "apply_change() accepts only membership changes",
+            "apply_config_change() accepts only membership changes",
         )
         value = self._cluster.change(change)
         self._apply_emulated_v2_writes(self._cluster)

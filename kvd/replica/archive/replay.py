@@ -48,7 +48,7 @@ class ReplayedState:
         self.v3 = V3()
         self.applier = Applier([auth, self.v2, self.v3], self.cluster)
 
-    def load(self, chunks: Iterable[bytes]) -> None:
+    def load_snapshot(self, chunks: Iterable[bytes]) -> None:
         """
         Replace the state with a snapshot.
 
@@ -60,7 +60,7 @@ class ReplayedState:
         """Apply the next committed entry, as a member does."""
         if entry.kind is EntryKind.CHANGE:
             _, change = split_request_id_from_change(decode_config_change(entry.data))
-            self.applier.apply_change(entry, change)
+            self.applier.apply_config_change(entry, change)
         elif type(result := self.applier.apply(entry).value) is IncrementalApply:
             run_to_completion(result.steps)
 
@@ -84,7 +84,7 @@ class RecoveryTarget:
     field: str = ""
     value: int = 0
 
-    def value_at(self, point: RestorePoint) -> int:
+    def position_of(self, point: RestorePoint) -> int:
         """
         Return a restore point's time, revision or index, whichever the target uses.
         """
@@ -114,32 +114,35 @@ def choose_backup_timeline(
         # so that replay reports the gap. Choosing an older, intact one would silently
         # lose writes.
         best = max(timelines, key=lambda it: (it.end[:2], it.is_intact, it.end))
-        rivals = [it for it in timelines if it.end.time_ns >= best.start.time_ns]
+        rivals = [it for it in timelines if it.end.time_ns >= best.start_point.time_ns]
         # The choice of backup is also ambiguous if the chosen cluster ever started from
         # an older state than another backup had already reached. That suggests an empty
         # cluster started after a disaster. It can reach a higher revision than the lost
         # cluster, and must not be chosen silently.
         own = [it for it in timelines if it.cluster_id == best.cluster_id]
         for one, other in product(timelines, own):
-            if _has_state_regressed(other.start, one.end):
+            if _has_state_regressed(other.start_point, one.end):
                 rivals += one, other
     else:
         rivals = [
             it
             for it in timelines
             if it.chain
-            and target.value_at(it.start) <= target.value <= target.value_at(it.end)
+            and target.position_of(it.start_point)
+            <= target.value
+            <= target.position_of(it.end)
         ]
         if not rivals:
             ends = [it.chain[-1].point for it in timelines if it.chain]
-            earlier = [end for end in ends if target.value_at(end) < target.value]
-            last = max(earlier, key=target.value_at, default=None)
+            earlier = [end for end in ends if target.position_of(end) < target.value]
+            last = max(earlier, key=target.position_of, default=None)
             raise ArchiveError(
                 f"the archive does not cover {target}; "
                 + (f"the last point before it is {last}" if last else "it starts later")
             )
         best = max(
-            rivals, key=lambda it: (target.value_at(it.chain[-1].point), it.start)
+            rivals,
+            key=lambda it: (target.position_of(it.chain[-1].point), it.start_point),
         )
     for one, other in permutations(rivals, 2):
         if _are_different_histories(one, other):
@@ -160,7 +163,9 @@ def _are_different_histories(one: BackupTimeline, other: BackupTimeline) -> bool
     """
     return one.cluster_id != other.cluster_id or any(
         _has_state_regressed(later, earlier)
-        for earlier, later in product((one.start, one.end), (other.start, other.end))
+        for earlier, later in product(
+            (one.start_point, one.end), (other.start_point, other.end)
+        )
     )
 
 
@@ -187,7 +192,7 @@ def replay(
     """
     state, reached = ReplayedState(), None
     try:
-        state.load(read_base_snapshot(store, timeline))
+        state.load_snapshot(read_base_snapshot(store, timeline))
         segments = prefetch_in_threads(
             partial(read_log_segment, store, timeline.name), timeline.chain[1:]
         )
@@ -225,7 +230,7 @@ def _has_reached_target(point: RestorePoint, target: RecoveryTarget) -> bool:
     """
     if target.field == "revision" and point.revision > target.value:
         raise ArchiveError(f"the cluster never had {target}")
-    return target.value_at(point) >= target.value
+    return target.position_of(point) >= target.value
 
 
 def _must_stop_before_entry(

@@ -38,10 +38,10 @@ class ObjectStore(Protocol):
     All methods block, are thread-safe, and raise :class:`ArchiveError`.
     """
 
-    def directories(self) -> list[str]:
+    def list_directories(self) -> list[str]:
         """Return the names of the archive's top-level directories."""
 
-    def names(self, directory: str) -> list[str]:
+    def list_objects(self, directory: str) -> list[str]:
         """Return the names of the objects in one directory of the backup archive."""
 
     def get(self, directory: str, name: str) -> bytes:
@@ -104,10 +104,10 @@ class DirectoryStore:
     def __init__(self, root: Path) -> None:
         self._root = root
 
-    def directories(self) -> list[str]:
-        return self.names("")
+    def list_directories(self) -> list[str]:
+        return self.list_objects("")
 
-    def names(self, directory: str) -> list[str]:
+    def list_objects(self, directory: str) -> list[str]:
         with _convert_file_errors(), suppress(FileNotFoundError):
             return os.listdir(self._root / directory)
         return []
@@ -140,7 +140,7 @@ class BucketStore:
         self._environ = environ
 
     @cached_property
-    def _client(self) -> S3Store:
+    def _s3_client(self) -> S3Store:
         from obstore.store import S3Store  # noqa: PLC0415 -- optional
 
         return S3Store(
@@ -173,13 +173,13 @@ class BucketStore:
     @contextmanager
     def _use_s3_client(self) -> Iterator[S3Store]:
         try:
-            yield self._client
+            yield self._s3_client
         except (KeyboardInterrupt, SystemExit):
             raise
         except BaseException as error:  # noqa: BLE001 -- a Rust panic is no Exception
             # Create a new S3 client next time, in case the credentials file was
             # replaced.
-            vars(self).pop("_client", None)
+            vars(self).pop("_s3_client", None)
             # Report only the summary and the S3 error code, because the body of an
             # error response can quote the request's credentials.
             summary = _ERROR_BODY.split(str(error), maxsplit=1)[0].rstrip(": ")
@@ -194,11 +194,11 @@ class BucketStore:
             codes = _ERROR_CODE.findall(str(error))
             raise ArchiveError(": ".join([summary, *codes[:1]])) from None
 
-    def directories(self) -> list[str]:
+    def list_directories(self) -> list[str]:
         with self._use_s3_client() as client:
             return list(client.list_with_delimiter()["common_prefixes"])
 
-    def names(self, directory: str) -> list[str]:
+    def list_objects(self, directory: str) -> list[str]:
         with self._use_s3_client() as client:
             found = client.list(directory).collect()
         return [item["path"].removeprefix(f"{directory}/") for item in found]

@@ -80,7 +80,7 @@ class HashChainLink(NamedTuple):
     digest: str
 
     @classmethod
-    def make(
+    def for_archive_object(
         cls, timeline: str, point: RestorePoint, parent: str, data: bytes
     ) -> HashChainLink:
         """
@@ -118,7 +118,7 @@ class BackupTimeline:
         return int(self.name.split("-")[1], 16)
 
     @property
-    def start(self) -> RestorePoint:
+    def start_point(self) -> RestorePoint:
         return self.chain[0].point if self.chain else self.end
 
     @property
@@ -129,7 +129,7 @@ class BackupTimeline:
 
 def timeline_names(store: ObjectStore) -> list[str]:
     """List the archive's timeline directories, oldest first, ignoring any others."""
-    return sorted(filter(_TIMELINE.fullmatch, store.directories()))
+    return sorted(filter(_TIMELINE.fullmatch, store.list_directories()))
 
 
 def read_timeline(store: ObjectStore, name: str) -> BackupTimeline:
@@ -144,7 +144,7 @@ def read_timeline(store: ObjectStore, name: str) -> BackupTimeline:
             match[4],
             match[5],
         )
-        for match in map(_LINK.fullmatch, store.names(name))
+        for match in map(_LINK.fullmatch, store.list_objects(name))
         if match
     ]
     children: dict[str, list[HashChainLink]] = {}
@@ -201,7 +201,9 @@ class BaseSnapshotWriter:
         self.timeline = (
             f"{_timeline_name_prefix(point.time_ns)}-{cluster_id:x}-{nonce:08x}"
         )
-        self.link = HashChainLink.make(self.timeline, point, _NO_PARENT, b"")
+        self.link = HashChainLink.for_archive_object(
+            self.timeline, point, _NO_PARENT, b""
+        )
         self.size = 0
         self._store = store
         self._parts = 0
@@ -229,7 +231,7 @@ class BaseSnapshotWriter:
     def discard(self) -> None:
         """Delete the uploaded parts of a base snapshot that was never completed."""
         if not self._may_be_complete:
-            names = self._store.names(self.timeline)
+            names = self._store.list_objects(self.timeline)
             parts = [name for name in names if name.endswith(".part")]
             self._store.delete(self.timeline, parts)
 
@@ -273,7 +275,7 @@ def has_all_snapshot_parts(store: ObjectStore, timeline: BackupTimeline) -> bool
     if not timeline.chain:
         return False
     manifest = _MANIFEST.fullmatch(store.get(timeline.name, timeline.chain[0].name))
-    parts = sum(name.endswith(".part") for name in store.names(timeline.name))
+    parts = sum(name.endswith(".part") for name in store.list_objects(timeline.name))
     return manifest is not None and parts >= int(manifest[1])
 
 
@@ -322,7 +324,7 @@ def _upload_log_segment(
 ) -> HashChainLink:
     term, after = entries[-1].term if entries else 0, parent.point.log_index
     data = encode_message(AppendEntries(0, 0, term, after, 0, tuple(entries), 0))
-    link = HashChainLink.make(timeline, point, parent.digest, data)
+    link = HashChainLink.for_archive_object(timeline, point, parent.digest, data)
     store.put(timeline, link.name, data)
     return link
 
@@ -336,7 +338,10 @@ def read_log_segment(
     :raises ArchiveError: the segment is missing, truncated or corrupt.
     """
     data = store.get(timeline, link.name)
-    if HashChainLink.make(timeline, link.point, link.parent, data) != link:
+    if (
+        HashChainLink.for_archive_object(timeline, link.point, link.parent, data)
+        != link
+    ):
         raise ArchiveError(f"{link.name} is truncated or corrupt")
     return cast(AppendEntries, decode_message(data)).entries
 
@@ -366,6 +371,6 @@ def delete_expired_timelines(
             # Delete the base snapshot's checksum object first, so that an interrupted
             # deletion leaves no timeline that looks restorable.
             store.delete(name, [link.name for link in timeline.chain[:1]])
-            store.delete(name, store.names(name))
+            store.delete(name, store.list_objects(name))
         elif timeline.is_intact:
             unverified.append(timeline)

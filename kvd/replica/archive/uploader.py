@@ -70,7 +70,7 @@ class BackupSource:
     clock: IReactorTime
     wall_time_ns: Callable[[], int]
 
-    async def current_point(self) -> RestorePoint:
+    async def current_restore_point(self) -> RestorePoint:
         """
         Wait until the state is safe to back up; return its revision, index and time.
 
@@ -151,7 +151,8 @@ class Uploader:
         self._node.on_leader_changed(lambda _: self._check_leadership())
         self._timers.every(UPLOAD_SECONDS, self._flush_entries)
         self._timers.every(
-            UPLOAD_SECONDS / 4, partial(self._run_backup_task, self._manage_timelines)
+            UPLOAD_SECONDS / 4,
+            partial(self._run_backup_task, self._manage_backup_timelines),
         )
 
     async def stop(self) -> None:
@@ -175,9 +176,9 @@ class Uploader:
         if term != self._term:
             self._term, self._may_resume = term, not self._is_forced
             self._synced_at = self._clock.seconds()
-            self._set_cursors([])
+            self._set_upload_cursors([])
 
-    def _set_cursors(self, cursors: list[_UploadCursor]) -> None:
+    def _set_upload_cursors(self, cursors: list[_UploadCursor]) -> None:
         self._cursors = cursors
         indexes = [cursor.tip.point.log_index for cursor in cursors]
         self._node.driver.archived_index = min(indexes, default=None)
@@ -208,12 +209,12 @@ class Uploader:
             return
         if not self._cursors or self._clock.seconds() < self._upload_at:
             return
-        point = await self._source.current_point()
+        point = await self._source.current_restore_point()
         now, log = self._clock.seconds(), self._source.log
         kept = [it for it in self._cursors if it.tip.point.log_index >= log.offset]
         if kept != self._cursors:
             _log.warn("the backup fell too far behind; its timeline ends here")
-        self._set_cursors(kept)
+        self._set_upload_cursors(kept)
         # Copy the Raft entries for all pending uploads before starting the first, since
         # the Raft log may be compacted during an upload.
         batches = []
@@ -244,11 +245,11 @@ class Uploader:
         tip = self._cursors[0].tip.point
         return (
             tip.log_index == self._node.applied_index
-            and self._point_age_seconds(tip) < HEARTBEAT_SECONDS
+            and self._restore_point_age_seconds(tip) < HEARTBEAT_SECONDS
             and not self._is_failing
         )
 
-    def _point_age_seconds(self, point: RestorePoint) -> float:
+    def _restore_point_age_seconds(self, point: RestorePoint) -> float:
         # Use the absolute value, so that a timestamp in the future counts as old. That
         # happens when a clock has been set back.
         return abs(self._source.wall_time_ns() - point.time_ns) / 1e9
@@ -259,36 +260,36 @@ class Uploader:
             self._is_failing, self._upload_at = False, 0.0
             _log.info("continuous backup has recovered")
 
-    async def _manage_timelines(self) -> None:
+    async def _manage_backup_timelines(self) -> None:
         if self._clock.seconds() < self._manage_at:
             return
         try:
             if self._may_resume:
-                await self._resume_timeline()
+                await self._resume_backup_timeline()
             elif self._abandoned is not None:
                 await self._delete_abandoned_snapshot(self._abandoned)
-            elif not self._cursors or self._is_timeline_full(self._cursors[0]):
-                await self._start_timeline()
+            elif not self._cursors or self._needs_new_base_snapshot(self._cursors[0]):
+                await self._start_backup_timeline()
             elif self._clock.seconds() >= self._maintain_at:
                 await self._verify_and_prune_archive(self._cursors[0])
         except ArchiveError:
             self._manage_at = self._clock.seconds() + RETRY_SECONDS
             raise
 
-    def _is_timeline_full(self, cursor: _UploadCursor) -> bool:
+    def _needs_new_base_snapshot(self, cursor: _UploadCursor) -> bool:
         seconds_max = min(TIMELINE_SECONDS_MAX, self._retention_seconds / 2)
         return (
             cursor.links >= TIMELINE_LINKS_MAX
             or cursor.bytes_left < 0
-            or self._point_age_seconds(cursor.start) >= seconds_max
+            or self._restore_point_age_seconds(cursor.start) >= seconds_max
         )
 
-    async def _resume_timeline(self) -> None:
+    async def _resume_backup_timeline(self) -> None:
         """
         As a new leader, append to a recent backup timeline if it matches the Raft log.
         """
         term, store, call = self._term, self._store, self._base_worker.call
-        await self._source.current_point()
+        await self._source.current_restore_point()
         names = await call(partial(timelines.timeline_names, store))
         own = [name for name in names if f"-{self._node.cluster_id:x}-" in name]
         for name in reversed(own[-_RESUME_TIMELINES_MAX:]):
@@ -301,8 +302,10 @@ class Uploader:
             if is_own:
                 _log.info("continuing backup timeline {name}", name=name)
                 tip, links = timeline.chain[-1], len(timeline.chain)
-                cursor = _UploadCursor(name, timeline.start, tip, links, has_base=True)
-                self._set_cursors([cursor])
+                cursor = _UploadCursor(
+                    name, timeline.start_point, tip, links, has_base=True
+                )
+                self._set_upload_cursors([cursor])
                 # Check right away that the base snapshot of the resumed backup is
                 # complete.
                 self._maintain_at = 0.0
@@ -344,8 +347,8 @@ class Uploader:
         is_in_log = log.offset < index <= self._node.applied_index
         return is_in_log and log.slice(index, index) == (entry,)
 
-    async def _start_timeline(self) -> None:
-        term, point = self._term, await self._source.current_point()
+    async def _start_backup_timeline(self) -> None:
+        term, point = self._term, await self._source.current_restore_point()
         if term != self._term:
             return
         now, nonce = self._clock.seconds(), self._randbelow(1 << 32)
@@ -353,7 +356,7 @@ class Uploader:
             self._store, point, cluster_id=self._node.cluster_id, nonce=nonce
         )
         cursor = _UploadCursor(base.timeline, point, base.link)
-        self._set_cursors([*self._cursors, cursor])
+        self._set_upload_cursors([*self._cursors, cursor])
         try:
             await self._upload_base_snapshot(base, cursor)
         finally:
@@ -362,7 +365,7 @@ class Uploader:
             # the new one, so that every point in time can be restored from one of them.
             if cursor.has_base and len(self._cursors) > 1:
                 await self._flush_entries()
-            self._set_cursors([it for it in self._cursors if it.has_base][-1:])
+            self._set_upload_cursors([it for it in self._cursors if it.has_base][-1:])
         if cursor.has_base:
             self._is_forced = False
             _log.info("started backup timeline {name}", name=base.timeline)
@@ -384,7 +387,7 @@ class Uploader:
             part.append(chunk)
             size += len(chunk)
             if size >= OBJECT_BYTES:
-                await self._upload_part(partial(base.write, part))
+                await self._upload_snapshot_part(partial(base.write, part))
                 part, size = [], 0
             await deferLater(self._clock, 0)
             if cursor not in self._cursors:
@@ -392,11 +395,11 @@ class Uploader:
         for step in (partial(base.write, part), base.finish):
             if cursor not in self._cursors:
                 return
-            await self._upload_part(step)
+            await self._upload_snapshot_part(step)
         cursor.has_base = True
         cursor.bytes_left += base.size
 
-    async def _upload_part(self, job: Callable[[], None]) -> None:
+    async def _upload_snapshot_part(self, job: Callable[[], None]) -> None:
         try:
             await self._base_worker.call(job).addTimeout(PART_SECONDS_MAX, self._clock)
         except defer.TimeoutError:
@@ -415,7 +418,7 @@ class Uploader:
             await self._base_worker.call(base.discard)
             if self._clock.seconds() >= self._maintain_at:
                 self._maintain_at = self._clock.seconds() + MAINTENANCE_SECONDS
-                await self._delete_expired()
+                await self._delete_expired_backups()
 
     async def _verify_and_prune_archive(self, cursor: _UploadCursor) -> None:
         """
@@ -434,11 +437,11 @@ class Uploader:
                 "backup timeline {name} has lost objects, or has another writer",
                 name=timeline.name,
             )
-            self._set_cursors([])
+            self._set_upload_cursors([])
             return
-        await self._delete_expired()
+        await self._delete_expired_backups()
 
-    async def _delete_expired(self) -> None:
+    async def _delete_expired_backups(self) -> None:
         cutoff_ns = self._source.wall_time_ns() - int(self._retention_seconds * 1e9)
         delete = partial(
             timelines.delete_expired_timelines, self._store, self._node.cluster_id

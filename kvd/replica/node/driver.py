@@ -406,7 +406,7 @@ class Driver:
         if self._has_pending_events and self._must_wait_for_watchers():
             # Apply nothing until watchers catch up. The Raft core returns these entries
             # again in a later Ready.
-            self.raft.applied(self.raft.applied_index)
+            self.raft.report_applied(self.raft.applied_index)
             return
         results: list[tuple[RequestId, AppliedResult, float]] = []
         membership_changed = False
@@ -442,9 +442,9 @@ class Driver:
                 break
         # The Raft core returns the unapplied entries again in the next Ready.
         if last is None:
-            self.raft.applied(self.raft.applied_index)
+            self.raft.report_applied(self.raft.applied_index)
             return
-        self.raft.applied(last.index)
+        self.raft.report_applied(last.index)
         self.applied_term = last.term
         if membership_changed:
             self._callbacks.membership_changed()
@@ -528,17 +528,17 @@ class Driver:
         return (
             self._clock.seconds() < self._applied_all_at + WATCHERS_FIRST_SECONDS
             or raft.applied_index - published >= UNPUBLISHED_ENTRIES_MAX
-            or raft.applied_bytes(published) >= UNPUBLISHED_BYTES_MAX
+            or raft.applied_bytes_after(published) >= UNPUBLISHED_BYTES_MAX
         )
 
     def _apply_config_change(self, entry: Entry) -> tuple[RequestId, AppliedResult]:
         tagged = decode_config_change(entry.data)
         request_id, change = split_request_id_from_change(tagged)
-        outcome = self._applier.apply_change(entry, change)
+        outcome = self._applier.apply_config_change(entry, change)
         if isinstance(outcome.value, MemberRecord):
-            self.raft.apply_change(change)
+            self.raft.apply_config_change(change)
         else:
-            self.raft.skip_change()
+            self.raft.skip_config_change()
         return request_id, AppliedResult(entry.index, entry.term, outcome.value)
 
     def acknowledge_member_removals(self, established: int) -> None:
@@ -574,19 +574,23 @@ class Driver:
     def _compact_after_snapshot(
         self, meta: SnapshotMeta, before: SnapshotMeta | None
     ) -> None:
-        self.raft.snapshot_made(meta)
+        self.raft.report_snapshot_saved(meta)
         first = meta.index
         members = self.raft.configuration
         # Keep some entries from before the snapshot, so that a slightly lagging
         # follower can catch up without a snapshot transfer.
         if len(members.voters) + len(members.learners) > 1:
-            size_limit_index = self.raft.log.start_of_tail_within(
+            size_limit_index = self.raft.log.compaction_index_keeping_bytes(
                 meta.index, self._snapshots.catchup_log_bytes_max
             )
             first = max(meta.index - self._catchup_entries, size_limit_index)
         archived = self.archived_index
-        if archived is not None and archived >= self.raft.log.start_of_tail_within(
-            meta.index, UNARCHIVED_BYTES_MAX
+        if (
+            archived is not None
+            and archived
+            >= self.raft.log.compaction_index_keeping_bytes(
+                meta.index, UNARCHIVED_BYTES_MAX
+            )
         ):
             first = min(first, archived)
         self._compact_to = first
@@ -624,7 +628,7 @@ class Driver:
         self._restoring = None
         if self.stopped:
             return
-        self.raft.restored(meta)
+        self.raft.report_snapshot_restored(meta)
         self._callbacks.membership_changed()
         self._notify_watchers()
         self._run_iteration()

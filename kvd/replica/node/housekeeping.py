@@ -25,7 +25,7 @@ from kvd.store.membership.codec import (
 _log: Final = Logger(__name__)
 PUBLISH_RETRY_SECONDS = 0.5
 
-SEAL_SECONDS: Final = 0.2
+SYNC_MARKER_SECONDS: Final = 0.2
 """
 How often to record on disk how far the WAL is known to be fsynced.
 
@@ -92,7 +92,9 @@ class Housekeeping:
         self._timers.every(
             self._settings.election_timeout_seconds, self._step_down_if_disk_unhealthy
         )
-        self._timers.every(SEAL_SECONDS, self._context.persistence.write_sync_marker)
+        self._timers.every(
+            SYNC_MARKER_SECONDS, self._context.persistence.write_sync_marker
+        )
         self._publish_member_record()
 
     def stop(self) -> None:

@@ -54,7 +54,7 @@ def run_leadership_transfer(
         duration of the transfer.
     """
     raft = driver.raft
-    is_leaving = raft.is_leaving
+    is_leaving = raft.is_being_removed
     done: Deferred[bool] = Deferred()
 
     def finish_transfer(succeeded: bool) -> None:
@@ -68,7 +68,7 @@ def run_leadership_transfer(
             finish_transfer(True)
 
     def start_transfer() -> None:
-        if not raft.transfer(target) and not raft.is_leaving:
+        if not raft.transfer_leadership(target) and not raft.is_being_removed:
             finish_transfer(False)
 
     timeout = clock.callLater(seconds, finish_transfer, False)

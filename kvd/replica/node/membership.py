@@ -99,12 +99,12 @@ class MembershipTracker:
 
         A removed peer is disconnected. If this member was the one removed, it stops.
         """
-        if self._removed_peers and self._raft.is_established:
+        if self._removed_peers and self._raft.is_config_known_to_quorum:
             self._removed_peers = {}
             self._transport.set_peers(self._peers)
         if (
             self.is_leaving
-            and self._raft.is_established
+            and self._raft.is_config_known_to_quorum
             and self._raft.role is not Role.LEADER
         ):
             self._leave_cluster("the change that removes this member was applied")

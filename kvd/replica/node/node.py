@@ -529,7 +529,9 @@ class Node:
     def _propose_config_change(
         self, change: ConfigChange, request_id: RequestId
     ) -> None:
-        reason = self._raft.propose_change(add_request_id_to_change(change, request_id))
+        reason = self._raft.propose_config_change(
+            add_request_id_to_change(change, request_id)
+        )
         if reason is not None:
             rejection = ReconfigurationRejected(reason.value)
             self.proposals.reject(request_id, rejection)
@@ -661,7 +663,7 @@ class Node:
                 return
             fresh = self._forwarded.admit(
                 message,
-                is_transferring=self._raft.is_transferring,
+                is_transferring=self._raft.is_transferring_leadership,
                 in_doubt=not self.driver.leader_contact.may_send_proposals(now=now),
             )
             if fresh is None:
@@ -774,7 +776,7 @@ class Node:
         """
         Transfer leadership to a member with a writable disk; False if there is none.
         """
-        if self._raft.is_transferring or self._raft.is_leaving:
+        if self._raft.is_transferring_leadership or self._raft.is_being_removed:
             return True
         target = choose_successor(self._raft.status(), writable=True)
         if target:

@@ -105,7 +105,11 @@ class SlowDiskDetector:
         election itself would still wait for a slow disk.
         """
         raft = self._raft
-        if raft.role is not Role.LEADER or raft.is_transferring or raft.is_leaving:
+        if (
+            raft.role is not Role.LEADER
+            or raft.is_transferring_leadership
+            or raft.is_being_removed
+        ):
             return NOBODY
         status = raft.status()
         voters = status.configuration.voters

@@ -123,7 +123,7 @@ class Snapshotter:
         since = self.newest.index if self.newest is not None else 0
         if self._running is not None:
             return False
-        size = self._raft.applied_bytes(since)
+        size = self._raft.applied_bytes_after(since)
         if (
             self._raft.applied_index - since <= self._entries_max
             or self.newest_bytes > SMALL_SNAPSHOT_BYTES + AMPLIFICATION_MAX * size
@@ -244,7 +244,7 @@ class Snapshotter:
         _log.info("saving a snapshot at index {index}", index=meta.index)
         started_at = self._clock.seconds()
         writer: SnapshotWriter = self._persistence.create_snapshot(meta)
-        size, applied_bytes = 0, self._raft.applied_bytes
+        size, applied_bytes = 0, self._raft.applied_bytes_after
         try:
             # Entries applied during the snapshot stay in memory until it completes, so
             # the snapshot must keep pace with the Raft log. Each batch is therefore big

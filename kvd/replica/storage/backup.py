@@ -98,7 +98,7 @@ def back_up(
                 "this member has no Raft log entries to back up yet",
                 path=member.data_dir,
             )
-        with target.staging():
+        with target.staging_directories():
             yield from target.write(contents, identity)
             yield "verifying the backup"
             checksum = yield from target.verify(pause)
@@ -137,7 +137,7 @@ def create_data_dir_from_snapshot(
     """
     target = _BackupTarget(disk, settings, random_bytes)
     target.check_empty()
-    with target.staging():
+    with target.staging_directories():
         target.write_snapshot(meta, chunks, identity)
 
 
@@ -182,7 +182,7 @@ class _BackupTarget:
                 raise StorageError("the directory is not empty", path=directory)
 
     @contextmanager
-    def staging(self) -> Iterator[None]:
+    def staging_directories(self) -> Iterator[None]:
         """
         Create and lock the staging directories, and rename them on success.
 
@@ -208,7 +208,7 @@ class _BackupTarget:
         """Write the snapshot, the WAL and finally the identity file of the backup."""
         checksum = BackupChecksum(contents)
         yield from self._write_snapshot(contents, identity, checksum)
-        self._write_log(
+        self._write_wal(
             identity,
             (contents.snapshot or NO_SNAPSHOT).meta,
             contents.entries,
@@ -224,16 +224,16 @@ class _BackupTarget:
     ) -> None:
         """Write a snapshot, an empty WAL and finally the identity file."""
         directory = SnapshotDirectory(self._disk, self._data.snap_dir, keep=0)
-        draft = directory.draft(meta, identity, own=True)
+        draft = directory.start_snapshot_file(meta, identity, own=True)
         for chunk in chunks:
             draft.append(chunk)
         draft.finish()
-        directory.publish(draft)
+        directory.rename_to_final_name(draft)
         end = HardState(meta.term, vote=NOBODY, commit=meta.index)
-        self._write_log(identity, meta, (), end)
+        self._write_wal(identity, meta, (), end)
         self._data.write_identity(identity, backup_of=identity)
 
-    def _write_log(
+    def _write_wal(
         self,
         identity: Identity,
         snapshot: SnapshotMeta,
@@ -266,14 +266,14 @@ class _BackupTarget:
         if file is None:
             return
         directory = SnapshotDirectory(self._disk, self._data.snap_dir, keep=0)
-        draft = directory.draft(file.meta, identity, own=True)
+        draft = directory.start_snapshot_file(file.meta, identity, own=True)
         for number, chunk in enumerate(contents.snapshot_chunks(), 1):
             draft.append(chunk)
             checksum.add(chunk)
             if number % _PROGRESS_CHUNKS == 0:
                 yield f"copied {number} of {file.size >> 20} MiB of {file.path}"
         draft.finish()
-        directory.publish(draft)
+        directory.rename_to_final_name(draft)
         for copied in directory.files:
             if copied.crc != file.crc:
                 raise StorageError(
@@ -313,14 +313,14 @@ class _BackupTarget:
             for directory in done:
                 self._disk.rename(directory, directory + UNFINISHED)
             raise
-        self._data.release()
+        self._data.release_locks()
 
     def _delete_failed_backup(self) -> None:
         """Delete the files of a failed backup, ignoring I/O errors."""
         data = self._data
         # Delete files only if this backup holds the lock. Otherwise they may belong to
         # another backup that is running.
-        if data.locked:
+        if data.is_locked:
             with suppress(OSError):
                 self._remove_leftovers()
                 for directory in self._directories:
@@ -329,7 +329,7 @@ class _BackupTarget:
         for directory in (*directories, data.data_dir):
             with suppress(OSError):
                 self._disk.remove_directory(directory)
-        data.release()
+        data.release_locks()
 
     def _remove_leftovers(self) -> None:
         """Remove the files of an earlier backup that was interrupted."""

@@ -168,7 +168,7 @@ def _assemble_contents(
         identity,
         segments,
         snapshot_index=newest.meta.index,
-        tail_seal=last_synced_position(view.log),
+        synced_position=last_synced_position(view.log),
         writable=None,
     )
     yield from replay.run()

@@ -103,7 +103,7 @@ class DataDir:
         self.backup_of: Identity | None = None
 
     @property
-    def locked(self) -> bool:
+    def is_locked(self) -> bool:
         """Whether this process holds the locks on the data and WAL directories."""
         return len(self._locks) == 1 + self._has_separate_wal_dir
 
@@ -156,7 +156,7 @@ class DataDir:
         invariant(not exists, "the data directory is already initialized")
         self._write_identity_file(identity, backup_of)
 
-    def claim(self, identity: Identity) -> None:
+    def clear_backup_marker(self, identity: Identity) -> None:
         """
         Turn a backup into a member's own data directory by removing its backup marker.
         """
@@ -195,7 +195,7 @@ class DataDir:
         data = encode_directory_identity(directory_identity)
         replace_file(self._disk, self.directory_id_path, data)
 
-    def write_registration(self, location: str) -> None:
+    def write_discovery_registration(self, location: str) -> None:
         """
         Record that this new member is about to register at a discovery ``location``.
         """
@@ -203,9 +203,9 @@ class DataDir:
             self._disk, self.discovery_path, encode_discovery_registration(location)
         )
 
-    def has_registration(self, location: str) -> bool:
+    def has_discovery_registration(self, location: str) -> bool:
         """
-        Return whether :meth:`write_registration` recorded this discovery ``location``.
+        Return whether :meth:`write_discovery_registration` recorded this discovery ``location``.
         """
         if not self._disk.exists(self.discovery_path):
             return False
@@ -226,7 +226,7 @@ class DataDir:
                 path=path,
             )
 
-    def release(self) -> None:
+    def release_locks(self) -> None:
         """Release the locks on the data and WAL directories."""
         while self._locks:
             self._locks.pop().release()

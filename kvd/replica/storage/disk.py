@@ -21,7 +21,7 @@ class AppendFile(Protocol):
     def append(self, data: bytes) -> None:
         """Append all of ``data``, continuing after short writes and ``EINTR``."""
 
-    def allocate(self, size: int) -> bool:
+    def preallocate(self, size: int) -> bool:
         """
         Preallocate ``size`` bytes of zeros for later appends to overwrite.
 
@@ -32,7 +32,7 @@ class AppendFile(Protocol):
             system is not known to preallocate safely.
         """
 
-    def trim(self) -> None:
+    def truncate_preallocated(self) -> None:
         """Truncate the unused preallocated space, and fsync the file."""
 
     def sync(self) -> None:
@@ -194,7 +194,7 @@ class _RealFile:
             with self._add_path_to_errors:
                 raise
 
-    def allocate(self, size: int) -> bool:
+    def preallocate(self, size: int) -> bool:
         with self._add_path_to_errors:
             status = os.fstat(self._descriptor)
             allocate = _choose_preallocator(self._sysfs_dir, status.st_dev)
@@ -212,7 +212,7 @@ class _RealFile:
                 return False
         return True
 
-    def trim(self) -> None:
+    def truncate_preallocated(self) -> None:
         with self._add_path_to_errors:
             os.ftruncate(self._descriptor, os.lseek(self._descriptor, 0, os.SEEK_CUR))
             os.fsync(self._descriptor)
@@ -245,7 +245,7 @@ class _RealLock:
     def __init__(self) -> None:
         self._descriptors: list[int] = []
 
-    def take(self, path: str, flags: int) -> int:
+    def acquire(self, path: str, flags: int) -> int:
         """Lock a file or directory until :meth:`release`, and return its descriptor."""
         descriptor = os.open(path, flags | os.O_CLOEXEC, 0o600)
         self._descriptors.append(descriptor)
@@ -350,12 +350,12 @@ class RealDisk:
             # Lock the directory too, in case an operator deletes the lock file as
             # stale.
             try:
-                lock.take(os.path.dirname(path), os.O_RDONLY | os.O_DIRECTORY)
+                lock.acquire(os.path.dirname(path), os.O_RDONLY | os.O_DIRECTORY)
             except BlockingIOError:
                 raise
             except OSError:
                 pass  # Network file systems usually cannot lock directories.
-            descriptor = lock.take(path, os.O_RDWR | os.O_CREAT)
+            descriptor = lock.acquire(path, os.O_RDWR | os.O_CREAT)
             os.ftruncate(descriptor, 0)
             os.write(descriptor, b"%d\n" % os.getpid())
         except OSError as error:

@@ -26,7 +26,7 @@ class LogState:
         self.base_index = 0
         self.mark_index = 0
 
-    def advance(self, save: RaftStateRecord, *, is_complete: bool = True) -> None:
+    def apply_record(self, save: RaftStateRecord, *, is_complete: bool = True) -> None:
         """
         Check the next WAL record against Raft's invariants, and update this state.
 
@@ -36,7 +36,7 @@ class LogState:
             entry, or leaves a gap in the log.
         """
         if save.mark is not None:
-            self._apply_snapshot_mark(save.mark)
+            self._apply_snapshot_reference(save.mark)
         if save.entries:
             self._apply_new_entries(save)
         if save.hard_state is not None:
@@ -53,12 +53,12 @@ class LogState:
             "an entry's term is higher than the current term",
         )
 
-    def raise_commit(self, index: int) -> None:
+    def advance_commit_index(self, index: int) -> None:
         """Raise the commit index to that of a durable snapshot."""
         if index > self.hard_state.commit:
             self.hard_state = self.hard_state._replace(commit=index)
 
-    def _apply_snapshot_mark(self, mark: SnapshotReference) -> None:
+    def _apply_snapshot_reference(self, mark: SnapshotReference) -> None:
         if mark.resets:
             state = self.hard_state
             invariant(

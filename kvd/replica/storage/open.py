@@ -70,7 +70,7 @@ def open_storage(
             while isinstance(result := await worker.call(run_recovery_step), str):
                 progress(result)
         except Exception:
-            await worker.call(data.release)
+            await worker.call(data.release_locks)
             await worker.stop()
             raise
         storage = Storage(

@@ -99,14 +99,14 @@ class Storage:
         snapshot: SnapshotMeta | None,
     ) -> None:
         what = (hard_state, tuple(entries), snapshot)
-        job = partial(self._run_guarded, self._save, what)
+        job = partial(self._run_unless_storage_failed, self._save, what)
         self._worker.call_with_callback(saved, self._track_worker_load(job))
 
     def write_sync_marker(self) -> Deferred[None]:
-        wal = self._open_wal()
+        wal = self._require_wal()
         # Skip recording the fsynced WAL position while the disk thread is busy, so that
         # WAL writes are not delayed. The caller retries soon.
-        if wal.is_tail_sealed or self.load.jobs:
+        if wal.is_sync_marker_current or self.load.pending_jobs:
             return succeed(None)
         return self.run(wal.write_sync_marker)
 
@@ -162,26 +162,28 @@ class Storage:
         """
         return self.run(self._save_initial_members, initial_members)
 
-    def register(self, location: str) -> Deferred[None]:
+    def record_discovery_registration(self, location: str) -> Deferred[None]:
         """Record that a new member is about to register with a discovery service."""
-        return self.run(self._data.write_registration, location)
+        return self.run(self._data.write_discovery_registration, location)
 
-    def has_registered(self, location: str) -> Deferred[bool]:
+    def has_discovery_registration(self, location: str) -> Deferred[bool]:
         """
         Return whether an earlier start began registering at this discovery location.
         """
-        return self.run(self._data.has_registration, location)
+        return self.run(self._data.has_discovery_registration, location)
 
-    def claim(self) -> Deferred[None]:
+    def clear_backup_marker(self) -> Deferred[None]:
         """Turn a backup into this member's own data by removing its backup marker."""
-        return self.run(lambda: self._data.claim(self._open_wal().identity))
+        return self.run(
+            lambda: self._data.clear_backup_marker(self._require_wal().identity)
+        )
 
     def close(self) -> Deferred[None]:
         """Close the WAL, unlock the data directory and stop the worker. Never fails."""
         return Deferred.fromCoroutine(self._close())
 
     @property
-    def log(self) -> Wal | None:
+    def wal(self) -> Wal | None:
         """
         The WAL, exposed for its metrics, or None before the member is initialized.
         """
@@ -191,7 +193,9 @@ class Storage:
 
     def run(self, job: Callable[..., T], *args: object) -> Deferred[T]:
         """Run a job on the disk thread. Once a job has failed, all later jobs fail."""
-        return self._submit_disk_job(partial(self._run_guarded, job, args))
+        return self._submit_disk_job(
+            partial(self._run_unless_storage_failed, job, args)
+        )
 
     def _submit_disk_job(self, job: Callable[[], T]) -> Deferred[T]:
         return self._worker.call(self._track_worker_load(job))
@@ -203,23 +207,27 @@ class Storage:
         self.load.submitted += 1
         return partial(self.load.run_timed, job)
 
-    def draft(self, meta: SnapshotMeta, *, own: bool) -> TemporarySnapshotFile:
+    def start_snapshot_file(
+        self, meta: SnapshotMeta, *, own: bool
+    ) -> TemporarySnapshotFile:
         """Begin a new snapshot in a temporary file. Runs on the disk thread."""
-        return self._snapshots.draft(meta, self._open_wal().identity, own=own)
+        return self._snapshots.start_snapshot_file(
+            meta, self._require_wal().identity, own=own
+        )
 
-    def publish(self, draft: TemporarySnapshotFile) -> None:
+    def rename_to_final_name(self, draft: TemporarySnapshotFile) -> None:
         """Rename a completed snapshot to its final name. Runs on the disk thread."""
         if draft.own:
             invariant(
-                draft.meta.index <= self._open_wal().state.last_index,
+                draft.meta.index <= self._require_wal().state.last_index,
                 "the snapshot's index is beyond the end of the WAL",
             )
-        self._snapshots.publish(draft)
+        self._snapshots.rename_to_final_name(draft)
         self.is_out_of_space = False
 
-    def mark(self, meta: SnapshotMeta) -> None:
+    def record_snapshot_in_wal(self, meta: SnapshotMeta) -> None:
         """Record a durable snapshot in the WAL. Runs on the disk thread."""
-        wal = self._open_wal()
+        wal = self._require_wal()
         mark = SnapshotReference(meta.index, meta.term, resets=False)
         # Repeat the hard state and the next log index in the WAL record that refers to
         # the snapshot, so that recovery from the snapshot needs no earlier WAL records.
@@ -241,11 +249,11 @@ class Storage:
                 "must stay free"
             )
 
-    async def purge(self) -> None:
+    async def purge_old_snapshots(self) -> None:
         while await self.run(self._snapshots.purge):
             pass
 
-    def unpin(self, file: SnapshotFile) -> None:
+    def unpin_snapshot(self, file: SnapshotFile) -> None:
         self._snapshots.unpin(file)
 
     def run_cleanup_job(self, job: Callable[[], None]) -> Deferred[None]:
@@ -260,7 +268,9 @@ class Storage:
 
     # -- Jobs that run on the disk thread ----------------------------------------------
 
-    def _run_guarded(self, job: Callable[..., T], args: tuple[object, ...]) -> T:
+    def _run_unless_storage_failed(
+        self, job: Callable[..., T], args: tuple[object, ...]
+    ) -> T:
         if self._failure:
             raise StorageError(
                 f"storage is unavailable after an earlier failure: {self._failure}"
@@ -278,7 +288,7 @@ class Storage:
             self._failure = str(error) or repr(error)
             raise
 
-    def _open_wal(self) -> Wal:
+    def _require_wal(self) -> Wal:
         if self._wal is None:
             raise InvariantViolated(
                 "a new data directory must be initialized before it is used"
@@ -314,20 +324,20 @@ class Storage:
         entries: tuple[Entry, ...],
         snapshot: SnapshotMeta | None,
     ) -> None:
-        wal = self._open_wal()
+        wal = self._require_wal()
         mark = None
         if snapshot is not None:
-            self._snapshots.adopt(snapshot)
+            self._snapshots.install_received_snapshot(snapshot)
             mark = SnapshotReference(snapshot.index, snapshot.term, resets=True)
         wal.save(RaftStateRecord(hard_state, entries, mark))
 
-    def _release(self, index: int) -> None:
+    def _release_wal_segments(self, index: int) -> None:
         newest = self._snapshots.newest
         invariant(
             index <= (0 if newest is None else newest.meta.index),
             "cannot release WAL entries that no durable snapshot covers",
         )
-        self._open_wal().release(index)
+        self._require_wal().allow_purge_through(index)
 
     def _free_bytes(self) -> int:
         """Return the free disk space. If it is low, first delete one unneeded file."""
@@ -356,15 +366,15 @@ class Storage:
             with suppress(OSError, KvdError):
                 self._wal.close()
         self._failure = "closed"
-        self._data.release()
+        self._data.release_locks()
 
     # -- Operations that consist of several jobs ---------------------------------------
 
     async def _compact(self, index: int) -> None:
-        await self.run(self._release, index)
-        while await self.run(self._open_wal().purge):
+        await self.run(self._release_wal_segments, index)
+        while await self.run(self._require_wal().purge):
             pass
-        await self.purge()
+        await self.purge_old_snapshots()
 
     async def _open_snapshot(self) -> SnapshotReader:
         file = await self.run(self._pin_newest_snapshot)
@@ -414,13 +424,13 @@ class SnapshotFileWriter:
         return self._storage.run_cleanup_job(self._discard_snapshot_file)
 
     def _write(self, chunk: bytes) -> None:
-        draft = self._open_snapshot_draft()
+        draft = self._open_temporary_snapshot()
         with self._discard_if_no_space(max(self._missing, len(chunk))):
             draft.append(chunk)
         self._missing -= len(chunk)
 
     def _finish_snapshot_file(self) -> TemporarySnapshotFile:
-        draft = self._open_snapshot_draft()
+        draft = self._open_temporary_snapshot()
         with self._discard_if_no_space(0):
             draft.finish()
         return draft
@@ -447,10 +457,10 @@ class SnapshotFileWriter:
     async def _commit(self) -> None:
         storage, run = self._storage, self._storage.run
         draft = await run(self._finish_snapshot_file)
-        await run(storage.publish, draft)
+        await run(storage.rename_to_final_name, draft)
         if self._own:
-            await run(storage.mark, self._meta)
-        await storage.purge()
+            await run(storage.record_snapshot_in_wal, self._meta)
+        await storage.purge_old_snapshots()
 
     def _discard_snapshot_file(self) -> None:
         draft, self._draft = self._draft, None
@@ -458,13 +468,13 @@ class SnapshotFileWriter:
         if draft is not None:
             draft.discard()
 
-    def _open_snapshot_draft(self) -> TemporarySnapshotFile:
+    def _open_temporary_snapshot(self) -> TemporarySnapshotFile:
         invariant(
             not self._finished,
             "cannot write to a snapshot that was already finished or aborted",
         )
         if self._draft is None:
-            self._draft = self._storage.draft(self._meta, own=self._own)
+            self._draft = self._storage.start_snapshot_file(self._meta, own=self._own)
         return self._draft
 
 
@@ -486,7 +496,7 @@ class SnapshotFileReader:
     def close(self) -> None:
         if self._open:
             self._open = False
-            self._storage.unpin(self._file)
+            self._storage.unpin_snapshot(self._file)
 
     def _read(self, size: int) -> bytes:
         file = self._file

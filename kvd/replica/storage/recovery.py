@@ -107,7 +107,7 @@ def recover(
         identity,
         segments,
         snapshot_index=newest.meta.index,
-        tail_seal=last_synced_position(names),
+        synced_position=last_synced_position(names),
         writable=disk,
     )
     yield from replay.run()
@@ -123,7 +123,7 @@ def recover(
             "discard an incomplete (torn) write"
         )
     wal = Wal(disk, data.wal_dir, identity, settings, random_bytes)
-    wal.resume(replay)
+    wal.reopen_after_replay(replay)
     # Append a WAL record even if it is empty. It proves to the next start that all
     # earlier records were intact and durable.
     wal.save(EMPTY_SAVE if mark is None else RaftStateRecord(None, (), mark))
@@ -206,7 +206,7 @@ def reconcile_snapshot_with_wal(
         if state.last_index == meta.index:
             state.last_term = meta.term
     if replay.term_at_snapshot in {meta.term, UNREADABLE}:
-        state.raise_commit(meta.index)
+        state.advance_commit_index(meta.index)
         return None
     if newest.own or state.hard_state.commit >= meta.index:
         raise CorruptionError(

@@ -27,7 +27,7 @@ class WalReplay:
     the log. It is skipped only if later records prove that neither is needed
     (``docs/design/disk-format.rst``, Corrupt records that are not needed).
 
-    :param tail_seal: the WAL was durable up to this position, and must reach it.
+    :param synced_position: the WAL was durable up to this position, and must reach it.
     :param writable: the disk on which to complete an interrupted segment rotation. With
         None, nothing is modified and the log ends at the seal record.
     :ivar entries: the entries after the snapshot.
@@ -48,10 +48,10 @@ class WalReplay:
         segments: Sequence[Segment],
         *,
         snapshot_index: int,
-        tail_seal: WalPosition,
+        synced_position: WalPosition,
         writable: Disk | None,
     ) -> None:
-        self._tail_seal = tail_seal
+        self._synced_position = synced_position
         self._disk = disk
         self._directory = directory
         self._identity = identity
@@ -87,14 +87,14 @@ class WalReplay:
             last = position == len(self.segments) - 1
             sealed = yield from self._read_segment(self.segments[position], first, last)
             if sealed and last:
-                self._adopt_next_segment(self._writable)
+                self._complete_segment_rotation(self._writable)
             first = False
             position += 1
         if lost := self._lost_entries or self._lost_hard_state:
             raise lost
         end = self.segments[-1]
-        if WalPosition(end.sequence, self.size) < self._tail_seal:
-            sequence, offset = self._tail_seal
+        if WalPosition(end.sequence, self.size) < self._synced_position:
+            sequence, offset = self._synced_position
             raise CorruptionError(
                 "the WAL is corrupt or truncated here; it was durable up to offset"
                 f" {offset} of segment {sequence:x}",
@@ -134,7 +134,7 @@ class WalReplay:
                 "this WAL segment does not continue the previous one", 0
             )
         next_progress = PROGRESS_BYTES
-        for offset, save in reader.saves(last=last):
+        for offset, save in reader.read_records(last=last):
             if isinstance(save, CorruptionError):
                 self.skipped.append(save)
                 self._lost_hard_state = self._lost_hard_state or save
@@ -186,7 +186,7 @@ class WalReplay:
             elif save.entries:
                 raise self._lost_entries
         is_complete = self._lost_entries is None and self._lost_hard_state is None
-        self.state.advance(save, is_complete=is_complete)
+        self.state.apply_record(save, is_complete=is_complete)
 
     def _supersedes_lost_entries(self, save: RaftStateRecord) -> bool:
         """
@@ -238,7 +238,7 @@ class WalReplay:
             self.term_at_snapshot = save.entries[base - first].term
             self.entries.extend(save.entries[base - first + 1 :])
 
-    def _adopt_next_segment(self, disk: Disk | None) -> None:
+    def _complete_segment_rotation(self, disk: Disk | None) -> None:
         """
         Complete an interrupted WAL rotation by renaming the temporary next segment.
 

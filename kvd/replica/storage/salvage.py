@@ -73,7 +73,7 @@ def _read_intact_data(
     snapshot = yield from _newest_intact_snapshot(files, paths, identity, notes)
     log = _SparseLog(snapshot.meta, notes)
     yield from log.read(files, segments, identity, last_synced_position(names))
-    entries = log.select(skip_lost=skip_lost)
+    entries = log.salvageable_entries(skip_lost=skip_lost)
     if snapshot is NO_SNAPSHOT and not entries:
         problem = "there is no intact snapshot, and the first log entry is lost"
         problem += "" if skip_lost else "; try --skip-lost-entries"
@@ -180,7 +180,7 @@ class _SparseLog:
         files: ReadableDisk,
         segments: list[Segment],
         identity: Identity,
-        tail_seal: WalPosition,
+        synced_position: WalPosition,
     ) -> Iterator[str]:
         """
         Read the WAL segments that follow the snapshot, yielding progress messages.
@@ -197,7 +197,7 @@ class _SparseLog:
             end = WalPosition(segment.sequence, 0)
             try:
                 reader = SegmentReader(files, segment, identity, salvage=True)
-                for _, save in reader.saves(last=segment is segments[-1]):
+                for _, save in reader.read_records(last=segment is segments[-1]):
                     self._add_wal_record(save)
                 end = WalPosition(segment.sequence, reader.end)
                 self._notes.extend(
@@ -206,7 +206,7 @@ class _SparseLog:
                 )
             except CorruptionError as error:
                 self._add_wal_record(error)
-        if end < tail_seal:
+        if end < synced_position:
             self._is_end_known = False
 
     def _add_wal_record(self, save: RaftStateRecord | CorruptionError) -> None:
@@ -247,7 +247,7 @@ class _SparseLog:
             self._doubtful.discard(replaced)
         self._last_index, self._is_end_known = index, True
 
-    def select(self, *, skip_lost: bool) -> tuple[Entry, ...]:
+    def salvageable_entries(self, *, skip_lost: bool) -> tuple[Entry, ...]:
         """
         Return the salvageable Raft entries, and add warnings about the omitted ones.
         """

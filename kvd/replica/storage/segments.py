@@ -127,7 +127,7 @@ class BufferedFile:
         except OSError as error:
             raise storage_error_from(error, path) from error
 
-    def take(self, offset: int, size: int) -> bytes:
+    def read_at(self, offset: int, size: int) -> bytes:
         """Read ``size`` bytes at ``offset``, or fewer at the end of the file."""
         at = offset - self._start
         if at >= 0 and at + size <= len(self._data):
@@ -143,13 +143,13 @@ class BufferedFile:
         """
         Return the data from ``offset``, using the buffer if it has any of it.
 
-        Unlike :meth:`take`, this never rereads buffered bytes. A running member writes
+        Unlike :meth:`read_at`, this never rereads buffered bytes. A running member writes
         into preallocated space, so a second read could return different data.
         """
         at = offset - self._start
         if 0 <= at < len(self._data):
             return self._data[at:]
-        return self.take(offset, _WINDOW_BYTES)
+        return self.read_at(offset, _WINDOW_BYTES)
 
     def _read(self, offset: int, size: int) -> bytes:
         try:
@@ -192,10 +192,10 @@ def find_record(window: BufferedFile, offset: int, *, salt: int, chain: int) -> 
     mark = encode_segment_salt(salt)
     overlap = RECORD_HEADER_BYTES - 1
     while offset < window.size:
-        chunk = window.take(offset, _WINDOW_BYTES)
+        chunk = window.read_at(offset, _WINDOW_BYTES)
         at = chunk.find(mark)
         while at >= 0:
-            header_bytes = window.take(offset + at, RECORD_HEADER_BYTES)
+            header_bytes = window.read_at(offset + at, RECORD_HEADER_BYTES)
             header = decode_record_header(header_bytes, salt)
             if header is not None and (
                 header.position == offset + at or header.previous == chain
@@ -238,11 +238,11 @@ class SegmentReader:
         """
         self.window = BufferedFile(disk, segment.path, may_shrink=may_shrink)
         try:
-            start = self.window.take(0, SEGMENT_HEADER_BYTES)
+            start = self.window.read_at(0, SEGMENT_HEADER_BYTES)
             self.header, self.salt = decode_segment_header(start)
         except CorruptDataError as error:
             salt = (
-                recover_segment_salt(self.window.take(0, _SALT_SEARCH_BYTES))
+                recover_segment_salt(self.window.read_at(0, _SALT_SEARCH_BYTES))
                 if salvage
                 else -1
             )
@@ -269,7 +269,7 @@ class SegmentReader:
         self.repaired: list[int] = []
         self.sealed = False
 
-    def saves(
+    def read_records(
         self, *, last: bool
     ) -> Iterator[tuple[int, RaftStateRecord | CorruptionError]]:
         """
@@ -333,7 +333,7 @@ class SegmentReader:
         found = find_record(self.window, after, salt=self.salt, chain=self.chain)
         if found < 0:
             return False
-        header_bytes = self.window.take(found, RECORD_HEADER_BYTES)
+        header_bytes = self.window.read_at(found, RECORD_HEADER_BYTES)
         next_record = decode_record_header(header_bytes, self.salt)
         if next_record is None or next_record.position != found:
             return False
@@ -341,7 +341,7 @@ class SegmentReader:
         return True
 
     def _next_header(self, offset: int) -> RecordHeader | None:
-        header_bytes = self.window.take(offset, RECORD_HEADER_BYTES)
+        header_bytes = self.window.read_at(offset, RECORD_HEADER_BYTES)
         if self._salvage:
             header_bytes = self._repair_flipped_bit(header_bytes, _CRC_RESIDUE, offset)
         header = decode_record_header(header_bytes, self.salt)
@@ -354,7 +354,7 @@ class SegmentReader:
         return header
 
     def _read_valid_body(self, offset: int, header: RecordHeader) -> bytes | None:
-        body = self.window.take(offset + RECORD_HEADER_BYTES, header.length)
+        body = self.window.read_at(offset + RECORD_HEADER_BYTES, header.length)
         if self._salvage:
             body = self._repair_flipped_bit(body, header.body_crc, offset)
         whole = len(body) == header.length and crc32(body) == header.body_crc
@@ -422,7 +422,7 @@ def _reconstruct_header(segment: Segment, identity: Identity) -> SegmentHeader:
 def _is_torn_body(window: BufferedFile, offset: int, header: RecordHeader) -> bool:
     """Return whether the last WAL record's invalid body is due to a torn write."""
     start = offset + RECORD_HEADER_BYTES
-    body = window.take(start, header.length)
+    body = window.read_at(start, header.length)
     if len(body) < header.length or header.length == EMPTY_SAVE_BYTES:
         return True
     # When looking for zeroed (unwritten) disk sectors in the record's body, skip the
@@ -442,7 +442,7 @@ def _is_torn_header(
         # Only zeros follow the header. Either the body was never written, or the record
         # was empty and truncating it loses nothing.
         return True
-    sectors = window.take(offset, RECORD_HEADER_BYTES + -end % SECTOR_BYTES)
+    sectors = window.read_at(offset, RECORD_HEADER_BYTES + -end % SECTOR_BYTES)
     if not resembles_record_header(sectors, salt=salt, previous=chain):
         # The header's sector never reached the disk, and shows zeros or stale data.
         return True

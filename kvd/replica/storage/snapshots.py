@@ -135,11 +135,11 @@ def load_snapshot_file(
         member's.
     """
     window = BufferedFile(disk, path)
-    start = window.take(0, _LENGTH_END)
+    start = window.read_at(0, _LENGTH_END)
     if start[: len(SNAPSHOT_MAGIC)] != SNAPSHOT_MAGIC or len(start) < _LENGTH_END:
         raise CorruptDataError("the file does not start with a snapshot header")
     content_at = min(_LENGTH.unpack_from(start, _LENGTH_AT)[0], _HEADER_BYTES_MAX)
-    header = window.take(0, content_at)
+    header = window.read_at(0, content_at)
     # Verify the CRC first, so that a corrupt version is not mistaken for a newer
     # format.
     _check_header_crc(header)
@@ -159,7 +159,7 @@ def load_snapshot_file(
         raise CorruptDataError(
             "the snapshot file is shorter than its header and trailer"
         )
-    trailer = window.take(content_at + size, TRAILER_BYTES)
+    trailer = window.read_at(content_at + size, TRAILER_BYTES)
     length, crc, header_crc = _TRAILER.unpack_from(trailer)
     if (
         _CRC.unpack_from(trailer, _TRAILER.size)[0] != crc32(trailer[: _TRAILER.size])
@@ -181,7 +181,7 @@ def verify_snapshot_content(disk: ReadableDisk, file: SnapshotFile) -> Iterator[
     crc = 0
     for offset in range(0, file.size, READ_BYTES_MAX):
         size = min(READ_BYTES_MAX, file.size - offset)
-        crc = crc32(window.take(file.content_at + offset, size), crc)
+        crc = crc32(window.read_at(file.content_at + offset, size), crc)
         yield offset + size
     if crc != file.crc:
         raise CorruptDataError("checksum mismatch in the snapshot's contents")
@@ -275,7 +275,7 @@ class TemporarySnapshotFile:
         file.sync()
         file.close()
 
-    def publish(self, directory: str) -> SnapshotFile:
+    def rename_to_final_name(self, directory: str) -> SnapshotFile:
         """
         Durably rename the finished snapshot from its temporary name to its final one.
         """
@@ -354,7 +354,7 @@ class SnapshotDirectory:
             self._disk.sync_directory(self.directory)
         self.corrupt.clear()
 
-    def draft(
+    def start_snapshot_file(
         self, meta: SnapshotMeta, identity: Identity, *, own: bool
     ) -> TemporarySnapshotFile:
         """Begin a new snapshot. Its temporary file is created on the first write."""
@@ -364,19 +364,19 @@ class SnapshotDirectory:
         header = encode_header(meta, identity, own=own)
         return TemporarySnapshotFile(self._disk, stem, temporary, meta, header, own=own)
 
-    def publish(self, draft: TemporarySnapshotFile) -> None:
+    def rename_to_final_name(self, draft: TemporarySnapshotFile) -> None:
         """
         Give a completely written snapshot its final name.
 
-        A snapshot from the leader is not used until :meth:`adopt` is called.
+        A snapshot from the leader is not used until :meth:`install_received_snapshot` is called.
         """
-        file = draft.publish(self.directory)
+        file = draft.rename_to_final_name(self.directory)
         if file.own:
             self._add_snapshot_file(file)
         else:
             self._received[file.meta] = file
 
-    def adopt(self, meta: SnapshotMeta) -> None:
+    def install_received_snapshot(self, meta: SnapshotMeta) -> None:
         """Install a snapshot received from the leader as the newest snapshot."""
         invariant(
             meta in self._received,

@@ -24,9 +24,9 @@ SECTOR_BYTES: Final = 512
 # The file that records the fsynced WAL position ends in .tmp so that a downgrade works:
 # kvd 1.0 removes temporary files from the WAL directory, but rejects other unknown
 # names.
-_SEAL_SUFFIX: Final = ".seal" + TEMPORARY
-_SEAL_NAME: Final = re.compile(
-    r"([0-9a-f]{16})-([0-9a-f]{16})" + re.escape(_SEAL_SUFFIX)
+_MARKER_SUFFIX: Final = ".seal" + TEMPORARY
+_MARKER_NAME: Final = re.compile(
+    r"([0-9a-f]{16})-([0-9a-f]{16})" + re.escape(_MARKER_SUFFIX)
 )
 _ALL_BITS: Final = 0xFFFFFFFF
 
@@ -47,7 +47,7 @@ def sync_marker_name(position: WalPosition) -> str:
     """
     Return the name of the empty file that marks the WAL as fsynced up to ``position``.
     """
-    return f"{position.sequence:016x}-{position.offset:016x}{_SEAL_SUFFIX}"
+    return f"{position.sequence:016x}-{position.offset:016x}{_MARKER_SUFFIX}"
 
 
 def last_synced_position(names: Iterable[str]) -> WalPosition:
@@ -56,7 +56,7 @@ def last_synced_position(names: Iterable[str]) -> WalPosition:
 
     The result is ``START`` if there is no marker file (tail seal).
     """
-    matches = filter(None, map(_SEAL_NAME.fullmatch, names))
+    matches = filter(None, map(_MARKER_NAME.fullmatch, names))
     positions = [WalPosition(int(match[1], 16), int(match[2], 16)) for match in matches]
     return max(positions, default=START)
 

@@ -93,7 +93,7 @@ class Wal:
         # write_sync_marker records on disk that the WAL is fsynced up to this position.
         self._saved_sequence = 0
         self._saved_offset = 0
-        self._tail_seal = START
+        self._synced_position = START
         self.state = LogState(HardState(), last_index=0, last_term=0)
 
     def create_first_segment(self) -> None:
@@ -101,7 +101,7 @@ class Wal:
         segment, salt = self._create_segment(sequence=0, previous=0)
         self._activate_segment(segment, salt)
 
-    def resume(self, replay: WalReplay) -> None:
+    def reopen_after_replay(self, replay: WalReplay) -> None:
         """
         Reopen a replayed WAL for appending.
 
@@ -120,7 +120,7 @@ class Wal:
         # Fsync the last segment. The previous process may not have done so, and a
         # record may be written only after the previous one is durable.
         self._file.sync()
-        self._record_saved_position()
+        self._record_synced_position()
         if replay.torn_at >= 0 or replay.is_old:
             self.cut()
 
@@ -128,22 +128,24 @@ class Wal:
         """Append one record of entries and hard state to the WAL, and fsync it."""
         if self._size >= self._segment_bytes:
             self.cut()
-        self.state.advance(save)
+        self.state.apply_record(save)
         self._write(RecordType.SAVE, encode_record_body(save))
         if save is not EMPTY_SAVE:
-            self._record_saved_position()
+            self._record_synced_position()
         if save.entries:
             segment = self._segments[-1]
             segment.max_index = max(segment.max_index, save.entries[-1].index)
 
     @property
-    def is_tail_sealed(self) -> bool:
+    def is_sync_marker_current(self) -> bool:
         """
         Whether the marker file already records the WAL's latest fsynced position.
 
         Any thread may read this.
         """
-        return self._tail_seal == WalPosition(self._saved_sequence, self._saved_offset)
+        return self._synced_position == WalPosition(
+            self._saved_sequence, self._saved_offset
+        )
 
     def write_sync_marker(self) -> None:
         """
@@ -153,10 +155,10 @@ class Wal:
         fsync. A power failure may bring back an earlier position, which is still true.
         On a full disk, the earlier position stays.
         """
-        if self.is_tail_sealed:
+        if self.is_sync_marker_current:
             return
         position = WalPosition(self._saved_sequence, self._saved_offset)
-        previous = f"{self._directory}/{sync_marker_name(self._tail_seal)}"
+        previous = f"{self._directory}/{sync_marker_name(self._synced_position)}"
         path = f"{self._directory}/{sync_marker_name(position)}"
         try:
             if self._disk.exists(previous):
@@ -167,9 +169,9 @@ class Wal:
             if error.errno not in DISK_FULL:
                 raise
             return
-        self._tail_seal = position
+        self._synced_position = position
 
-    def _record_saved_position(self) -> None:
+    def _record_synced_position(self) -> None:
         self._saved_sequence = self._segments[-1].sequence
         self._saved_offset = self._size
 
@@ -185,7 +187,7 @@ class Wal:
         file.close()
         self._activate_segment(segment, salt)
 
-    def release(self, index: int) -> None:
+    def allow_purge_through(self, index: int) -> None:
         """Allow :meth:`purge` to delete segments with entries up to ``index``."""
         self._released_index = max(self._released_index, index)
 
@@ -253,11 +255,11 @@ class Wal:
 
     def _preallocate_space(self, file: AppendFile, size: int) -> None:
         end = max(self._allocated_end, self._size) + size
-        self._allocated_end = end if file.allocate(size) else _UNALLOCATED
+        self._allocated_end = end if file.preallocate(size) else _UNALLOCATED
 
     def _trim_preallocated_space(self, file: AppendFile) -> None:
         if self._allocated_end:
-            file.trim()
+            file.truncate_preallocated()
             self._allocated_end = 0
 
     def _create_segment(self, *, sequence: int, previous: int) -> tuple[Segment, int]:

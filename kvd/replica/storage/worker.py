@@ -239,12 +239,12 @@ class WorkerLoad:
             self.done += 1
 
     @property
-    def jobs(self) -> int:
+    def pending_jobs(self) -> int:
         """The number of jobs that are queued or running."""
         return self.submitted - self.done
 
     @property
-    def job_seconds(self) -> float:
+    def current_job_seconds(self) -> float:
         """How long the current job has been running, or 0 if the worker is idle."""
         since = self._since
         return 0.0 if since is None else max(0.0, self._seconds() - since)

@@ -66,7 +66,7 @@ class BootstrapTransport:
             cluster=ClusterMachine(),
         )
         settings = PeerSettings()
-        facts = ClusterInfo(identity.cluster_id, "", ())
+        cluster_info = ClusterInfo(identity.cluster_id, "", ())
         self._listener = PeerListener(
             clock=clock,
             settings=settings,
@@ -82,7 +82,7 @@ class BootstrapTransport:
             is_removal_established=lambda: False,
             directory_ids=self._directory_ids,
             may_lead=lambda _: False,
-            facts=lambda: facts,
+            cluster_info=lambda: cluster_info,
             deliver=lambda _: None,
         )
         self.factory = self._listener.factory

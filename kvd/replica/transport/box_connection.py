@@ -215,7 +215,7 @@ class AmpPeerConnection(amp.BinaryBoxProtocol, amp.BoxDispatcher, amp.CommandLoc
         if action is not None:
             action()
 
-    def after_dispatch(self, action: Callable[[], object]) -> None:
+    def call_after_dispatch(self, action: Callable[[], object]) -> None:
         """
         Run an action right after AMP has processed the current responder's result.
 
@@ -250,7 +250,7 @@ class AmpPeerConnection(amp.BinaryBoxProtocol, amp.BoxDispatcher, amp.CommandLoc
 
     # -- Idle timeout ------------------------------------------------------------------
 
-    def start_ticks(self, interval_seconds: float, silent_max: int) -> None:
+    def start_idle_timer(self, interval_seconds: float, silent_max: int) -> None:
         """
         Call :meth:`tick` periodically; close after ``silent_max`` ticks without data.
         """

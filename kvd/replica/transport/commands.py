@@ -145,7 +145,7 @@ class Rpc(amp.Command):
             return dict(super().parseArguments(box, protocol))
 
     @classmethod
-    def parseResponse(cls, box: amp.AmpBox, protocol: Any) -> AmpValues:  # noqa: ANN401 -- a BoxConnection
+    def parseResponse(cls, box: amp.AmpBox, protocol: Any) -> AmpValues:  # noqa: ANN401 -- a AmpPeerConnection
         try:
             with _malformed_as_peer_error():
                 return dict(super().parseResponse(box, protocol))

@@ -25,7 +25,9 @@ NOT_FOR_CLIENTS: Final = (
 
 
 def respond_to_get(
-    request: bytes, facts: Callable[[], ClusterInfo], version: Callable[[], bytes]
+    request: bytes,
+    cluster_info: Callable[[], ClusterInfo],
+    version: Callable[[], bytes],
 ) -> tuple[bytes, bool] | None:
     """
     Build the response to a GET request, or return None if the request is incomplete.
@@ -39,7 +41,7 @@ def respond_to_get(
     if b"\n\r\n" not in request and b"\n\n" not in request:
         return None
     path = request.partition(b" ")[2].partition(b" ")[0].partition(b"?")[0]
-    info = facts()
+    info = cluster_info()
     if path == b"/version":
         body = version()
     elif path == b"/members":

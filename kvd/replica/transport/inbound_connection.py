@@ -231,7 +231,7 @@ class InboundConnection(MessageConnection):
         if box[amp.COMMAND] == Hello.commandName:
             rejection = HelloRejection(RejectionCode.VERSION, reason)
             return succeed(Hello.makeResponse(self._reject_hello(rejection), self))
-        self.after_dispatch(partial(self.finish, reason))
+        self.call_after_dispatch(partial(self.finish, reason))
         empty = {"version": PROTOCOL_VERSION, "size": 0, "piece": b""}
         return succeed(MemberListRequest.makeResponse(empty, self))
 
@@ -267,7 +267,7 @@ class InboundConnection(MessageConnection):
                 settings=self._settings,
                 counts=PeerTrafficCounters(),
             )
-        self.start_ticks(
+        self.start_idle_timer(
             min(max(values["ping_milliseconds"] / 1000, 0.01), PING_SECONDS_MAX),
             # Allow one more missed ping than the connecting side does, so that it times
             # out first and logs the reason.
@@ -275,12 +275,12 @@ class InboundConnection(MessageConnection):
         )
         # Register the connection only after the Hello response is written, because Raft
         # messages may be sent on it at once.
-        self.after_dispatch(partial(self._listener.hello_accepted, self))
+        self.call_after_dispatch(partial(self._listener.hello_accepted, self))
         return self._hello_response(self.version)
 
     def _reject_hello(self, problem: HelloRejection) -> AmpValues:
         self.rejection_code = problem.rejection_code
-        self.after_dispatch(partial(self.finish, problem.reason))
+        self.call_after_dispatch(partial(self.finish, problem.reason))
         return self._hello_response(PROTOCOL_VERSION, problem)
 
     def _hello_response(
@@ -321,7 +321,7 @@ class InboundConnection(MessageConnection):
     def _members_requested(self, newest: int, start: int, **_: int) -> AmpValues:
         """Respond with one chunk of the member list. This needs no Hello handshake."""
         if not self.member_list:
-            self.member_list = self._listener.facts()
+            self.member_list = self._listener.encoded_member_list()
         if start >= len(self.member_list):
             raise PeerError(
                 "the peer requested an offset past the end of the member list"
@@ -333,12 +333,12 @@ class InboundConnection(MessageConnection):
         }
 
     @AutopilotStatusRequest.responder
-    def _survey_received(self, body: bytes, **_: int) -> AmpValues:
+    def _status_request_received(self, body: bytes, **_: int) -> AmpValues:
         self.is_single_query = True
-        self.after_dispatch(partial(self.finish, "the request completed"))
-        if self._listener.handle_survey is None:
+        self.call_after_dispatch(partial(self.finish, "the request completed"))
+        if self._listener.handle_status_request is None:
             raise RpcDeclined("the peer does not run autopilot")
-        return {"body": self._listener.handle_survey(body)}
+        return {"body": self._listener.handle_status_request(body)}
 
     # -- Raft messages and RPCs --------------------------------------------------------
 
@@ -367,7 +367,9 @@ class InboundConnection(MessageConnection):
             raise PeerError(
                 "the snapshot transfer did not start with an InstallSnapshot message"
             )
-        self._incoming_snapshot = self._listener.snapshot_offered(self, decoded, size)
+        self._incoming_snapshot = self._listener.start_snapshot_transfer(
+            self, decoded, size
+        )
         return {"window": CHUNKS_IN_FLIGHT_MAX}
 
     @SnapshotChunk.responder
@@ -376,7 +378,7 @@ class InboundConnection(MessageConnection):
         # Process the chunk only after AMP holds the response Deferred. Otherwise, if
         # the chunk is rejected and the connection closed at once, the error would never
         # be sent.
-        self.after_dispatch(
+        self.call_after_dispatch(
             partial(self._current_snapshot_stream().add_chunk, content, response)
         )
         return response
@@ -384,7 +386,7 @@ class InboundConnection(MessageConnection):
     @SnapshotEnd.responder
     def _snapshot_ended(self, checksum: bytes) -> Deferred[AmpValues]:
         response: Deferred[AmpValues] = Deferred()
-        self.after_dispatch(
+        self.call_after_dispatch(
             partial(self._current_snapshot_stream().finish_transfer, checksum, response)
         )
         return response

@@ -78,13 +78,13 @@ class PeerListener:
     :param is_removal_established: returns whether the votes of removed members are no
         longer needed.
     :param may_lead: returns whether an unknown member could be this member's leader.
-    :param facts: returns the member list, which any process may request.
+    :param cluster_info: returns the member list, which any process may request.
     :param deliver: receives each Raft message from an admitted peer.
     :param handle_rpc: serves RPCs from peers. With None, they are declined.
     :param bootstrapped: called if this member knows no peers, and a dialer expects it
         to have a different data directory ID. With None, this is not checked.
     :param version: returns the body of ``/version``, or nothing if it is unknown.
-    :ivar handle_survey: serves ``Survey`` requests. With None, they are declined.
+    :ivar handle_status_request: serves ``Survey`` requests. With None, they are declined.
     """
 
     _log = Logger()
@@ -98,12 +98,12 @@ class PeerListener:
     _is_removal_established: Callable[[], bool]
     _directory_ids: DirectoryIds
     _may_lead: Callable[[int], bool]
-    _facts: Callable[[], ClusterInfo]
+    _cluster_info: Callable[[], ClusterInfo]
     _deliver: Callable[[Message], None]
     _handle_rpc: Callable[[bytes, bytes], Deferred[bytes]] | None = None
     _bootstrapped: Callable[[str], None] | None = None
     _version: Callable[[], bytes] = bytes
-    handle_survey: Callable[[bytes], bytes] | None = None
+    handle_status_request: Callable[[bytes], bytes] | None = None
 
     def __attrs_post_init__(self) -> None:
         self._running = False
@@ -111,7 +111,7 @@ class PeerListener:
         self._awaiting_hello: dict[InboundConnection, None] = {}
         self._incoming: dict[int, InboundConnection] = {}
         # IDs of connected members that are not in the local member list yet.
-        self._remotes: set[int] = set()
+        self._unlisted_peers: set[int] = set()
         # For detecting duplicate members. Maps a member ID to the random IDs of its
         # recent processes (current last), and how often an earlier process has
         # reconnected.
@@ -202,7 +202,7 @@ class PeerListener:
                     f"member {hello.member_id:x} was removed from the cluster",
                 )
             if hello.member_id not in self._peers or is_bootstrap:
-                return self._reject_as_unknown(hello)
+                return self._reject_unknown_member(hello)
         if self._has_peer_lost_its_data(hello):
             reason = _already_bootstrapped_reason(hello.member_id)
             return HelloRejection(RejectionCode.BOOTSTRAPPED, reason)
@@ -218,9 +218,9 @@ class PeerListener:
             # may be able to verify this member's, so open a connection in the other
             # direction.
             peer.dial_now()
-        return self._reject_as_unknown(hello)
+        return self._reject_unknown_member(hello)
 
-    def _reject_as_unknown(self, hello: HelloFields) -> HelloRejection:
+    def _reject_unknown_member(self, hello: HelloFields) -> HelloRejection:
         return HelloRejection(
             RejectionCode.UNKNOWN_MEMBER,
             f"member {hello.member_id:x} is not yet known to member "
@@ -263,10 +263,10 @@ class PeerListener:
         only while this member has no other leader, since a leader would bring the
         member list up to date.
         """
-        known = hello.member_id in self._remotes
+        known = hello.member_id in self._unlisted_peers
         return known or (
             hello.purpose is ConnectionPurpose.MESSAGES
-            and len(self._remotes) < UNLISTED_PEERS_MAX
+            and len(self._unlisted_peers) < UNLISTED_PEERS_MAX
             and self._may_lead(hello.member_id)
         )
 
@@ -284,8 +284,8 @@ class PeerListener:
         """
         After a membership change, close connections from removed or replaced members.
         """
-        self._remotes -= self._peers.keys()
-        for member_id in tuple(self._remotes):
+        self._unlisted_peers -= self._peers.keys()
+        for member_id in tuple(self._unlisted_peers):
             if self._is_removed(member_id):
                 self.forget_member(member_id)
         for connection in tuple(self._connections):
@@ -302,13 +302,13 @@ class PeerListener:
             self._directory_ids.initial_members, self._directory_ids.has_started
         )
 
-    def facts(self) -> bytes:
+    def encoded_member_list(self) -> bytes:
         """Return the encoded member list, for a query from a non-member process."""
-        return encode_cluster_info(self._facts())
+        return encode_cluster_info(self._cluster_info())
 
     def http_response(self, request: bytes) -> tuple[bytes, bool] | None:
         """Serve an HTTP request; see :func:`respond_to_get`."""
-        return respond_to_get(request, self._facts, self._version)
+        return respond_to_get(request, self._cluster_info, self._version)
 
     def hello_accepted(self, connection: InboundConnection) -> None:
         """
@@ -323,7 +323,7 @@ class PeerListener:
                 self._detect_duplicate_member(before, connection)
             peer = self._peers.get(connection.member_id)
             if peer is None:
-                self._remotes.add(connection.member_id)
+                self._unlisted_peers.add(connection.member_id)
                 self._log.info(
                     "accepted a connection from member {member_id:x} at {address}, "
                     "which is not yet in this member's member list",
@@ -363,7 +363,10 @@ class PeerListener:
 
     def message_received(self, connection: InboundConnection, message: Message) -> None:
         """Deliver a Raft message to the node, unless its sender is no longer a peer."""
-        if connection.member_id in self._peers or connection.member_id in self._remotes:
+        if (
+            connection.member_id in self._peers
+            or connection.member_id in self._unlisted_peers
+        ):
             self._deliver(message)
 
     def rpc_received(
@@ -374,7 +377,7 @@ class PeerListener:
             return fail(PeerError("the sender is not a known member"))
         return self._handle_rpc(kind, body)
 
-    def snapshot_offered(
+    def start_snapshot_transfer(
         self, connection: InboundConnection, message: InstallSnapshot, size: int
     ) -> SnapshotStream:
         """Start receiving a snapshot from a peer."""
@@ -390,7 +393,7 @@ class PeerListener:
         self._snapshot_receiver.abort_transfer(connection, why)
         if self._incoming.get(connection.member_id) is connection:
             del self._incoming[connection.member_id]
-            self._remotes.discard(connection.member_id)
+            self._unlisted_peers.discard(connection.member_id)
             if connection.member_id not in self._peers:
                 self._processes.pop(connection.member_id, None)
         if not self._running or connection.purpose is ConnectionPurpose.BOOTSTRAP:

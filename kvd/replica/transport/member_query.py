@@ -51,7 +51,7 @@ async def query_members(
                 new_connection=lambda: _MembersConnection(
                     clock=clock, settings=PeerSettings()
                 ),
-                outcome=lambda connection: connection.facts,
+                outcome=lambda connection: connection.cluster_info,
                 clock=clock,
                 seconds=QUERY_TIMEOUT_SECONDS,
             )
@@ -64,13 +64,13 @@ class _MembersConnection(AmpPeerConnection):
     """
     A connection that fetches the member list in chunks and then disconnects.
 
-    :ivar facts: fires with the member list, or fails with :class:`PeerError`.
+    :ivar cluster_info: fires with the member list, or fails with :class:`PeerError`.
     """
 
     def __init__(self, *, clock: IReactorTime, settings: PeerSettings) -> None:
         super().__init__(clock=clock, settings=settings)
         self._document = bytearray()
-        self.facts: Deferred[ClusterInfo] = Deferred(
+        self.cluster_info: Deferred[ClusterInfo] = Deferred(
             lambda _: self.drop("the request was canceled")
         )
 
@@ -104,20 +104,20 @@ class _MembersConnection(AmpPeerConnection):
             self._request_next_chunk()
             return
         try:
-            facts = decode_cluster_info(bytes(self._document))
+            cluster_info = decode_cluster_info(bytes(self._document))
         except RequestError:
             raise PeerError("cannot decode the peer's member list") from None
-        if not facts.members:
+        if not cluster_info.members:
             raise PeerError(
                 "the peer returned an empty member list; it may still be starting"
             )
-        self._complete_query(facts)
+        self._complete_query(cluster_info)
 
     def _complete_query(self, outcome: ClusterInfo | PeerError) -> None:
         if isinstance(outcome, PeerError):
-            self.facts.errback(outcome)
+            self.cluster_info.errback(outcome)
         else:
-            self.facts.callback(outcome)
+            self.cluster_info.callback(outcome)
         self.drop("the request completed")
 
     def command_received(self, name: bytes, box: amp.AmpBox) -> None:  # noqa: ARG002 -- required by the base class
@@ -126,5 +126,5 @@ class _MembersConnection(AmpPeerConnection):
         )
 
     def connection_closed(self, why: str) -> None:
-        if not self.facts.called:
-            self.facts.errback(PeerError(why))
+        if not self.cluster_info.called:
+            self.cluster_info.errback(PeerError(why))

@@ -124,7 +124,9 @@ class OutboundConnection(MessageConnection):
             return
         self.directory_id = values["folder"] or 0
         self.version = values["version"]
-        self.start_ticks(self._settings.ping_seconds, self._settings.silent_pings_max)
+        self.start_idle_timer(
+            self._settings.ping_seconds, self._settings.silent_pings_max
+        )
         self.handshake.callback(self)
 
     def _check_hello_response(self, values: AmpValues) -> PeerError | None:

@@ -98,10 +98,10 @@ class Peer:
         return self.connection.send_queue if self.connection is not None else None
 
     @property
-    def waiting_bytes(self) -> int:
+    def unsent_bytes(self) -> int:
         """The size of the queued messages that have not been written yet."""
         send_queue = self.send_queue
-        return send_queue.waiting_bytes if send_queue is not None else 0
+        return send_queue.unsent_bytes if send_queue is not None else 0
 
     def start(self) -> None:
         """Connect to the peer, and reconnect whenever the connection is lost."""

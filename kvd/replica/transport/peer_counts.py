@@ -35,12 +35,12 @@ class PeerMetrics:
     """
     The current connection state and traffic counters of one peer.
 
-    :ivar waiting_bytes: the size of the queued messages.
+    :ivar unsent_bytes: the size of the queued messages.
     :ivar received_bytes: the total number of bytes received from the peer.
     """
 
     member_id: int
     connected: bool
-    waiting_bytes: int
+    unsent_bytes: int
     received_bytes: int
     counts: PeerTrafficCounters

@@ -53,7 +53,7 @@ class SendQueue:
         self._urgent_writes = 0
 
     @property
-    def waiting_bytes(self) -> int:
+    def unsent_bytes(self) -> int:
         """The size of the queued messages that have not been written yet."""
         return self._queued_bytes + len(self._rest)
 
@@ -101,7 +101,7 @@ class SendQueue:
         while (self._rest or self._queue) and not (
             connection.closed or connection.full
         ):
-            chunk = self._rest or self._next_messages()
+            chunk = self._rest or self._dequeue_message_batch()
             self._rest = b""
             if len(chunk) > PAYLOAD_BYTES_MAX:
                 whole = memoryview(chunk)
@@ -114,7 +114,7 @@ class SendQueue:
         self._urgent_writes = 0
         self.flush()
 
-    def _next_messages(self) -> bytes:
+    def _dequeue_message_batch(self) -> bytes:
         """
         Dequeue and frame as many messages as fit in one AMP box, but at least one.
         """

@@ -78,7 +78,7 @@ class _StatusRequestConnection(AmpPeerConnection):
         self._port = port
 
     def connectionMade(self) -> None:
-        self.start_ticks(_SETTINGS.hello_seconds, 0)
+        self.start_idle_timer(_SETTINGS.hello_seconds, 0)
 
     def command_received(self, name: bytes, box: amp.AmpBox) -> None:
         if name != AutopilotStatusRequest.commandName:
@@ -86,10 +86,10 @@ class _StatusRequestConnection(AmpPeerConnection):
         self.dispatch(box)
 
     @AutopilotStatusRequest.responder
-    def _survey_received(self, body: bytes, **_: int) -> AmpValues:
+    def _status_request_received(self, body: bytes, **_: int) -> AmpValues:
         if self._port is None:
             raise PeerError("the peer sent a request instead of a response")
-        self.after_dispatch(partial(self.finish, "the request completed"))
+        self.call_after_dispatch(partial(self.finish, "the request completed"))
         return {"body": self._port.handler(body)}
 
     def connection_closed(self, why: str) -> None:  # noqa: ARG002 -- required by the base class

@@ -61,7 +61,7 @@ class AmpTransport:
         is_removal_established: Callable[[], bool],
         directory_ids: DirectoryIds,
         may_lead: Callable[[int], bool],
-        facts: Callable[[], ClusterInfo],
+        cluster_info: Callable[[], ClusterInfo],
         version: Callable[[], bytes] = bytes,
         settings: PeerSettings | None = None,
     ) -> None:
@@ -106,7 +106,7 @@ class AmpTransport:
             is_removal_established=is_removal_established,
             directory_ids=directory_ids,
             may_lead=may_lead,
-            facts=facts,
+            cluster_info=cluster_info,
             version=version,
             deliver=self._deliver_message,
             handle_rpc=self._handle_rpc,
@@ -116,15 +116,15 @@ class AmpTransport:
 
     # -- Lifecycle ---------------------------------------------------------------------
 
-    def set_events(self, events: TransportEvents) -> None:
+    def set_event_receiver(self, events: TransportEvents) -> None:
         """
         Set the receiver of Raft messages and peer events. Call before :meth:`start`.
         """
         self._events = events
 
-    def serve_surveys(self, handler: Callable[[bytes], bytes]) -> None:
+    def set_status_request_handler(self, handler: Callable[[bytes], bytes]) -> None:
         """Set the function that serves autopilot's status requests (``Survey``)."""
-        self._listener.handle_survey = handler
+        self._listener.handle_status_request = handler
 
     def start(self) -> None:
         """Start connecting to peers and accepting their connections."""
@@ -225,7 +225,7 @@ class AmpTransport:
         """Return the IDs of the peers that currently have an outbound connection."""
         return frozenset(id_ for id_, peer in self._peers.items() if peer.connected)
 
-    def peers(self) -> list[PeerMetrics]:
+    def peer_metrics(self) -> list[PeerMetrics]:
         """
         Return the connection state and traffic counters of each peer, for metrics.
         """
@@ -233,7 +233,7 @@ class AmpTransport:
             PeerMetrics(
                 member_id=member_id,
                 connected=peer.connected,
-                waiting_bytes=peer.waiting_bytes,
+                unsent_bytes=peer.unsent_bytes,
                 received_bytes=self._listener.received_bytes(member_id),
                 counts=peer.counts,
             )

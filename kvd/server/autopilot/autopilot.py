@@ -264,7 +264,7 @@ class Autopilot:
             log_waiting=self._log_waiting,
         )
         self._surveyor.report = manager.status_report
-        components.transport.serve_surveys(self._surveyor.handle_request)
+        components.transport.set_status_request_handler(self._surveyor.handle_request)
         components.node.promotion.is_wanted = manager.should_promote
 
         async def run_periodically(

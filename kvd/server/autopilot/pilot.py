@@ -64,7 +64,7 @@ class MembershipManager:
                 attrs.evolve(record, directory_id=0)
                 for record in components.cluster.members()
             ),
-            is_leader=self._is_leader and components.raft.is_established,
+            is_leader=self._is_leader and components.raft.is_config_known_to_quorum,
             has_removed_caller=caller_id in components.cluster.removed,
         )
 
@@ -237,7 +237,7 @@ class MembershipManager:
         # stored the fact that the demotion is committed.
         while clock.seconds() < deadline and (
             self._can_be_demoted()
-            or (self._is_stopping and not components.raft.is_established)
+            or (self._is_stopping and not components.raft.is_config_known_to_quorum)
         ):
             self._is_stopping = True
             await deferLater(clock, settings.tick_seconds)

@@ -57,9 +57,14 @@ class InitialMemberDiscovery:
         config = self._config
         if config.discovery_service:
             registration = f"{self._member_id()} at {config.discovery_service}"
-            is_retry = is_retry or await registrations.has_registered(registration)
+            is_retry = is_retry or await registrations.has_discovery_registration(
+                registration
+            )
             discovery = self._make_token_discovery(
-                is_retry=is_retry, before=partial(registrations.register, registration)
+                is_retry=is_retry,
+                before=partial(
+                    registrations.record_discovery_registration, registration
+                ),
             )
             initial_members = await discovery.join()
         else:

@@ -120,9 +120,9 @@ async def force_new_cluster(
         await opened.persistence.save(hard_state, added, None)
         entries += added
     if recovered.backup_of is not None:
-        await opened.persistence.claim()
+        await opened.persistence.clear_backup_marker()
     await opened.persistence.reset_directory_identity()
-    await opened.persistence.register(FORCED_MARKER)
+    await opened.persistence.record_discovery_registration(FORCED_MARKER)
     _log_revision_bump(bool(requests))
     _log_new_membership(recovered.backup_of, changes, names, cluster)
     return InitialLog(

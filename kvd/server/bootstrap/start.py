@@ -188,7 +188,7 @@ class Bootstrap:
         has_option = self._config.force_new_cluster
         if opened.recovered.backup_of is not None:
             return has_option
-        was_forced = await opened.persistence.has_registered(FORCED_MARKER)
+        was_forced = await opened.persistence.has_discovery_registration(FORCED_MARKER)
         if was_forced and has_option:
             cluster = await read_membership(opened, self._feature_level_max)
             if len(cluster.members()) == 1:
@@ -205,7 +205,7 @@ class Bootstrap:
                 data_dir=storage_settings(self._config).data_dir,
             )
         elif was_forced:
-            await opened.persistence.register("")
+            await opened.persistence.record_discovery_registration("")
         return has_option and not was_forced
 
     async def _join(self, opened: OpenedStorage) -> tuple[Identity, InitialLog]:

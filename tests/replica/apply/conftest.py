@@ -50,7 +50,7 @@ class Machines:
 
     def deliver(self, entry: Entry, change: ConfigChange | None = None) -> ApplyResult:
         if change is not None:
-            outcome = self.applier.apply_change(entry, change)
+            outcome = self.applier.apply_config_change(entry, change)
         else:
             outcome = self.applier.apply(entry)
         self.log.append((entry, change))

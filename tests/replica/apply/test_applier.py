@@ -63,7 +63,7 @@ def test_applier_rejects_normal_and_config_change_entries_passed_to_the_wrong_me
     with pytest.raises(InvariantViolated):
         machines.applier.apply(Entry(1, 1, EntryKind.CHANGE, b""))
     with pytest.raises(InvariantViolated):
-        machines.applier.apply_change(Entry(1, 1, EntryKind.NORMAL, b""), change)
+        machines.applier.apply_config_change(Entry(1, 1, EntryKind.NORMAL, b""), change)
     assert machines.applier.applied_index == 0
 
 

@@ -31,11 +31,11 @@ class MemoryStore:
         if self.fault in faults:
             raise ArchiveError(self.fault)
 
-    def directories(self):
+    def list_directories(self):
         self._check("down")
         return list({directory for directory, _ in self.objects})
 
-    def names(self, directory):
+    def list_objects(self, directory):
         self._check("down")
         return [name for parent, name in self.objects if parent == directory]
 

@@ -7,16 +7,16 @@ from kvd.server.options.option import quote_for_log
 
 
 def check_store_contract(store):
-    assert store.directories() == store.names("a") == []
+    assert store.list_directories() == store.list_objects("a") == []
     for directory, name in (("a", "1"), ("a", "2"), ("ab", "3")):
         store.put(directory, name, name.encode())
-    assert sorted(store.directories()) == ["a", "ab"]
-    assert sorted(store.names("a")) == ["1", "2"]
+    assert sorted(store.list_directories()) == ["a", "ab"]
+    assert sorted(store.list_objects("a")) == ["1", "2"]
     assert store.get("a", "2") == b"2"
     store.delete("a", [])
     store.delete("a", ["1", "2", "missing"])
-    assert store.names("a") == []
-    assert store.names("ab") == ["3"]
+    assert store.list_objects("a") == []
+    assert store.list_objects("ab") == ["3"]
     with pytest.raises(ArchiveError):
         store.get("a", "2")
 
@@ -53,7 +53,7 @@ def test_error_for_a_malformed_credentials_file_does_not_quote_its_contents(tmp_
     (tmp_path / "file").write_text("aws_secret_access_key = hunter2\n")
     environ = {"AWS_SHARED_CREDENTIALS_FILE": str(tmp_path / "file")}
     with pytest.raises(ArchiveError, match=r"not a valid AWS credentials file$"):
-        open_store("s3://bucket", environ).directories()
+        open_store("s3://bucket", environ).list_directories()
 
 
 @pytest.mark.parametrize(

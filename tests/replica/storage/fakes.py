@@ -89,7 +89,7 @@ class FakeFile:
             raise OSError(errno.ENOSPC, "No space left on device")
         self.disk.cut_after_write()
 
-    def allocate(self, size):
+    def preallocate(self, size):
         self.disk.called("allocate", self.path)
         if not self.disk.allocates or size > self.disk.capacity - self.disk.used:
             return False
@@ -97,7 +97,7 @@ class FakeFile:
         self.disk.cut_after_write()
         return True
 
-    def trim(self):
+    def truncate_preallocated(self):
         self.disk.called("trim", self.path)
         self.disk.cut_inode(self.inode, self.at)
 

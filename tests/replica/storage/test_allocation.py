@@ -15,7 +15,7 @@ AHEAD = 500
 
 def end(machine):
     """Return the offset at which the records in the first WAL segment end."""
-    return SEGMENT_HEADER_BYTES + machine.persistence.log.written_bytes
+    return SEGMENT_HEADER_BYTES + machine.persistence.wal.written_bytes
 
 
 def preallocated_wal(**settings):

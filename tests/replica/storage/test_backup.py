@@ -577,14 +577,14 @@ def test_failed_data_dir_rename_rolls_back_the_wal_dir_rename():
 def test_backup_that_fails_verification_is_discarded(monkeypatch):
     machine = with_log()
     machine.write_snapshot(meta_at(4, 2), b"what was there at 4")
-    real = SnapshotDirectory.publish
+    real = SnapshotDirectory.rename_to_final_name
 
     def spoil(self, draft):
         real(self, draft)
         self.files = [attrs.evolve(file, crc=file.crc ^ 1) for file in self.files]
 
     with monkeypatch.context() as patched:
-        patched.setattr(SnapshotDirectory, "publish", spoil)
+        patched.setattr(SnapshotDirectory, "rename_to_final_name", spoil)
         with pytest.raises(
             StorageError, match="the snapshot file changed while it was being copied"
         ):
@@ -614,7 +614,7 @@ def test_wal_writes_into_preallocated_space_during_a_backup_do_not_force_a_retry
     machine.save(state(), entries(1, 100))
 
     def save():
-        last = machine.persistence.log.state.last_index
+        last = machine.persistence.wal.state.last_index
         machine.save(state(), entries(last + 1, last + 1))
         machine.save(state(), entries(last + 2, last + 2))
 

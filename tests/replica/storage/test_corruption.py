@@ -137,7 +137,7 @@ def test_bit_flip_in_any_data_file_never_silently_loses_data(
 
 def test_bit_flip_near_an_empty_last_wal_segment_never_silently_loses_data():
     machine = member(LAST_SAVES["vote"])
-    machine.persistence.log.cut()
+    machine.persistence.wal.cut()
     assert len(machine.bytes_of(machine.segments()[-1])) == SEGMENT_HEADER_BYTES
     check_bit_flips(machine, stride=13)
 
@@ -148,9 +148,9 @@ def with_last_record_at(start, save):
     overhead = SEGMENT_HEADER_BYTES + RECORD_HEADER_BYTES + 50
     machine.save(state(), [entry(1, data=b"x" * (start - overhead))])
     (path,) = machine.segments()
-    assert SEGMENT_HEADER_BYTES + machine.persistence.log.written_bytes == start
+    assert SEGMENT_HEADER_BYTES + machine.persistence.wal.written_bytes == start
     machine.save(*save)
-    return machine, path, SEGMENT_HEADER_BYTES + machine.persistence.log.written_bytes
+    return machine, path, SEGMENT_HEADER_BYTES + machine.persistence.wal.written_bytes
 
 
 @pytest.mark.parametrize("before_boundary", [0, 3, 20, 32, 50, 60, 68, 200])
@@ -258,7 +258,7 @@ def test_bit_flip_in_a_record_covered_by_a_snapshot_does_not_prevent_startup(las
         assert started(other) == expected
         (note,) = other.recovered.notes
         assert "skipped it because it is no longer needed" in note
-        other.persistence.log.cut()
+        other.persistence.wal.cut()
         other.save(None, entries(last + 1, last + 1, term=4))
         assert other.reopen().recovered.entries == entries(4, last + 1, term=4)
 
@@ -284,7 +284,7 @@ def test_corrupt_pre_snapshot_record_with_the_only_copy_of_a_vote_prevents_start
     machine = StorageFixture().open()
     machine.save(state(4, vote=9), entries(1, 1, term=4))
     machine.save(None, entries(2, 3, term=4))
-    machine.persistence.mark = lambda meta: None
+    machine.persistence.record_snapshot_in_wal = lambda meta: None
     machine.write_snapshot(meta_at(2, 4))
     corrupt_value(machine, 1)
     with pytest.raises(CorruptionError):
@@ -317,7 +317,7 @@ def test_received_snapshot_makes_corrupt_records_harmless_only_once_it_is_instal
         machine.save(state(2, commit=2), (), meta)
         assert machine.reopen().recovered.entries == ()
     else:
-        machine.persistence._snapshots.adopt(meta)
+        machine.persistence._snapshots.install_received_snapshot(meta)
         with pytest.raises(CorruptionError):
             machine.reopen()
 

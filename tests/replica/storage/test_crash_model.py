@@ -362,11 +362,15 @@ def forget_the_vote(self, new):
     self.hard_state = new._replace(vote=0)
 
 
-resume, adopt, cut = Wal.resume, WalReplay._adopt_next_segment, Wal.cut
+resume, adopt, cut = (
+    Wal.reopen_after_replay,
+    WalReplay._complete_segment_rotation,
+    Wal.cut,
+)
 
 PLANTED = [
-    (Wal, "resume", resume_unsynced),
-    (WalReplay, "_adopt_next_segment", adopt_unsynced),
+    (Wal, "reopen_after_replay", resume_unsynced),
+    (WalReplay, "_complete_segment_rotation", adopt_unsynced),
     (Wal, "cut", cut_unsynced),
     (FakeFile, "sync", no_sync),
     (FakeDisk, "sync_directory", skip_directory_sync),

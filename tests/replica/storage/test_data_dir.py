@@ -54,7 +54,7 @@ def test_separate_wal_directory_is_also_locked():
     with pytest.raises(StorageError) as caught:
         data_dir.open()
     assert str(caught.value) == "/log/lock: the directory is in use by another kvd"
-    data_dir.release()
+    data_dir.release_locks()
     machine.reopen()
     assert len(machine.recovered.entries) == 1
 
@@ -80,7 +80,7 @@ def test_leftover_temporary_identity_file_is_overwritten():
     assert data_dir.open() is None
     disk.create(data_dir.identity_path + ".tmp")
     data_dir.write_identity(Identity(3, 4))
-    data_dir.release()
+    data_dir.release_locks()
     assert data_dir.open() == Identity(3, 4)
 
 
@@ -88,29 +88,29 @@ def test_saved_discovery_registration_is_used_only_for_the_same_discovery_locati
     disk = FakeDisk()
     data_dir = DataDir(disk, StorageSettings(data_dir="/data"))
     data_dir.open()
-    assert not data_dir.has_registration("1 at x")
-    data_dir.write_registration("2 at x")
-    assert not data_dir.has_registration("1 at x")
+    assert not data_dir.has_discovery_registration("1 at x")
+    data_dir.write_discovery_registration("2 at x")
+    assert not data_dir.has_discovery_registration("1 at x")
     disk.create(data_dir.discovery_path + ".tmp")
-    data_dir.write_registration("1 at x")
-    assert data_dir.has_registration("1 at x")
+    data_dir.write_discovery_registration("1 at x")
+    assert data_dir.has_discovery_registration("1 at x")
     for other in ("1 at ", "1 at xx", "1 at y", ""):
-        assert not data_dir.has_registration(other)
+        assert not data_dir.has_discovery_registration(other)
     # The format is specified in docs/design/disk-format.rst.
     data = bytes(disk.inode("/data/member/discovery").data)
     assert data == b"kvd 1\nregistered 1 at x\n"
-    data_dir.release()
+    data_dir.release_locks()
     assert data_dir.open() is None  # The directory still has no identity.
 
 
 def test_discovery_registration_survives_a_restart_before_initialization():
     machine = StorageFixture()
     assert machine.recover().identity is None
-    assert not machine.do(machine.persistence.has_registered("1 at x"))
-    machine.do(machine.persistence.register("1 at x"))
+    assert not machine.do(machine.persistence.has_discovery_registration("1 at x"))
+    machine.do(machine.persistence.record_discovery_registration("1 at x"))
     machine.disk.restart()
     assert machine.recover().identity is None
-    assert machine.do(machine.persistence.has_registered("1 at x"))
+    assert machine.do(machine.persistence.has_discovery_registration("1 at x"))
 
 
 @given(member=IDS, cluster=IDS)
@@ -130,7 +130,7 @@ def test_backup_marker_file_stays_until_a_member_starts_on_the_directory():
     machine.set_bytes(path, encode_identity(IDENTITY, old))
     assert machine.recover().backup_of == old
     machine.save(state(), entries(2, 2))
-    machine.do(machine.persistence.claim())
+    machine.do(machine.persistence.clear_backup_marker())
     assert bytes(machine.bytes_of(path)) == encode_identity(IDENTITY)
     machine.close()
     found = machine.recover()

@@ -67,19 +67,19 @@ def test_appended_data_can_be_read_back(disk, path):
 def test_appends_overwrite_preallocated_space(disk, path):
     file = disk.create(path)
     file.append(b"one")
-    assert file.allocate(100)
+    assert file.preallocate(100)
     assert disk.read(path, 0, 1000) == b"one" + bytes(100)
     file.append(b"two")
     assert disk.read(path, 0, 1000) == b"onetwo" + bytes(97)
-    assert file.allocate(10)
+    assert file.preallocate(10)
     assert disk.size(path) == 113
-    file.trim()
+    file.truncate_preallocated()
     assert disk.read(path, 0, 1000) == b"onetwo"
     file.append(b"three")
     file.close()
     file = disk.append_to(path)
     file.append(b"four")
-    file.trim()
+    file.truncate_preallocated()
     assert disk.read(path, 0, 1000) == b"onetwothreefour"
     file.close()
 
@@ -94,7 +94,7 @@ def test_file_grows_normally_when_preallocation_fails(disk, path, monkeypatch, n
     monkeypatch.setattr(os, "posix_fallocate", refuse)
     file = disk.create(path)
     file.append(b"one")
-    assert not file.allocate(4)
+    assert not file.preallocate(4)
     file.append(b"two")
     assert disk.read(path, 0, 1000) == b"onetwo"
     file.close()
@@ -116,7 +116,7 @@ def test_preallocation_is_used_only_on_crash_safe_file_systems(
     (tmp_path / "sys").mkdir()
     file = disk_on(tmp_path / "sys", file_systems).create(path)
     file.append(b"one")
-    assert file.allocate(10) == allocates
+    assert file.preallocate(10) == allocates
     assert os.path.getsize(path) == (13 if allocates else 3)
     file.close()
 
@@ -145,7 +145,7 @@ def test_preallocation_on_ext4_without_a_journal_writes_and_syncs_zeros_first(
     disk = disk_on(tmp_path / "sys", {"ext4/sdx1/journal_task": "<none>\n"})
     file = disk.create(path)
     file.append(b"one")
-    assert file.allocate(1_500_000)
+    assert file.preallocate(1_500_000)
     assert made == [(1 << 20, 3), (500_000, 1_000_003), "fsync"]
     file.append(b"two")
     assert disk.read(path, 0, 8) == b"onetwo\0\0"
@@ -162,7 +162,7 @@ def test_glibc_fallocate_emulation_is_disabled(disk, path, monkeypatch):
 
     monkeypatch.setattr(os, "posix_fallocate", note)
     file = disk.create(path)
-    file.allocate(10)
+    file.preallocate(10)
     assert flags[0] & os.O_APPEND
     assert not fcntl.fcntl(file._descriptor, fcntl.F_GETFL) & os.O_APPEND
     file.close()
@@ -327,7 +327,7 @@ def held_read(disk, path):
 def trim(disk, path):
     file = disk.append_to(path)
     try:
-        file.trim()
+        file.truncate_preallocated()
     finally:
         file.close()
 
@@ -337,7 +337,7 @@ def trim(disk, path):
     [
         ("write", lambda disk, path: disk.append_to(path).append(b"x")),
         ("fdatasync", lambda disk, path: disk.append_to(path).sync()),
-        ("posix_fallocate", lambda disk, path: disk.append_to(path).allocate(9)),
+        ("posix_fallocate", lambda disk, path: disk.append_to(path).preallocate(9)),
         ("ftruncate", trim),
         ("pread", lambda disk, path: disk.read(path, 0, 1)),
         ("pread", held_read),

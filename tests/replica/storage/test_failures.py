@@ -57,7 +57,7 @@ def test_wal_write_callback_reports_either_durability_or_the_failure():
     machine.persistence.save_with_callback(results.append, state(), entries(5, 5), None)
     machine.worker.run_one()
     assert results[1].check(StorageError)
-    assert machine.persistence.load.jobs == 0
+    assert machine.persistence.load.pending_jobs == 0
     del machine.disk.failing["sync"]
     later = machine.persistence.save(state(), entries(5, 5), None)
     assert "after an earlier failure" in str(storage_error_of(machine, later))
@@ -119,7 +119,9 @@ def test_planted_bug_retrying_a_failed_fsync_is_caught(monkeypatch):
 
 
 def test_planted_bug_continuing_after_a_storage_failure_is_caught(monkeypatch):
-    monkeypatch.setattr(Storage, "_run_guarded", lambda _, job, args: job(*args))
+    monkeypatch.setattr(
+        Storage, "_run_unless_storage_failed", lambda _, job, args: job(*args)
+    )
     with pytest.raises((pytest.fail.Exception, AssertionError, InvariantViolated)):
         check_fsync_failure()
 
@@ -171,20 +173,20 @@ def test_save_to_an_unopened_wal_is_rejected():
 def test_fsyncs_written_bytes_and_disk_jobs_are_counted():
     machine = StorageFixture()
     machine.recover()
-    assert machine.persistence.log is None
+    assert machine.persistence.wal is None
     machine = started()
-    log = machine.persistence.log
+    log = machine.persistence.wal
     before = sum(log.fsync_seconds.counts), log.written_bytes
     machine.save(None, entries(4, 5))
     assert sum(log.fsync_seconds.counts) == before[0] + 1
     (path,) = machine.segments()
     assert log.written_bytes > before[1]
     assert log.written_bytes < len(machine.bytes_of(path))
-    assert machine.persistence.load.jobs == 0
+    assert machine.persistence.load.pending_jobs == 0
     machine.persistence.save(None, entries(6, 6), None)
-    assert machine.persistence.load.jobs == 1
+    assert machine.persistence.load.pending_jobs == 1
     machine.worker.run_one()
-    assert machine.persistence.load.jobs == 0
+    assert machine.persistence.load.pending_jobs == 0
 
 
 def test_storage_error_without_a_message_is_fatal():

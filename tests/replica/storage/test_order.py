@@ -240,11 +240,11 @@ def test_planted_bug_renaming_a_snapshot_before_fsync_is_caught(monkeypatch):
 def test_planted_bug_deleting_the_old_snapshot_too_early_is_caught(monkeypatch):
     async def hasty(self):
         storage, run = self._storage, self._storage.run
-        draft = await run(self._open_snapshot_draft)
+        draft = await run(self._open_temporary_snapshot)
         await run(draft.finish)
         await run(self._storage._snapshots._disk.remove, snap(2))
-        await run(storage.publish, draft)
-        await run(storage.mark, self._meta)
+        await run(storage.rename_to_final_name, draft)
+        await run(storage.record_snapshot_in_wal, self._meta)
         storage._snapshots.files = storage._snapshots.files[-1:]
 
     monkeypatch.setattr(SnapshotFileWriter, "_commit", hasty)
@@ -284,7 +284,9 @@ def test_wal_is_trimmed_only_after_the_snapshot_is_durable():
 
 def test_planted_bug_trimming_the_wal_without_a_snapshot_is_caught(monkeypatch):
     monkeypatch.setattr(
-        Storage, "_release", lambda self, index: self._open_wal().release(index)
+        Storage,
+        "_release_wal_segments",
+        lambda self, index: self._require_wal().allow_purge_through(index),
     )
     with pytest.raises((pytest.fail.Exception, StorageError)):
         check_trim()

@@ -584,7 +584,7 @@ def error_with_last_record(type_, body):
     reader = segments.SegmentReader(
         machine.disk, segments.Segment(0, 1, path), IDENTITY
     )
-    assert len(list(reader.saves(last=True))) == 2
+    assert len(list(reader.read_records(last=True))) == 2
     record, _ = encode_record(
         salt=reader.salt,
         position=len(data),

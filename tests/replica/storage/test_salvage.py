@@ -148,7 +148,7 @@ def test_salvage_omits_entries_that_a_received_snapshot_replaced(is_marked):
     if is_marked:
         machine.save(state(2, commit=3), (), meta)
     else:
-        machine.persistence._snapshots.adopt(meta)
+        machine.persistence._snapshots.install_received_snapshot(meta)
     assert salvage(machine).entries == ()
 
 

@@ -23,7 +23,7 @@ def add_member(disk):
     data = DataDir(disk, SETTINGS)
     data.open()
     data.write_identity(Identity(1, 2))
-    data.release()
+    data.release_locks()
     for name in ("1.wal", "2.wal"):
         disk.create(f"/wal/{name}").sync()
     disk.sync_directory("/wal")
@@ -101,6 +101,6 @@ def test_data_without_a_separate_wal_directory_is_moved_in_one_piece():
     data = DataDir(disk, settings)
     data.open()
     data.write_identity(Identity(1, 2))
-    data.release()
+    data.release_locks()
     assert "identity" in disk.list(set_aside_member_data(disk, settings, "corrupt"))
     assert DataDir(disk, settings).open() is None

@@ -139,7 +139,7 @@ def test_torn_write_at_every_offset_is_truncated():
 
 def test_planted_bug_accepting_a_torn_record_is_caught(monkeypatch):
     def any_body(self, offset, header):
-        return self.window.take(offset + RECORD_HEADER_BYTES, header.length)
+        return self.window.read_at(offset + RECORD_HEADER_BYTES, header.length)
 
     monkeypatch.setattr(SegmentReader, "_read_valid_body", any_body)
     with pytest.raises((AssertionError, StorageError)):
@@ -402,7 +402,7 @@ def test_planted_bug_trusting_a_length_beyond_the_file_is_caught(monkeypatch):
     monkeypatch.setattr(
         SegmentReader,
         "_read_valid_body",
-        lambda self, at, header: self.window.take(at + 32, header.length) or None,
+        lambda self, at, header: self.window.read_at(at + 32, header.length) or None,
     )
     with pytest.raises((AssertionError, StorageError)):
         check_zero_and_garbage_tail()
@@ -519,7 +519,7 @@ def test_record_crc_detects_a_changed_header_and_reordered_records():
 
 def test_planted_bug_not_chaining_record_crcs_is_caught(monkeypatch):
     def unchained(self, offset):
-        head = self.window.take(offset, RECORD_HEADER_BYTES)
+        head = self.window.read_at(offset, RECORD_HEADER_BYTES)
         return decode_record_header(head, self.salt)
 
     monkeypatch.setattr(SegmentReader, "_next_header", unchained)

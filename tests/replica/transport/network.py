@@ -368,12 +368,12 @@ class Member:
                 cluster=self._cluster,
             ),
             may_lead=lambda other: self.leader in {0, other},
-            facts=lambda: ClusterInfo(
+            cluster_info=lambda: ClusterInfo(
                 cluster_id, VERSION, self.records, self.applied, FEATURE_LEVEL
             ),
             settings=settings or PeerSettings(),
         )
-        self.transport.set_events(self.events)
+        self.transport.set_event_receiver(self.events)
         network.listening[self.url] = self.transport.factory
 
     def _add(self, member_id):

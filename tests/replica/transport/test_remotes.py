@@ -226,12 +226,12 @@ def test_send_queue_of_an_inbound_connection_is_bounded():
         two.transport.send([STORED] * 1000)
         world.run(0.001)
     send_queue = two.transport._listener.inbound_send_queue(1)
-    assert bound / 2 < send_queue.waiting_bytes <= bound
+    assert bound / 2 < send_queue.unsent_bytes <= bound
     assert len(server.buffer) < 3 * BUFFER_BYTES
     # The queue drains once the peer reads again.
     client.read_again()
     world.run(0.5)
-    assert send_queue.waiting_bytes == 0
+    assert send_queue.unsent_bytes == 0
 
 
 def test_connecting_peer_that_sends_pings_without_reading_responses_is_disconnected():

@@ -45,13 +45,13 @@ def test_traffic_statistics_are_kept_per_peer():
     one, two, three = world.members
     one.transport.send([append(b"x" * 1000), append(b"", to=3)])
     world.run(1.0)  # Long enough for a ping in each direction.
-    notified = one.transport.peers()
+    notified = one.transport.peer_metrics()
     assert [item.member_id for item in notified] == [2, 3]
     assert all(item.connected for item in notified)
     assert 1000 < notified[0].counts.sent_bytes < 1200
     assert 0 < notified[1].counts.sent_bytes < 200
     assert sum(notified[0].counts.round_trip_seconds.counts) > 0
-    (received, _) = two.transport.peers()
+    (received, _) = two.transport.peer_metrics()
     assert received.received_bytes > 1000
     (client, server) = world.streams(one, two)[0]
     server.reading = False
@@ -59,25 +59,25 @@ def test_traffic_statistics_are_kept_per_peer():
     # A message to an unknown member does not count as dropped.
     one.transport.send([heartbeat(1, to=9)])
     world.run(0.01)
-    waits = one.transport.peers()[0].waiting_bytes
+    waits = one.transport.peer_metrics()[0].unsent_bytes
     assert (1 << 20) - 4 * BUFFER_BYTES < waits < 1 << 20
-    urgent = one.transport.peers()[0].counts.sent_bytes
+    urgent = one.transport.peer_metrics()[0].counts.sent_bytes
     one.transport.send([heartbeat(2)])
-    assert one.transport.peers()[0].counts.sent_bytes > urgent
+    assert one.transport.peer_metrics()[0].counts.sent_bytes > urgent
     client.protocol.drop("a cut")
     world.streams(two, one)[0][0].protocol.drop("the way back, too")
     world.run(0.001)
     one.transport.send([heartbeat(3)])
-    counts = one.transport.peers()[0].counts
+    counts = one.transport.peer_metrics()[0].counts
     assert (counts.disconnections, counts.dropped) == (1, 1)
     # Bytes from closed connections stay in the total until the member is removed.
-    before = two.transport.peers()[0].received_bytes
+    before = two.transport.peer_metrics()[0].received_bytes
     world.run(2)
-    assert two.transport.peers()[0].received_bytes > before > 1000
+    assert two.transport.peer_metrics()[0].received_bytes > before > 1000
     two.set_known_peers(two, three)
     two.set_known_peers(one, two, three)
     world.run(0.001)
-    assert two.transport.peers()[0].received_bytes < 1000
+    assert two.transport.peer_metrics()[0].received_bytes < 1000
 
 
 def test_messages_of_one_reactor_iteration_share_one_amp_box():
@@ -319,7 +319,7 @@ def test_memory_for_a_peer_that_does_not_read_is_bounded():
     for index in range(1, sent + 1):
         one.transport.send([append(bytes(50_000), index=index)])
         world.run(0.001)
-        held = peer.waiting_bytes + len(client.buffer)
+        held = peer.unsent_bytes + len(client.buffer)
         assert held <= bound + BUFFER_BYTES + 2 * PAYLOAD_BYTES_MAX
     assert held > bound / 2
     assert set(one.events.unreachable_ids) == {2}

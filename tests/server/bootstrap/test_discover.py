@@ -43,10 +43,10 @@ class FakeRegistrationStore:
     def __init__(self):
         self.place = ""
 
-    def has_registered(self, place):
+    def has_discovery_registration(self, place):
         return succeed(self.place == place)
 
-    def register(self, place):
+    def record_discovery_registration(self, place):
         self.place = place
         return succeed(None)
 
@@ -121,7 +121,7 @@ def test_member_may_repeat_a_discovery_registration_that_it_recorded_on_disk(ser
 
 def test_registration_is_recorded_on_disk_before_it_is_sent(service):
     disk = FakeRegistrationStore()
-    disk.register = lambda _: fail(StorageError("full"))
+    disk.record_discovery_registration = lambda _: fail(StorageError("full"))
     assert isinstance(
         discover_config(ME, registrations=disk, fetch=service), StorageError
     )

@@ -236,7 +236,7 @@ def test_peers_get_an_empty_member_list_until_committed_entries_are_applied(harn
         if service._components is not None:
             applied = service._components.node.applied_index
             reported = decode_cluster_info(
-                service._components.transport._listener.facts()
+                service._components.transport._listener.encoded_member_list()
             ).members
             assert len(reported) == (3 if applied == 5 else 0)
             seen.add(applied)

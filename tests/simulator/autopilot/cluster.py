@@ -288,7 +288,7 @@ class AutopilotCluster(World):
             *parts.directory.initial_members.directory_ids.values()
         }
         machine.disk.member_ids.add(identity.member_id)
-        propose = parts.raft.propose_change
+        propose = parts.raft.propose_config_change
 
         def checked(change):
             rejection = propose(change)
@@ -297,7 +297,7 @@ class AutopilotCluster(World):
                 self.on_change(machine)
             return rejection
 
-        parts.raft.propose_change = checked
+        parts.raft.propose_config_change = checked
 
     def _check_change(self, leader, change) -> None:
         own, now = leader.identity.member_id, self.timeline.now
