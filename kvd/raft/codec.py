@@ -24,8 +24,10 @@ A message is a header and a body (``docs/design/peer-protocol.rst``)::
     Propose            count:4, count x length:4, count x kind:1, all data
     ReadIndexRequest   context:8
     ReadIndexResponse  index:8 context:8
-    LeadershipTransferRequest    target:8
-    ConfigChangeRejected     reason:1 (zero-based position in ConfigChangeRejection), the change
+    LeadershipTransferRequest
+                       target:8
+    ConfigChangeRejected
+                       reason:1 (zero-based in ConfigChangeRejection), the change
 
 The decoders raise :class:`PeerError`, and no other exception, for malformed input.
 """

@@ -198,7 +198,9 @@ class Raft(State):
         ready.on_applied(self, index)
 
     def apply_config_change(self, change: ConfigChange) -> Configuration:
-        """Apply a committed membership change. Call this before :meth:`report_applied`."""
+        """
+        Apply a committed membership change. Call this before :meth:`report_applied`.
+        """
         return membership.apply(self, change)
 
     def skip_config_change(self) -> None:

@@ -101,8 +101,9 @@ def step(state: State, message: Message) -> None:
         case LeadershipTransferRequest():
             transfer.handle_transfer_request(state, message)
         case ConfigChangeRejected():
-            # Raft itself ignores a ConfigChangeRejected message. The node that drives Raft
-            # handles it, because the node tracks the client request that is waiting.
+            # Raft itself ignores a ConfigChangeRejected message. The node that drives
+            # Raft handles it, because the node tracks the client request that is
+            # waiting.
             pass
         case _:
             assert_never(message)

@@ -378,7 +378,8 @@ def handle_heartbeat(state: State, message: Heartbeat) -> None:
 
 def send_heartbeat_response(state: State, number: int) -> None:
     """
-    Send the leader a heartbeat response with this member's ``announceable_commit_index``.
+    Send the leader a heartbeat response with this member's
+    ``announceable_commit_index``.
 
     That is the commit index, held back before any membership change whose commit is not
     on the local disk yet. The response does not wait for the disk, so a slow disk

@@ -183,7 +183,8 @@ def replay(
     progress: Callable[[int], object] = lambda _: None,
 ) -> ReplayedState:
     """
-    Rebuild the target state from the timeline that :func:`choose_backup_timeline` chose.
+    Rebuild the target state from the timeline that :func:`choose_backup_timeline`
+    chose.
 
     :param progress: called with the number of archive objects (the base snapshot and
         the log segments) replayed so far.

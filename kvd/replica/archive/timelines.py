@@ -250,7 +250,8 @@ def read_base_snapshot(
     """
     Yield the parts of a base snapshot.
 
-    :param map_parts: ``prefetch_in_threads``, or ``map`` to hold only one part at a time.
+    :param map_parts: ``prefetch_in_threads``, or ``map`` to hold only one part at a
+        time.
     :raises ArchiveError: the base is missing, or, after the last part, is corrupt.
     """
     if not timeline.chain:

@@ -205,7 +205,8 @@ class DataDir:
 
     def has_discovery_registration(self, location: str) -> bool:
         """
-        Return whether :meth:`write_discovery_registration` recorded this discovery ``location``.
+        Return whether :meth:`write_discovery_registration` recorded this discovery
+        ``location``.
         """
         if not self._disk.exists(self.discovery_path):
             return False

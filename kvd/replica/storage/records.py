@@ -181,7 +181,8 @@ def decode_segment_header(data: bytes) -> tuple[SegmentHeader, int]:
     Decode a WAL segment header, and return it with its CRC.
 
     :param data: the first :data:`SEGMENT_HEADER_BYTES` of the file, or the whole file.
-    :raises CorruptDataError: the header is corrupt, of a newer format, or not a WAL header.
+    :raises CorruptDataError: the header is corrupt, of a newer format, or not a WAL
+        header.
     """
     version = check_magic(data, SEGMENT_MAGIC, "a WAL segment", newest=SEGMENT_VERSION)
     crc_at = _SEGMENT.size + (RANDOM_BYTES if version > 1 else 0)

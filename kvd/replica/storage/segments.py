@@ -143,8 +143,8 @@ class BufferedFile:
         """
         Return the data from ``offset``, using the buffer if it has any of it.
 
-        Unlike :meth:`read_at`, this never rereads buffered bytes. A running member writes
-        into preallocated space, so a second read could return different data.
+        Unlike :meth:`read_at`, this never rereads buffered bytes. A running member
+        writes into preallocated space, so a second read could return different data.
         """
         at = offset - self._start
         if 0 <= at < len(self._data):

@@ -368,7 +368,8 @@ class SnapshotDirectory:
         """
         Give a completely written snapshot its final name.
 
-        A snapshot from the leader is not used until :meth:`install_received_snapshot` is called.
+        A snapshot from the leader is not used until :meth:`install_received_snapshot`
+        is called.
         """
         file = draft.rename_to_final_name(self.directory)
         if file.own:

@@ -30,7 +30,9 @@ PAYLOAD_BYTES_MAX: Final = 60_000
 """The maximum payload of one AMP box. AMP limits a value to 65,535 bytes."""
 
 MEMBER_LIST_BYTES_MAX = 1 << 20
-"""The largest encoded member list that is accepted in response to ``MemberListRequest``."""
+"""
+The largest encoded member list that is accepted in response to ``MemberListRequest``.
+"""
 
 CHUNK_BYTES = 48 << 10
 """The size of a snapshot chunk, which is sent in one AMP box."""
@@ -48,7 +50,9 @@ It applies if the receiver does not state its own limit, as kvd 1.0 does not.
 """
 
 RPC_BYTES_MAX = 60_000
-"""The maximum request or response size of a general-purpose peer RPC (``GenericRpc``)."""
+"""
+The maximum request or response size of a general-purpose peer RPC (``GenericRpc``).
+"""
 
 RPCS_IN_FLIGHT_MAX = 16
 """

@@ -107,7 +107,8 @@ class InboundConnection(MessageConnection):
     :ivar rejection_code: the code with which the Hello was rejected, or None.
     :ivar member_list: the encoded member list as of the peer's first request for it, or
         empty.
-    :ivar is_single_query: whether it was a ``AutopilotStatusRequest`` or a valid HTTP request.
+    :ivar is_single_query: whether it was a ``AutopilotStatusRequest`` or a valid HTTP
+        request.
     """
 
     def __init__(

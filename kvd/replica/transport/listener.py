@@ -84,7 +84,8 @@ class PeerListener:
     :param bootstrapped: called if this member knows no peers, and a dialer expects it
         to have a different data directory ID. With None, this is not checked.
     :param version: returns the body of ``/version``, or nothing if it is unknown.
-    :ivar handle_status_request: serves ``Survey`` requests. With None, they are declined.
+    :ivar handle_status_request: serves ``Survey`` requests. With None, they are
+        declined.
     """
 
     _log = Logger()

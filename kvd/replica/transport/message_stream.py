@@ -83,8 +83,8 @@ def parse_batch_boxes(data: bytes) -> tuple[list[bytes], bytes]:
     Parse the AMP ``Batch`` boxes that start ``data``; return their payloads and the
     rest.
 
-    Only the exact encoding of :func:`encode_batch_box` is recognized. Other boxes are left for
-    Twisted's AMP parser.
+    Only the exact encoding of :func:`encode_batch_box` is recognized. Other boxes are
+    left for Twisted's AMP parser.
     """
     chunks: list[bytes] = []
     at = 0

@@ -1,5 +1,6 @@
 """
-Autopilot's ``AutopilotStatusRequest`` RPC, with which kvd processes ask each other for their status.
+Autopilot's ``AutopilotStatusRequest`` RPC, with which kvd processes ask each other for
+their status.
 
 This module sends the RPC, and serves it in a process that has not joined a cluster yet.
 """
@@ -35,7 +36,8 @@ def request_autopilot_status(
     connect: Connect, clock: IReactorTime, url: str, body: bytes
 ) -> Deferred[bytes]:
     """
-    Send an autopilot status request (``AutopilotStatusRequest``), and fire with the response body.
+    Send an autopilot status request (``AutopilotStatusRequest``), and fire with the
+    response body.
 
     Each request uses a new connection. Fails with :class:`PeerError` if the peer
     declines it or does not respond in time.
