@@ -8,7 +8,7 @@ from typing import Final, TypeVar
 
 import attrs
 
-from kvd.base.gocompat.flags import duration_seconds
+from kvd.base.gocompat.flags import parse_duration_seconds
 
 _T = TypeVar("_T")
 
@@ -44,12 +44,12 @@ def _with_deprecated_fields(cls: type[_T]) -> type[_T]:
             fields[_current_field_name(name)] = fields.pop(name)
         initialize(self, **fields)
 
-    def read(name: str, self: _T) -> object:
+    def read_deprecated_field(name: str, self: _T) -> object:
         return getattr(self, _current_field_name(name))
 
     cls.__init__ = initialize_with_aliases  # type: ignore[method-assign,assignment]  # same signature
     for name in DEPRECATED_FIELDS:
-        setattr(cls, name, property(partial(read, name)))
+        setattr(cls, name, property(partial(read_deprecated_field, name)))
     return cls
 
 
@@ -280,7 +280,7 @@ class Config:
         text = self.auto_compaction_retention
         if self.auto_compaction_mode != "periodic":
             return 0.0
-        return 3600.0 * int(text) if text.isdecimal() else duration_seconds(text)
+        return 3600.0 * int(text) if text.isdecimal() else parse_duration_seconds(text)
 
     @property
     def compaction_revisions(self) -> int:

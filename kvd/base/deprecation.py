@@ -37,7 +37,7 @@ def renamed_in_module(module_name: str, **new_names: str) -> None:
         if name in new_names:
             # "from package import name" looks the name up twice. Warn only once.
             if sys._getframe(1).f_code.co_name != "_handle_fromlist":  # noqa: SLF001
-                _warn(module_name, name, new_names[name])
+                _warn_deprecated(module_name, name, new_names[name])
             return getattr(module, new_names[name])
         if fallback is not None:
             return fallback(name)
@@ -84,7 +84,7 @@ def _forward_keywords(
         # If both names are given, the old name's value wins, because attrs.evolve()
         # always passes the current value under the new name.
         for old in new_names.keys() & kwargs.keys():
-            _warn(owner, old, new_names[old])
+            _warn_deprecated(owner, old, new_names[old])
             kwargs[new_names[old]] = kwargs.pop(old)
         return function(*args, **kwargs)
 
@@ -92,17 +92,19 @@ def _forward_keywords(
 
 
 def _forward_attribute(owner: str, old: str, new: str) -> property:
-    def get(self: object) -> object:
-        _warn(owner, old, new)
+    def get_renamed(self: object) -> object:
+        _warn_deprecated(owner, old, new)
         return getattr(self, new)
 
-    return property(get, doc=f"Deprecated alias of ``{new}``.\n\n:meta private:")
+    return property(
+        get_renamed, doc=f"Deprecated alias of ``{new}``.\n\n:meta private:"
+    )
 
 
 def _register_old_names(owner: str, new_names: dict[str, str]) -> None:
     RENAMED.update({f"{owner}.{old}": new for old, new in new_names.items()})
 
 
-def _warn(owner: str, old: str, new: str) -> None:
+def _warn_deprecated(owner: str, old: str, new: str) -> None:
     message = f"{owner}.{old} is deprecated; use {new} instead"
     warnings.warn(message, DeprecationWarning, stacklevel=3)

@@ -223,7 +223,7 @@ class SortedMap(Generic[K, V]):
         if first < len(lasts):
             self._remove_from_run(first, 0, end)
 
-    def without(self, keys: list[K]) -> Generator[None, None, SortedMap[K, V]]:
+    def copy_without(self, keys: list[K]) -> Generator[None, None, SortedMap[K, V]]:
         """
         Build a copy of the map without the given keys, yielding between steps.
 

@@ -15,7 +15,7 @@ from typing import Final, NoReturn, cast
 
 from kvd.cli.kvctl.command import Command, Context
 from kvd.cli.kvctl.errors import CommandError
-from kvd.cli.kvctl.program import run_standalone
+from kvd.cli.kvctl.program import run_kvd_subcommand
 from kvd.cli.kvctl.streams import Streams
 from kvd.cli.kvctl.table import PROGRAM
 from kvd.errors import CorruptionError, StorageError
@@ -37,7 +37,7 @@ def main(arguments: Sequence[str], streams: Streams | None = None) -> int:
     """Run ``kvd backup``, which is also available as ``kvctl backup``."""
     command = cast(Command, PROGRAM.find("backup"))
     command = command._replace(help="back up the data of a kvd member", subcommands=())
-    return run_standalone(command, arguments, streams)
+    return run_kvd_subcommand(command, arguments, streams)
 
 
 def run(
@@ -48,9 +48,9 @@ def run(
 
     :raises Failed: with a line for each problem.
     """
-    keep = context.number("keep")
-    directories = checked_directories(context, keep=keep)
-    parent_dir = context.text("backup-dir") if keep else ""
+    keep = context.int_flag("keep")
+    directories = parse_directory_flags(context, keep=keep)
+    parent_dir = context.string_flag("backup-dir") if keep else ""
     if parent_dir:
         os.makedirs(parent_dir, mode=0o700, exist_ok=True)
         date = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime(now()))
@@ -69,14 +69,16 @@ def run(
             context.warn(f"kvd: removed {old}")
 
 
-def checked_directories(context: Context, *, keep: int = 0) -> dict[str, str]:
+def parse_directory_flags(context: Context, *, keep: int = 0) -> dict[str, str]:
     """
     Validate the directory flags and return their absolute paths, keyed by flag name.
 
     :raises CommandError: with one line per invalid flag.
     """
-    context.arguments(0, "kvd: this command takes only flags, no positional arguments")
-    given = {name: context.text(name) for name in _DIRECTORY_FLAGS}
+    context.require_arguments(
+        0, "kvd: this command takes only flags, no positional arguments"
+    )
+    given = {name: context.string_flag(name) for name in _DIRECTORY_FLAGS}
     directories = {name: os.path.abspath(path) for name, path in given.items() if path}
     problems = _validate_flags(directories, keep)
     if problems:
@@ -141,14 +143,17 @@ def _outdated_backups(parent_dir: str, newest: str, *, keep: int) -> list[str]:
         filter(_TIMESTAMP_NAME.fullmatch, names),
         key=lambda name: (name <= newest, name),
     )
-    killed = [
+    partial_backups = [
         name
         for name in names
         if _TIMESTAMP_NAME.fullmatch(name.removesuffix(UNFINISHED))
         and name not in dated
         and name < min(dated[-keep:])
     ]
-    return [os.path.join(parent_dir, name) for name in sorted(killed) + dated[:-keep]]
+    return [
+        os.path.join(parent_dir, name)
+        for name in sorted(partial_backups) + dated[:-keep]
+    ]
 
 
 def _validate_flags(directories: Mapping[str, str], keep: int) -> list[str]:
@@ -195,10 +200,12 @@ def describe_error(error: StorageError, directories: Mapping[str, str]) -> str:
 
     :param directories: absolute paths, keyed by flag name.
     """
-    around = [name for name, path in directories.items() if error.path.startswith(path)]
+    containing = [
+        name for name, path in directories.items() if error.path.startswith(path)
+    ]
     # Blame the flag whose directory is the longest match for the error's path, in case
     # one directory is inside another.
-    option = max(around, key=lambda name: len(directories[name]), default="")
+    option = max(containing, key=lambda name: len(directories[name]), default="")
     line = f"{option}: {error}" if option else str(error)
     data = directories["data-dir"]
     if "wal-dir" not in directories and error.path == f"{data}/member/wal":

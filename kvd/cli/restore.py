@@ -16,7 +16,7 @@ from typing import Final
 from kvd.cli.kvctl.backup import recover
 from kvd.cli.kvctl.command import Context, parse_commands
 from kvd.cli.kvctl.errors import CommandError
-from kvd.cli.kvctl.program import run_standalone
+from kvd.cli.kvctl.program import run_kvd_subcommand
 from kvd.cli.kvctl.streams import Streams
 from kvd.errors import StorageError, UpgradeRequired
 from kvd.raft.messages import Configuration, SnapshotMeta
@@ -73,17 +73,17 @@ restore [snapshot]            create a data directory from a backup or an etcd s
 def main(arguments: Sequence[str], streams: Streams | None = None) -> int:
     """Run ``kvd restore``."""
     (command,) = parse_commands(_COMMAND, {"restore": run})
-    return run_standalone(command, arguments, streams)
+    return run_kvd_subcommand(command, arguments, streams)
 
 
 def run(context: Context) -> None:
     """Create a data directory from ``--from``, or from the given snapshot file."""
-    source, target = context.text("from"), _recovery_target(context)
-    files = context.arguments(
+    source, target = context.string_flag("from"), _recovery_target(context)
+    files = context.require_arguments(
         0 if source else 1,
         "kvd: expected exactly one snapshot file, or --from (see kvd restore --help)",
     )
-    data_dir, bump = context.text("data-dir"), context.number("bump-revision")
+    data_dir, bump = context.string_flag("data-dir"), context.int_flag("bump-revision")
     if not data_dir:
         raise CommandError("kvd: data-dir: this flag is required (--data-dir DIR)")
     data_dir = os.path.abspath(data_dir)
@@ -96,14 +96,16 @@ def run(context: Context) -> None:
         raise CommandError(
             "kvd: bump-revision: the number of revisions is negative or too large"
         )
-    _check_single_member(context.text("initial-cluster"))
-    wal_dir = context.text("wal-dir") and os.path.abspath(context.text("wal-dir"))
+    _check_single_member(context.string_flag("initial-cluster"))
+    wal_dir = context.string_flag("wal-dir") and os.path.abspath(
+        context.string_flag("wal-dir")
+    )
     try:
         if source:
             # Check the directory first, because replaying the backup may take minutes.
             if os.path.exists(data_dir) and os.listdir(data_dir):
                 raise CommandError(f"kvd: {data_dir}: the directory is not empty")
-            state = recover(context, source, target, context.text("timeline"))
+            state = recover(context, source, target, context.string_flag("timeline"))
         else:
             skip_checksum = context.is_set("skip-hash-check")
             state = _state_from_v3_store(
@@ -123,8 +125,8 @@ def run(context: Context) -> None:
     if wal_dir:
         start += "--wal-dir", wal_dir
     for flag in ("name", "initial-advertise-peer-urls"):
-        if context.text(flag):
-            start += f"--{flag}", context.text(flag)
+        if context.string_flag(flag):
+            start += f"--{flag}", context.string_flag(flag)
     context.print_lines(
         f"revision {v3.revision}, {v3.count(EVERYTHING)} keys, {len(v3.leases)} "
         "leases, "
@@ -139,11 +141,11 @@ def _recovery_target(context: Context) -> RecoveryTarget:
 
     :raises CommandError: the flags for point-in-time recovery are invalid.
     """
-    text, revision = context.text("to-time"), context.text("to-revision")
-    if not context.text("from"):
-        if text or revision or context.text("timeline"):
+    text, revision = context.string_flag("to-time"), context.string_flag("to-revision")
+    if not context.string_flag("from"):
+        if text or revision or context.string_flag("timeline"):
             raise CommandError("kvd: to-time, to-revision and timeline need --from")
-    elif context.number("bump-revision"):
+    elif context.int_flag("bump-revision"):
         raise CommandError("kvd: bump-revision: pass it with --force-new-cluster")
     if text and revision:
         raise CommandError("kvd: to-time: cannot be combined with to-revision")
@@ -188,7 +190,7 @@ def _state_from_v3_store(v3: V3) -> ReplayedState:
     data.
     """
     auth = Auth()
-    applier = Applier([auth, V2(auth=auth), v3], _cluster_without_members())
+    applier = Applier([auth, V2(auth=auth), v3], _empty_cluster_state())
     applier.applied_index = 1
     # Serialize the state to a kvd snapshot and load it again, which also proves that a
     # member will be able to read the data.
@@ -271,7 +273,7 @@ def _verify_checksum(data: mmap.mmap) -> None:
         raise StorageError("the snapshot's checksum does not match its contents")
 
 
-def _cluster_without_members() -> ClusterMachine:
+def _empty_cluster_state() -> ClusterMachine:
     """
     Create a membership state machine with no members, and with the cluster features
     that the v3 API needs enabled.

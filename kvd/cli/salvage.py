@@ -9,7 +9,7 @@ from typing import Final
 
 from kvd.cli import backup
 from kvd.cli.kvctl.command import Context, parse_commands
-from kvd.cli.kvctl.program import run_standalone
+from kvd.cli.kvctl.program import run_kvd_subcommand
 from kvd.cli.kvctl.streams import Streams
 from kvd.replica.storage.salvage import read_intact_data
 
@@ -33,7 +33,7 @@ salvage                       build a backup from a corrupt data directory
 def main(arguments: Sequence[str], streams: Streams | None = None) -> int:
     """Run ``kvd salvage``."""
     (command,) = parse_commands(_COMMAND, {"salvage": run})
-    return run_standalone(command, arguments, streams)
+    return run_kvd_subcommand(command, arguments, streams)
 
 
 def run(context: Context) -> None:
@@ -42,7 +42,7 @@ def run(context: Context) -> None:
 
     :raises Failed: with a line for each problem.
     """
-    directories = backup.checked_directories(context)
+    directories = backup.parse_directory_flags(context)
     read = partial(read_intact_data, skip_lost=context.is_set("skip-lost-entries"))
     done = backup.write_backup(context, directories, read=read)
     for note in done.notes:

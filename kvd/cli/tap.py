@@ -49,7 +49,7 @@ _EXIT_BAD_CONFIGURATION: Final = 1
 _EXIT_BAD_USAGE: Final = 2
 _SHORT: Final = {"h": "help", "c": "config"}
 # Maps each flag name to whether it is a boolean flag.
-_SWITCHES: Final = {
+_IS_BOOLEAN_FLAG: Final = {
     **dict.fromkeys(FILE_FLAGS, False),
     **{option.name: option.boolean for option in OPTIONS},
     **{option.name: option.boolean for option in UNSUPPORTED},
@@ -100,14 +100,14 @@ class Options(usage.Options):
             if "help" in names:
                 _print_and_exit(str(self))
             if "version" in names:
-                _print_and_exit(version())
+                _print_and_exit(version_text())
             self.loaded = load(
                 flags=flags,
                 environ=os.environ,
                 read_file=_read_file,
                 is_new=_is_new_member,
                 is_proxy=_is_proxy,
-                default_host=_default_host,
+                default_host=_default_route_address,
             )
             # With --uid, twistd switches to another user later, so do not check who
             # owns the data directory.
@@ -161,7 +161,7 @@ def split_flags(arguments: Sequence[str]) -> list[tuple[str, str]]:
         name, text = pop_flag(rest, _takes_value)
         name = _SHORT.get(name, name)
         if text is None:
-            text = "true" if _SWITCHES.get(current_option_name(name)) else ""
+            text = "true" if _IS_BOOLEAN_FLAG.get(current_option_name(name)) else ""
         flags.append((name, text))
     return flags
 
@@ -170,7 +170,7 @@ def _takes_value(name: str) -> bool:
     name = _SHORT.get(name, name)
     if name in {"help", "version"}:
         return False
-    is_switch = _SWITCHES.get(current_option_name(name))
+    is_switch = _IS_BOOLEAN_FLAG.get(current_option_name(name))
     if is_switch is None:
         near = closest_option_name(name)
         hint = f", did you mean --{near}?" if near else ""
@@ -178,7 +178,7 @@ def _takes_value(name: str) -> bool:
     return not is_switch
 
 
-def version() -> str:
+def version_text() -> str:
     """
     Return the ``--version`` text, including the ``etcd Version`` line that tools parse.
     """
@@ -240,7 +240,7 @@ def _read_file(path: str) -> bytes:
         return file.read(BYTES_MAX + 1)
 
 
-def _default_host() -> str:
+def _default_route_address() -> str:
     """Return the local address of the default route, without sending any packets."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         try:

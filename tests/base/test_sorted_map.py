@@ -72,7 +72,7 @@ def compare(changes, least, end, most):
                     del model[key]
             case "without", keys:
                 gone = sorted(keys & model.keys())
-                subject = run_to_completion(subject.without(gone))
+                subject = run_to_completion(subject.copy_without(gone))
                 for key in gone:
                     del model[key]
         found = between(model, least, end)

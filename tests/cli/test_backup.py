@@ -12,7 +12,7 @@ from functools import partial
 import pytest
 
 from kvd.cli import backup, command
-from kvd.cli.kvctl.program import run_standalone
+from kvd.cli.kvctl.program import run_kvd_subcommand
 from kvd.cli.kvctl.streams import Streams
 from kvd.cli.kvctl.table import PROGRAM
 from kvd.replica.storage.data_dir import DataDir, StorageSettings
@@ -36,7 +36,7 @@ class BackupRunner:
         (made,) = (item for item in PROGRAM.subcommands if item.name == "backup")
         made = made._replace(run=partial(backup.run, **others))
         out, err = io.StringIO(), io.StringIO()
-        status = run_standalone(made, arguments, Streams(io.BytesIO(), out, err))
+        status = run_kvd_subcommand(made, arguments, Streams(io.BytesIO(), out, err))
         self.out, self.err = out.getvalue(), err.getvalue()
         return status
 

@@ -42,7 +42,7 @@ def undefined_flag_error(name: str, hint: str = "") -> FlagError:
 
 
 def pop_flag(
-    words: list[str], needs_text: Callable[[str], bool]
+    words: list[str], takes_value: Callable[[str], bool]
 ) -> tuple[str, str | None]:
     """
     Remove the first flag from the arguments, and return its name and value.
@@ -58,14 +58,14 @@ def pop_flag(
     if flag[0] in "-=":
         raise FlagError(f"bad flag syntax: {word}")
     name, equals, text = flag.partition("=")
-    if not needs_text(name) or equals:
+    if not takes_value(name) or equals:
         return name, text if equals else None
     if not words:
         raise FlagError(f"flag needs an argument: -{name}")
     return name, words.pop(0)
 
 
-def duration_seconds(text: str) -> float:
+def parse_duration_seconds(text: str) -> float:
     """
     Parse a Go duration such as ``1m30s`` or ``250ms``. Only 0 may omit the unit.
 

@@ -37,7 +37,7 @@ Fields: TypeAlias = dict[str, Any]
 """The decoded values of the fields that were present, keyed by struct field name."""
 
 
-def read(data: bytes, *, depth_max: int) -> object:
+def parse_json(data: bytes, *, depth_max: int) -> object:
     """
     Parse exactly one JSON document, like Go's ``json.Unmarshal``.
 
@@ -46,19 +46,19 @@ def read(data: bytes, *, depth_max: int) -> object:
     :raises BadDocumentError: the document is malformed, is nested too deeply, or has
         more than about ten thousand values.
     """
-    document, rest = _read(data, depth_max)
+    document, rest = _parse_with_remainder(data, depth_max)
     if rest.strip(_BLANKS):
         raise BadDocumentError("invalid JSON: unexpected data after the document")
     return document
 
 
-def read_first(data: bytes, *, depth_max: int) -> object:
+def parse_first_document(data: bytes, *, depth_max: int) -> object:
     """
     Parse the first JSON document and ignore the rest, like Go's ``json.Decoder``.
 
     :raises BadDocumentError: the first document is invalid.
     """
-    return _read(data, depth_max)[0]
+    return _parse_with_remainder(data, depth_max)[0]
 
 
 def unmarshal_struct(document: object, struct: Struct) -> Fields:
@@ -73,7 +73,7 @@ def unmarshal_struct(document: object, struct: Struct) -> Fields:
     return fields
 
 
-def _read(data: bytes, depth_max: int) -> tuple[object, str]:
+def _parse_with_remainder(data: bytes, depth_max: int) -> tuple[object, str]:
     """Parse the first JSON document, and return it with the remaining text."""
     if sum(map(data.count, _MARKS)) > _MARKS_MAX:
         raise BadDocumentError("the JSON document has too many values")

@@ -26,7 +26,7 @@ _MEDIA_PARAMETER = re.compile(
 _MEDIA_PARAMETERS_MAX = 1000
 
 
-class _Escapes(NamedTuple):
+class _PercentEncoder(NamedTuple):
     """
     Translation tables for percent-encoding all bytes except those in ``as_is``.
 
@@ -41,7 +41,7 @@ class _Escapes(NamedTuple):
     low_digits: bytes
 
     @classmethod
-    def escaping_all_but(cls, as_is: bytes) -> _Escapes:
+    def from_safe_bytes(cls, as_is: bytes) -> _PercentEncoder:
         escapes = [
             b"\0\0%c" % byte if byte in as_is else b"%%%02X" % byte
             for byte in range(256)
@@ -60,10 +60,12 @@ class _Escapes(NamedTuple):
         return escaped.translate(None, b"\0").decode("ascii")
 
 
-_IN_PATH: Final = _Escapes.escaping_all_but(
+_IN_PATH: Final = _PercentEncoder.from_safe_bytes(
     b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_.~$&+,/:;=@"
 )
-_IN_QUERY: Final = _Escapes.escaping_all_but(bytes(set(range(0x21, 0x7F)) - set(b"#")))
+_IN_QUERY: Final = _PercentEncoder.from_safe_bytes(
+    bytes(set(range(0x21, 0x7F)) - set(b"#"))
+)
 _UNCLEAN = (b"//", b"/./", b"/../")
 # Maps each character that has a short backslash escape to its escape letter.
 _LETTERS: Final = dict(zip('\a\b\f\n\r\t\v\\"', 'abfnrtv\\"', strict=True))
@@ -163,7 +165,7 @@ def clean_path(path: bytes) -> bytes:
     return clean + b"/" if kept and path.endswith(b"/") else clean
 
 
-def duration(nanoseconds: int) -> str:
+def format_duration(nanoseconds: int) -> str:
     """Format a duration as Go's ``time.Duration``: ``1m5.489s``, ``12.3ms``, ``0s``."""
     if nanoseconds == 0:
         return "0s"
@@ -191,7 +193,7 @@ def is_http_token(data: bytes) -> bool:
     return _TOKEN.fullmatch(data) is not None
 
 
-def media_type(value: bytes) -> tuple[bytes, str]:
+def parse_media_type(value: bytes) -> tuple[bytes, str]:
     """
     Parse a ``Content-Type`` value like Go's ``mime.ParseMediaType``.
 

@@ -83,7 +83,7 @@ class BadUrlError(ValueError):
     """Raised for an invalid peer URL. The message is meant for the client."""
 
 
-def peer_urls(given: Sequence[str]) -> tuple[str, ...]:
+def normalize_peer_urls(given: Sequence[str]) -> tuple[str, ...]:
     """
     Validate and sort peer URLs, and format each one as Go does.
 
@@ -95,10 +95,10 @@ def peer_urls(given: Sequence[str]) -> tuple[str, ...]:
         raise BadUrlError(
             f"the peer URLs are longer than {_CHARACTERS_MAX} characters in total"
         )
-    return tuple(sorted((_peer_url(text) for text in given), key=str.encode))
+    return tuple(sorted((_normalize_peer_url(text) for text in given), key=str.encode))
 
 
-def _peer_url(text: str) -> str:
+def _normalize_peer_url(text: str) -> str:
     text = text.strip(_BLANKS)
     found = _PEER_URL.fullmatch(text)
     if found is None:

@@ -23,7 +23,7 @@ WORK_SECONDS: Final = 0.15
 """Force a collection after this much CPU time without one."""
 
 
-class GcPauses:
+class GcPauseMonitor:
     """
     Times each garbage collection, and adapts the threshold to keep pauses short.
 
@@ -51,7 +51,7 @@ class GcPauses:
         self._started_at = 0.0
         self.seconds = tuple(Histogram(PAUSE_SECONDS) for _ in range(_GENERATIONS))
 
-    def begin(self) -> None:
+    def start(self) -> None:
         """Register the garbage collector callback, for the life of the process."""
         gc.callbacks.append(self._on_gc_phase)
 

@@ -34,7 +34,7 @@ from kvd.base.process.descriptors import (
     divide_descriptors,
     raise_descriptor_limit,
 )
-from kvd.base.process.gc_pauses import YOUNG_MAX, GcPauses
+from kvd.base.process.gc_pauses import YOUNG_MAX, GcPauseMonitor
 from kvd.base.process.logs import Logs
 from kvd.base.process.systemd import EXIT_NO_RESTART
 from kvd.base.process.watchdog import Watchdog
@@ -48,7 +48,7 @@ _GC_MIDDLE: Final = 1
 # The generation 2 threshold: the number of generation 1 collections per full
 # collection. A busy member runs five per second.
 _GC_OLD: Final = 30_000
-_GC_CHECK_SECONDS: Final = 0.2  # the interval of GcPauses.collect_if_overdue
+_GC_CHECK_SECONDS: Final = 0.2  # the interval of GcPauseMonitor.collect_if_overdue
 _LAG_SECONDS: Final = exponential_bounds(0.001, 12)
 
 
@@ -211,7 +211,7 @@ class Standalone:
     _hang_seconds: float = 0
 
     def __attrs_post_init__(self) -> None:
-        self._pauses = GcPauses()
+        self._pauses = GcPauseMonitor()
         self._trimmer = HeapTrimmer()
         self._status = 0
         self._prepared = False
@@ -247,7 +247,7 @@ class Standalone:
         gc.freeze()
         gc.set_threshold(YOUNG_MAX, _GC_MIDDLE, _GC_OLD)
         configure_malloc()
-        self._pauses.begin()
+        self._pauses.start()
         timers = Timers(
             self._reactor,
             partial(self._log.failure, "internal error during garbage collection"),

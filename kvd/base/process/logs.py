@@ -387,7 +387,7 @@ EMBEDDING: Final = "the embedding application"
 """How the log describes a configuration that an embedding application supplied."""
 
 
-def log_start(log: Logger, source: str, warnings: Sequence[str]) -> None:
+def log_startup_banner(log: Logger, source: str, warnings: Sequence[str]) -> None:
     """
     Log the versions, configuration source and warnings when a service starts.
 

@@ -46,12 +46,12 @@ def use_fast_event_dispatch(reactor: Reactor) -> None:
                 handle(selectable, descriptor, event)
                 continue
             try:
-                ended, was_read = selectable.doRead(), True
+                why, was_read = selectable.doRead(), True
             except BaseException as error:  # noqa: BLE001 -- as Twisted's own dispatch
                 _log.failure("internal error while reading from a socket")
-                ended, was_read = error, False
-            if ended:
-                disconnect(selectable, ended, was_read)
+                why, was_read = error, False
+            if why:
+                disconnect(selectable, why, was_read)
 
     reactor.doIteration = poll
 
@@ -68,14 +68,14 @@ def measure_iterations(
         for a core.
     """
     iterations = Histogram(ITERATION_SECONDS)
-    poll, ended = reactor.doIteration, 0.0
+    poll, previous = reactor.doIteration, 0.0
 
     def timed_iteration(delay: float | None) -> None:
-        nonlocal ended
+        nonlocal previous
         now = seconds()
-        if ended:
-            iterations.observe(now - ended)
-        ended = now
+        if previous:
+            iterations.observe(now - previous)
+        previous = now
         poll(delay)
 
     reactor.doIteration = timed_iteration

@@ -50,8 +50,8 @@ class Account(NamedTuple):
         :raises ClusterError: if no member responds, or the server rejects the request.
         """
         path = _account_path(self.kind, self.name)
-        about = (encode_json(document).encode(), JSON) if document else ()
-        response = self.cluster.send(Request(method, path, *about), deadline=deadline)
+        body = (encode_json(document).encode(), JSON) if document else ()
+        response = self.cluster.send(Request(method, path, *body), deadline=deadline)
         documents.check_status_with_message(response, accepted)
         return response
 
@@ -78,12 +78,12 @@ def _account_from_args(context: Context) -> Account:
     """
     kind = context.path[-2].name
     missing = "a username" if kind == "user" else "a role name"
-    (name,) = context.arguments(1, f"Please provide {missing}")
+    (name,) = context.require_arguments(1, f"Please provide {missing}")
     return Account(kind, name, _connect(context))
 
 
 def _list_accounts(context: Context) -> None:
-    context.arguments(0, "No arguments accepted")
+    context.require_arguments(0, "No arguments accepted")
     kind = context.path[-2].name
     response = _connect(context).send(Request("GET", _account_path(kind, "")))
     if kind == "user":
@@ -103,7 +103,7 @@ def _remove_account(context: Context) -> None:
 
 
 def _toggle_auth(context: Context) -> None:
-    context.arguments(0, "No arguments accepted")
+    context.require_arguments(0, "No arguments accepted")
     verb = context.path[-1].name
     request = Request("PUT" if verb == "enable" else "DELETE", _AUTH_ENABLE_PATH)
     documents.check_status_with_message(_connect(context).send(request), (200, 201))
@@ -139,13 +139,13 @@ def _add_user(context: Context) -> None:
 def _change_password(context: Context) -> None:
     user = _account_from_args(context)
     password = prompt_password(context.streams, _NEW_PASSWORD)
-    _check_exists(user)
+    _check_user_exists(user)
     documents.parse_object(user.send("PUT", _user_document(user.name, password)).body)
     context.print_lines("Password updated")
 
 
 def _change_roles(context: Context) -> None:
-    roles = context.texts("roles")
+    roles = context.repeated_flag("roles")
     if not roles:
         raise CommandError("No roles specified; please use `--roles`")
     user = _account_from_args(context)
@@ -160,7 +160,7 @@ def _user_document(name: str, password: str) -> dict[str, Any]:
     return {"user": name, **given, "roles": None}
 
 
-def _check_exists(user: Account) -> None:
+def _check_user_exists(user: Account) -> None:
     """
     Check that a user exists before changing the password.
 
@@ -188,7 +188,7 @@ def _parse_role_names(user: dict[str, Any]) -> list[str]:
 
     :raises InvalidResponse: if the roles have another type.
     """
-    found = documents.field(user, "roles", list)
+    found = documents.typed_field(user, "roles", list)
     if any(isinstance(entry, dict) for entry in found):
         whole = documents.list_field(user, "roles", dict)
         names = [documents.text_field(entry, "role") for entry in whole]
@@ -224,7 +224,7 @@ def _add_role(context: Context) -> None:
 
 def _change_permissions(context: Context) -> None:
     verb = context.path[-1].name  # "grant" or "revoke", also the JSON field name
-    path = checked_path(context.text("path"))
+    path = validate_permission_path(context.string_flag("path"))
     kinds = [kind for kind in ("read", "write", "readwrite") if context.is_set(kind)]
     if len(kinds) != 1:
         raise CommandError(
@@ -242,7 +242,7 @@ def _change_permissions(context: Context) -> None:
     context.print_lines(f"Role {role.name} updated")
 
 
-def checked_path(path: str) -> str:
+def validate_permission_path(path: str) -> str:
     """
     Return a permission path after checking that it is in canonical form.
 
@@ -276,8 +276,8 @@ def _parse_role(response: EndpointResponse) -> tuple[str, _Patterns, _Patterns]:
     :raises InvalidResponse: if the response is not a role.
     """
     document = documents.parse_object(response.body)
-    permissions = documents.field(document, "permissions", dict)
-    found = documents.field(permissions, "kv", dict)
+    permissions = documents.typed_field(document, "permissions", dict)
+    found = documents.typed_field(permissions, "kv", dict)
     read, write = (
         documents.list_field(found, name, str) if found.get(name) is not None else None
         for name in ("read", "write")

@@ -49,13 +49,13 @@ CATCH_UP_SECONDS: Final = 15
 """How long ``verify`` waits for the backup archive to catch up with the cluster."""
 
 
-class _Download(NamedTuple):
+class _BackupDownload(NamedTuple):
     cluster_id: int
     point: RestorePoint
     chunks: Iterator[bytes]
 
 
-def _download(context: Context, what: str) -> _Download:
+def _download(context: Context, what: str) -> _BackupDownload:
     """
     Download a member's snapshot or checksum from ``/backup/<what>``.
 
@@ -71,7 +71,7 @@ def _download(context: Context, what: str) -> _Download:
     # closes before that line.
     lines = takewhile(b"end\n".__ne__, response.lines)
     header = json.loads(next(lines))
-    return _Download(
+    return _BackupDownload(
         header["cluster_id"], RestorePoint(**header["point"]), map(b64decode, lines)
     )
 
@@ -86,7 +86,7 @@ def _as_command_error() -> Iterator[None]:
 
 def save(context: Context) -> None:
     """Save the cluster's complete state to a file or an archive."""
-    (where,) = context.arguments(1, "Error: expected one file name or URL")
+    (where,) = context.require_arguments(1, "Error: expected one file name or URL")
     with _as_command_error(), progress_bar(context, "saving", None) as progress:
         store = open_store(where) if "://" in where else None
         cluster_id, point, received = _download(context, "snapshot")
@@ -120,12 +120,12 @@ def _verify_chunks(chunks: Iterator[bytes]) -> Iterator[bytes]:
     """Yield a snapshot's chunks unchanged, and raise ``StorageError`` on a bad CRC."""
     read: list[bytes] = []
 
-    def record_chunks() -> Iterator[bytes]:
+    def buffer_chunks() -> Iterator[bytes]:
         for chunk in chunks:
             read.append(chunk)
             yield chunk
 
-    for section in SectionReader(record_chunks()).sections():
+    for section in SectionReader(buffer_chunks()).sections():
         for _ in section.chunks:
             yield from read
             read.clear()
@@ -137,7 +137,7 @@ def list_timelines(context: Context) -> None:
     List an archive's timelines (snapshot plus log) and the range of history that each
     can restore.
     """
-    (url,) = context.arguments(1, "Error: expected the URL of one archive")
+    (url,) = context.require_arguments(1, "Error: expected the URL of one archive")
     with _as_command_error():
         timelines = _read_timelines(open_store(url))
     rows = [("TIMELINE", "FROM", "TO", "STATE")]
@@ -169,7 +169,7 @@ def verify(context: Context) -> int:
 
     Unless ``--offline`` is given, also compare the archive with the running cluster.
     """
-    (url,) = context.arguments(1, "Error: expected the URL of one archive")
+    (url,) = context.require_arguments(1, "Error: expected the URL of one archive")
     with _as_command_error():
         store, status = open_store(url), 0
         if not context.is_set("offline"):

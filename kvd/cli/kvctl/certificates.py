@@ -22,16 +22,20 @@ def run(context: Context) -> None:
     try:
         written = generate(
             directory,
-            hosts=context.texts("host"),
+            hosts=context.repeated_flag("host"),
             clients=[
-                *dict.fromkeys(context.texts("client") + context.texts("browser"))
+                *dict.fromkeys(
+                    context.repeated_flag("client") + context.repeated_flag("browser")
+                )
             ],
-            revoked=context.texts("revoke"),
-            days=context.number("days"),
+            revoked=context.repeated_flag("revoke"),
+            days=context.int_flag("days"),
             renew=context.is_set("renew"),
             now=datetime.now(UTC),
         )
-        exported = [export_pkcs12(directory, name) for name in context.texts("browser")]
+        exported = [
+            export_pkcs12(directory, name) for name in context.repeated_flag("browser")
+        ]
     except (OSError, ValueError, TypeError, OverflowError) as error:
         raise CommandError(f"certificates: {error}") from None
     context.print_lines(

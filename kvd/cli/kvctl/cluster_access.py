@@ -36,14 +36,14 @@ def environment_variable(environ: Mapping[str, str], name: str) -> str:
     return environ.get(f"KVCTL_{name}") or environ.get(f"ETCDCTL_{name}", "")
 
 
-def _flag_or_variable(context: Context, flag: str) -> str:
+def _flag_or_env_var(context: Context, flag: str) -> str:
     """Return a global flag's value, falling back to its environment variables."""
     names = next(
         definition.names for definition in GLOBAL_FLAGS if definition.name == flag
     )
     variables = (name.upper().replace("-", "_") for name in names if len(name) > 1)
     found = (environment_variable(context.environ, name) for name in variables)
-    return context.text(flag) or next(filter(None, found), "")
+    return context.string_flag(flag) or next(filter(None, found), "")
 
 
 def connect(
@@ -59,7 +59,7 @@ def connect(
     :raises CommandError: with the same exit status as etcdctl.
     """
     debug_log = context.warn if context.is_set("debug") else None
-    endpoints = given_endpoints(context)
+    endpoints = configured_endpoints(context)
     transport = HttpTransport(
         request_settings or build_settings(context), debug_log=debug_log
     )
@@ -67,7 +67,7 @@ def connect(
     cluster = Cluster(
         endpoints,
         transport,
-        total_seconds=context.seconds("total-timeout"),
+        total_seconds=context.duration_flag("total-timeout"),
         shuffle=lambda given: random.sample(given, len(given)),
     )
     if sync and not context.is_set("no-sync"):
@@ -110,24 +110,24 @@ def build_settings(context: Context) -> TransportSettings:
 
     :raises CommandError: if a TLS file is unusable.
     """
-    total = context.seconds("total-timeout")
-    bytes_max = context.number("response-bytes-max")
+    total = context.duration_flag("total-timeout")
+    bytes_max = context.int_flag("response-bytes-max")
     if bytes_max < 1:
         raise CommandError("--response-bytes-max must be greater than 0")
     files = tls_files(context)
     files.check()
     return TransportSettings(
-        request_seconds=max(0.0, context.seconds("timeout")),
+        request_seconds=max(0.0, context.duration_flag("timeout")),
         dial_seconds=min(DIAL_SECONDS, total) if total else DIAL_SECONDS,
         body_bytes_max=bytes_max,
         files=files,
         auth=read_credentials(
-            context, _flag_or_variable(context, "username"), "Password: "
+            context, _flag_or_env_var(context, "username"), "Password: "
         ),
     )
 
 
-def given_endpoints(context: Context) -> list[Endpoint]:
+def configured_endpoints(context: Context) -> list[Endpoint]:
     """
     Return the endpoints from DNS SRV records, or else from flags and the environment.
 
@@ -136,7 +136,9 @@ def given_endpoints(context: Context) -> list[Endpoint]:
     texts = _discover_endpoints(context)
     if not texts:
         texts = (_endpoints_setting(context) or DEFAULT_ENDPOINTS).split(",")
-    if context.text("api") == "3":  # etcdctl 3 also accepts endpoints without a scheme
+    if (
+        context.string_flag("api") == "3"
+    ):  # etcdctl 3 also accepts endpoints without a scheme
         files = tls_files(context)
         scheme = "https" if files.ca or files.certificate else "http"
         texts = [text if "://" in text else f"{scheme}://{text}" for text in texts]
@@ -155,7 +157,7 @@ def are_endpoints_given(context: Context) -> bool:
 
 def _endpoints_setting(context: Context) -> str:
     names = ("endpoints", "endpoint", "peers")
-    return next(filter(None, (_flag_or_variable(context, name) for name in names)), "")
+    return next(filter(None, (_flag_or_env_var(context, name) for name in names)), "")
 
 
 def _srv_domain(context: Context) -> tuple[str, bool]:
@@ -164,7 +166,7 @@ def _srv_domain(context: Context) -> tuple[str, bool]:
     """
     insecure = context.is_set("insecure-discovery")
     is_set = bool(environment_variable(context.environ, "INSECURE_DISCOVERY"))
-    return _flag_or_variable(context, "discovery-srv"), insecure or is_set
+    return _flag_or_env_var(context, "discovery-srv"), insecure or is_set
 
 
 def _discover_endpoints(context: Context) -> list[str]:
@@ -189,9 +191,9 @@ def tls_files(context: Context) -> TlsFiles:
     """
     domain, insecure = _srv_domain(context)
     return TlsFiles(
-        ca=_flag_or_variable(context, "ca-file"),
-        certificate=_flag_or_variable(context, "cert-file"),
-        key=_flag_or_variable(context, "key-file"),
+        ca=_flag_or_env_var(context, "ca-file"),
+        certificate=_flag_or_env_var(context, "cert-file"),
+        key=_flag_or_env_var(context, "key-file"),
         server_name="" if insecure else domain.rstrip("."),
     )
 

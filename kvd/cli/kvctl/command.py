@@ -166,7 +166,7 @@ class Context:
         self._connect = connect
         self.closing = ExitStack()
 
-    def arguments(self, count: int, expected: str) -> tuple[str, ...]:
+    def require_arguments(self, count: int, expected: str) -> tuple[str, ...]:
         """
         Return the positional arguments, checking that there are exactly ``count``.
 
@@ -177,27 +177,27 @@ class Context:
             raise CommandError(expected)
         return self.args
 
-    def text(self, flag: str) -> str:
+    def string_flag(self, flag: str) -> str:
         """Return the value of a string flag, given its primary name without dashes."""
-        return self._value(flag, str)
+        return self._flag_value(flag, str)
 
-    def number(self, flag: str) -> int:
+    def int_flag(self, flag: str) -> int:
         """Return the value of an integer flag."""
-        return self._value(flag, int)
+        return self._flag_value(flag, int)
 
-    def seconds(self, flag: str) -> float:
+    def duration_flag(self, flag: str) -> float:
         """Return the value of a duration flag, in seconds."""
-        return self._value(flag, float)
+        return self._flag_value(flag, float)
 
     def is_set(self, flag: str) -> bool:
         """Return the value of a boolean flag."""
-        return self._value(flag, bool)
+        return self._flag_value(flag, bool)
 
-    def texts(self, flag: str) -> tuple[str, ...]:
+    def repeated_flag(self, flag: str) -> tuple[str, ...]:
         """Return all values of a repeatable flag."""
-        return self._value(flag, tuple)
+        return self._flag_value(flag, tuple)
 
-    def _value(self, flag: str, kind: type[T]) -> T:
+    def _flag_value(self, flag: str, kind: type[T]) -> T:
         value = self._values[flag]
         if type(value) is not kind:
             raise TypeError(f"the value of --{flag} is not of type {kind.__name__}")
@@ -206,7 +206,7 @@ class Context:
     @property
     def output(self) -> str:
         """The value of ``--output``, normally ``simple``, ``extended`` or ``json``."""
-        return self.text("output")
+        return self.string_flag("output")
 
     @cached_property
     def cluster(self) -> Cluster:

@@ -102,7 +102,7 @@ def candidates(context: Context, words: Sequence[str]) -> Iterator[str]:
     :param words: the command line without the program name.
     """
     *before, current = words
-    api = context.text("api")
+    api = context.string_flag("api")
     for flag, word in pairwise(before):
         api = word if flag == "--api" else api
     top = command = root_command(api)

@@ -45,7 +45,7 @@ def parse_object(
     return document
 
 
-def field(document: Mapping[str, Any], name: str, kind: type[T]) -> T:
+def typed_field(document: Mapping[str, Any], name: str, kind: type[T]) -> T:
     """
     Return a field of the given type, or an empty value if it is missing.
 
@@ -67,7 +67,7 @@ def list_field(document: Mapping[str, Any], name: str, kind: type[T]) -> list[T]
 
     :raises InvalidResponse: if the field or an item has another type.
     """
-    values = field(document, name, list)
+    values = typed_field(document, name, list)
     if not all(isinstance(value, kind) for value in values):
         kinds = f"list of {_NAMES[kind]}s"
         raise InvalidResponse(
@@ -78,7 +78,7 @@ def list_field(document: Mapping[str, Any], name: str, kind: type[T]) -> list[T]
 
 def text_field(document: Mapping[str, Any], name: str) -> str:
     """Return a string field of a JSON object, or "" if it is missing."""
-    return field(document, name, str)
+    return typed_field(document, name, str)
 
 
 class ErrorResponse(InvalidResponse):

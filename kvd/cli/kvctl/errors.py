@@ -89,7 +89,7 @@ class EndpointFailed(ClusterError):
         self.connection = connection
 
     @property
-    def with_endpoint(self) -> str:
+    def message_with_endpoint(self) -> str:
         """
         The error message, prefixed with the endpoint's URL unless the message must
         match etcdctl's exactly.
@@ -123,7 +123,7 @@ class AllEndpointsFailed(ClusterError):
 
     def __init__(self, failures: Sequence[EndpointFailed]) -> None:
         message = [
-            f"error #{number}: {failure.with_endpoint}\n"
+            f"error #{number}: {failure.message_with_endpoint}\n"
             for number, failure in enumerate(failures)
         ]
         text = "client: etcd cluster is unavailable or misconfigured"
@@ -161,7 +161,9 @@ def etcdctl_error(error: KvdError, status: int = SERVER_ERROR) -> CommandError:
     """
     Wrap an error in etcdctl's format: ``Error:``, the message, and endpoint errors.
     """
-    message = error.with_endpoint if isinstance(error, EndpointFailed) else error
+    message = (
+        error.message_with_endpoint if isinstance(error, EndpointFailed) else error
+    )
     text = f"Error:  {message}"
     if not isinstance(error, AllEndpointsFailed):
         return CommandError(text, status, V2_DISABLED_HINT if NOT_JSON in text else "")

@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 
 from kvd.base.gocompat.flags import (
     FlagError,
-    duration_seconds,
+    parse_duration_seconds,
     pop_flag,
     undefined_flag_error,
 )
@@ -217,7 +217,7 @@ _PARSERS: Final[dict[type[FlagValue], Callable[[str], FlagValue]]] = {
     str: str,
     tuple: lambda text: (text,),
     int: _parse_int64,
-    float: duration_seconds,
+    float: parse_duration_seconds,
 }
 
 

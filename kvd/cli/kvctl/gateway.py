@@ -46,7 +46,7 @@ _TOKEN_ERRORS: Final = (
 )
 _CERTIFICATE_REJECTED: Final = b"CommonName of client sending a request against gateway"
 # Maps a fragment of each authentication or permission error to the hint to show.
-_DENIAL_HINTS: Final = {
+_AUTH_ERROR_HINTS: Final = {
     "v2 authentication is enabled": "pass --user with a v2 user that has the root role",
     "user name is empty": (
         "v3 authentication is enabled: pass --user NAME, or a client certificate whose "
@@ -196,16 +196,16 @@ class Gateway:
             self.auth = None
 
 
-def is_denial(error: ClusterError) -> bool:
+def is_auth_error(error: ClusterError) -> bool:
     """Return whether a v2 or v3 error is an authentication or permission failure."""
     return isinstance(error, ErrorResponse) and (
-        error.status in {401, 403} or bool(_denial_hint(error))
+        error.status in {401, 403} or bool(_auth_error_hint(error))
     )
 
 
-def _denial_hint(error: ErrorResponse) -> str:
+def _auth_error_hint(error: ErrorResponse) -> str:
     return next(
-        (hint for text, hint in _DENIAL_HINTS.items() if text in str(error)), ""
+        (hint for text, hint in _AUTH_ERROR_HINTS.items() if text in str(error)), ""
     )
 
 
@@ -219,10 +219,10 @@ def translate_errors(template: str = "{}") -> Iterator[None]:
     try:
         yield
     except LoginFailed as rejection:
-        hint = _denial_hint(rejection)
+        hint = _auth_error_hint(rejection)
         raise CommandError(f"Error: {rejection}", BAD_CONNECTION, hint) from None
     except ErrorResponse as rejection:
-        hint = _denial_hint(rejection)
+        hint = _auth_error_hint(rejection)
         raise CommandError(f"Error: {template.format(rejection)}", hint=hint) from None
     except InvalidResponse as problem:
         hint = "check that enable-grpc-gateway is set on the member"

@@ -11,7 +11,7 @@ from kvd.cli.kvctl.node import (
     KeysResponse,
     Node,
     encode_form,
-    key_target,
+    key_request_path,
     parse_response,
     print_response,
     walk,
@@ -60,7 +60,7 @@ def send_key_request(
     """
     body = encode_form(fields).encode("ascii") if method in {"PUT", "POST"} else None
     content_type = "" if method == "GET" else FORM
-    request = Request(method, key_target(key, query), body, content_type)
+    request = Request(method, key_request_path(key, query), body, content_type)
     # Send a delete or create only once. If the first attempt succeeded, a retry on
     # another endpoint would report a false error.
     once = method == "DELETE" or query.get("prevExist") == "false"
@@ -123,7 +123,7 @@ def print_tree(context: Context, node: Node) -> None:
 
 
 def _set_command(context: Context) -> None:
-    _write_key(context, _compare_condition(context, "swap-with"))
+    _write_key(context, _compare_and_swap_params(context, "swap-with"))
 
 
 def _mk_command(context: Context) -> None:
@@ -151,7 +151,7 @@ def _write_directory(context: Context, **query: str) -> None:
 
 def _rm_command(context: Context) -> None:
     query = {name: "true" for name in ("dir", "recursive") if context.is_set(name)}
-    _delete_key(context, query | _compare_condition(context, "with"))
+    _delete_key(context, query | _compare_and_swap_params(context, "with"))
 
 
 def _delete_key(context: Context, query: dict[str, str]) -> None:
@@ -161,17 +161,20 @@ def _delete_key(context: Context, query: dict[str, str]) -> None:
 
 
 def _ttl_field(context: Context) -> dict[str, str]:
-    seconds = context.number("ttl")
+    seconds = context.int_flag("ttl")
     return {"ttl": str(seconds)} if seconds > 0 else {}
 
 
-def _compare_condition(context: Context, flags: str) -> dict[str, str]:
+def _compare_and_swap_params(context: Context, flags: str) -> dict[str, str]:
     """
     Build ``prevValue`` and ``prevIndex`` from the ``-value`` and ``-index`` flags.
 
     As in etcdctl, a negative index wraps around to an unsigned 64-bit integer.
     """
-    value, index = context.text(f"{flags}-value"), context.number(f"{flags}-index")
+    value, index = (
+        context.string_flag(f"{flags}-value"),
+        context.int_flag(f"{flags}-index"),
+    )
     condition = {}
     if value:
         condition["prevValue"] = value

@@ -64,7 +64,7 @@ class MemberListUnavailable(Exception):
 
 
 @attrs.frozen
-class MemberSurvey:
+class MemberStatusCollector:
     """
     Discovers the members of a cluster and queries all of them concurrently.
 
@@ -77,7 +77,7 @@ class MemberSurvey:
     _clock: Callable[[], float] = attrs.field(default=time.monotonic, kw_only=True)
     _memberships: dict[str, Membership] = attrs.field(factory=dict, init=False)
 
-    def find(self) -> DiscoveredCluster:
+    def discover_members(self) -> DiscoveredCluster:
         """
         Fetch the member list, and find a working endpoint for each member.
 
@@ -100,17 +100,17 @@ class MemberSurvey:
         named = {member_ids[url]: url for url in given if url in member_ids}
         return DiscoveredCluster(members, endpoints, errors, named)
 
-    def observe(self, found: DiscoveredCluster) -> list[Observation]:
+    def fetch_statuses(self, found: DiscoveredCluster) -> list[Observation]:
         """Fetch each member's status and metrics, in member list order."""
 
-        def survey_member(member: Member) -> Observation:
+        def fetch_status(member: Member) -> Observation:
             endpoint = found.endpoints.get(member.member_id)
             if endpoint is not None:
                 return self._fetch_member_status(member, endpoint)
             errors = filter(None, map(found.errors.get, member.client_urls))
             return unreachable_observation(member, errors, at_seconds=self._clock())
 
-        return self._jobs.map(survey_member, found.members)
+        return self._jobs.map(fetch_status, found.members)
 
     def _query_all(
         self, query: Callable[[str], Out], urls: Iterable[str], errors: dict[str, str]
@@ -228,7 +228,7 @@ class MemberSurvey:
         """Return the hexadecimal cluster ID, or "" if guests may not read it."""
         response = self._cluster.query_endpoint(url, "/v3/maintenance/status", b"{}")
         if response.status == 200:
-            header = documents.field(
+            header = documents.typed_field(
                 documents.parse_object(response.body), "header", dict
             )
             return f"{_parse_int(header.get('cluster_id')) or 0:x}"

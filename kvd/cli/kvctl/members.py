@@ -57,11 +57,11 @@ def new_member_environment(
 
 def _format_member(member: Member, *, is_leader: bool) -> str:
     """The member's line in ``member list``."""
-    peer_urls = ",".join(member.peer_urls)
+    normalize_peer_urls = ",".join(member.peer_urls)
     if not member.started:
-        return f"{member.member_id}[unstarted]: peerURLs={peer_urls}"
+        return f"{member.member_id}[unstarted]: peerURLs={normalize_peer_urls}"
     return (
-        f"{member.member_id}: name={member.name} peerURLs={peer_urls} "
+        f"{member.member_id}: name={member.name} peerURLs={normalize_peer_urls} "
         f"clientURLs={','.join(member.client_urls)} isLeader={str(is_leader).lower()}"
     )
 
@@ -71,7 +71,7 @@ def _connect(context: Context) -> Membership:
 
 
 def _list_command(context: Context) -> None:
-    context.arguments(0, "No arguments accepted")
+    context.require_arguments(0, "No arguments accepted")
     membership = _connect(context)
     listed = membership.members()
     leader_id = ""
@@ -89,11 +89,13 @@ def _list_command(context: Context) -> None:
 
 
 def _add_member(context: Context) -> None:
-    name, url = context.arguments(2, "Provide a name and a single member peerURL")
+    name, url = context.require_arguments(
+        2, "Provide a name and a single member peerURL"
+    )
     membership = _connect(context)
-    peer_urls = _parse_peer_urls(url)
+    normalize_peer_urls = _parse_peer_urls(url)
     with _as_command_error(changes=True):
-        added = membership.add(peer_urls)
+        added = membership.add(normalize_peer_urls)
         context.print_lines(
             f"Added member named {name} with ID {added.member_id} to cluster"
         )
@@ -102,7 +104,7 @@ def _add_member(context: Context) -> None:
 
 
 def _remove_member(context: Context) -> None:
-    (given,) = context.arguments(1, "Provide a single member ID or name")
+    (given,) = context.require_arguments(1, "Provide a single member ID or name")
     membership = _connect(context)
     member = _find_member(membership, given)
     problem = f"Received an error trying to remove member {member.member_id}: "
@@ -112,16 +114,16 @@ def _remove_member(context: Context) -> None:
 
 
 def _update_member(context: Context) -> None:
-    given, urls = context.arguments(
+    given, urls = context.require_arguments(
         2,
         "Provide an ID and a list of comma separated peerURL "
         "(0xabcd http://example.com,http://example1.com)",
     )
     membership = _connect(context)
-    peer_urls = _parse_peer_urls(*urls.split(","))
+    normalize_peer_urls = _parse_peer_urls(*urls.split(","))
     member = _find_member(membership, given)
     with _as_command_error(changes=True):
-        membership.update(member, peer_urls)
+        membership.update(member, normalize_peer_urls)
     context.print_lines(f"Updated member with ID {member.member_id} in cluster")
 
 
@@ -153,10 +155,10 @@ def _parse_peer_urls(*given: str) -> Sequence[str]:
 
     :raises CommandError: if a URL is invalid. The server would not give the reason.
     """
-    from kvd.base.gocompat.urls import BadUrlError, peer_urls  # noqa: PLC0415 -- slow import
+    from kvd.base.gocompat.urls import BadUrlError, normalize_peer_urls  # noqa: PLC0415 -- slow import
 
     try:
-        return peer_urls(given)
+        return normalize_peer_urls(given)
     except BadUrlError as error:
         raise CommandError(str(error)) from None
 

@@ -17,7 +17,7 @@ from kvd.cli.kvctl import documents
 from kvd.cli.kvctl.cluster import Cluster
 from kvd.cli.kvctl.documents import ErrorResponse
 from kvd.cli.kvctl.errors import AllEndpointsFailed, ClusterError, InvalidResponse
-from kvd.cli.kvctl.gateway import Gateway, Message, is_denial
+from kvd.cli.kvctl.gateway import Gateway, Message, is_auth_error
 from kvd.cli.kvctl.member_list import MEMBERS_PATH, parse_member, parse_members
 from kvd.cli.kvctl.node import encode_json
 from kvd.cli.kvctl.transport import JSON, Request
@@ -67,7 +67,9 @@ class Membership:
         """Add a member, and return it with its new ID."""
         message = {"peerURLs": peer_urls}
         added = self._call_v3_or_v2(
-            lambda: documents.field(self._change_v3("add", message), "member", dict),
+            lambda: documents.typed_field(
+                self._change_v3("add", message), "member", dict
+            ),
             lambda: self._send_v2("POST", "", message),
         )
         return parse_member(added)
@@ -117,10 +119,10 @@ class Membership:
             # Both APIs failed. Report the v3 error if it is a valid API response,
             # because it gives the cause and a v2 server error does not.
             if isinstance(failure, InvalidResponse) and not (
-                is_denial(failure) and is_denial(error)
+                is_auth_error(failure) and is_auth_error(error)
             ):
                 failure = error
-        if is_denial(failure):
+        if is_auth_error(failure):
             advice = self._describe_credentials(user)
             raise ErrorResponse(f"{failure}\n{advice}", HTTPStatus.FORBIDDEN)
         raise failure
@@ -184,5 +186,5 @@ def _may_work_through_v2(error: ClusterError) -> bool:
     if isinstance(error, AllEndpointsFailed):
         return any(failure.responded for failure in error.failures)
     if isinstance(error, ErrorResponse):
-        return is_denial(error)
+        return is_auth_error(error)
     return isinstance(error, InvalidResponse)

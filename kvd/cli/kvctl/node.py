@@ -203,7 +203,7 @@ def encode_form(fields: Mapping[str, str]) -> str:
     return urlencode(sorted(fields.items()), errors="surrogateescape")
 
 
-def key_target(key: str, query: Mapping[str, str] | None = None) -> str:
+def key_request_path(key: str, query: Mapping[str, str] | None = None) -> str:
     """Return the v2 API URL path and query string for a key."""
     path = escape_path(f"{KEYS}{'' if key.startswith('/') or not key else '/'}{key}")
     return f"{path}?{encode_form(query)}" if query else path

@@ -10,7 +10,7 @@ from kvd.cli.kvctl.cluster import Cluster
 from kvd.cli.kvctl.command import Context
 from kvd.cli.kvctl.errors import ClusterError, CommandError, KeysApiError
 from kvd.cli.kvctl.gateway import Gateway, as_bytes, prefix_range_end
-from kvd.cli.kvctl.node import key_target, parse_response, walk
+from kvd.cli.kvctl.node import key_request_path, parse_response, walk
 from kvd.cli.kvctl.transport import Request
 
 
@@ -39,7 +39,7 @@ def warn_about_unexported_keys(context: Context, cluster: Cluster, prefix: str) 
 
 
 def _other_api_version(context: Context) -> str:
-    return "2" if context.text("api") == "3" else "3"
+    return "2" if context.string_flag("api") == "3" else "3"
 
 
 def _count_keys(
@@ -53,7 +53,7 @@ def _count_keys(
     try:
         if _other_api_version(context) == "2":
             query = {"recursive": "true"} if below else None
-            request = Request("GET", key_target(key, query))
+            request = Request("GET", key_request_path(key, query))
             node = parse_response(cluster.send(request)).node
             return sum(not item.is_dir for item in (node, *walk(node)))
         name = as_bytes(key)

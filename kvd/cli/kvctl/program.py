@@ -40,7 +40,7 @@ def main() -> None:
     before = signal.getsignal(signal.SIGINT)
     try:
         if before is signal.SIG_DFL:
-            signal.signal(signal.SIGINT, _interrupt_once)
+            signal.signal(signal.SIGINT, _on_first_sigint)
         status = _run_as_process()
         signal.signal(signal.SIGINT, before)
     except KeyboardInterrupt:
@@ -48,7 +48,7 @@ def main() -> None:
     raise SystemExit(status)
 
 
-def _interrupt_once(number: int, _frame: object) -> NoReturn:
+def _on_first_sigint(number: int, _frame: object) -> NoReturn:
     signal.signal(number, signal.SIG_DFL)
     raise KeyboardInterrupt
 
@@ -93,7 +93,7 @@ def run(argv: Sequence[str], environ: Mapping[str, str], streams: Streams) -> in
     return _run_and_report_errors(lambda: _run(argv, environ, streams), streams)
 
 
-def run_standalone(
+def run_kvd_subcommand(
     command: Command, words: Sequence[str], streams: Streams | None = None
 ) -> int:
     """

@@ -18,9 +18,9 @@ from kvd.cli.kvctl.jobs import JobPool
 from kvd.cli.kvctl.member_survey import (
     DiscoveredCluster,
     MemberListUnavailable,
-    MemberSurvey,
+    MemberStatusCollector,
 )
-from kvd.cli.kvctl.top_clients import SORT_KEYS, ClientSurvey
+from kvd.cli.kvctl.top_clients import SORT_KEYS, ClientUsageCollector
 from kvd.frontend.checks.observations import (
     NOTHING,
     Observation,
@@ -52,7 +52,7 @@ _WATCHER_METRICS: Final = (
 
 
 @attrs.frozen
-class Row:
+class MemberRow:
     """
     One member's row in the ``kvctl top`` table.
 
@@ -70,13 +70,13 @@ class Screen:
     The content of one ``kvctl top`` refresh: the member table and the client table.
     """
 
-    members: Sequence[Row]
+    members: Sequence[MemberRow]
     clients: Sequence[str] = ()
 
 
 def build_rows(
     now: Sequence[Observation], before: Mapping[str, Observation] | None = None
-) -> list[Row]:
+) -> list[MemberRow]:
     """
     Build one table row per member, sorted by name, with control characters escaped.
 
@@ -92,7 +92,7 @@ def build_rows(
             printable(cell(observation, now, earlier)) for cell in _COLUMNS.values()
         )
         is_bad = not observation.is_reachable or observation.healthy is False
-        found.append(Row(tuple(cells), is_bad))
+        found.append(MemberRow(tuple(cells), is_bad))
     return found
 
 
@@ -112,7 +112,7 @@ def _note_cell(observed: Observation) -> str:
     return observed.problem
 
 
-def _count_requests(observed: Observation, kind: str) -> float | None:
+def _total_requests(observed: Observation, kind: str) -> float | None:
     """Return the number of reads or writes that a member has received in both APIs."""
     v2_methods, v3_methods = _REQUEST_METHODS[kind]
     v2 = observed.total("etcd_http_received_total", method=v2_methods)
@@ -123,7 +123,7 @@ def _count_requests(observed: Observation, kind: str) -> float | None:
 def _rate_cell(observed: Observation, before: Observation | None, kind: str) -> str:
     if before is None:
         return NOTHING
-    newer, older = _count_requests(observed, kind), _count_requests(before, kind)
+    newer, older = _total_requests(observed, kind), _total_requests(before, kind)
     seconds = observed.at_seconds - before.at_seconds
     if newer is None or older is None or seconds <= 0 or newer < older:
         # Show no request rate without a usable earlier sample. A counter that decreased
@@ -166,7 +166,7 @@ HEADINGS: Final = tuple(_COLUMNS)
 NOTE: Final = len(HEADINGS) - 1
 
 
-def columns_that_fit(found: Sequence[Row], width: int) -> list[int]:
+def columns_that_fit(found: Sequence[MemberRow], width: int) -> list[int]:
     """
     Return the indexes of the columns that fit the terminal, excluding the note column.
 
@@ -184,12 +184,12 @@ def columns_that_fit(found: Sequence[Row], width: int) -> list[int]:
     return columns
 
 
-def format_notes(found: Sequence[Row]) -> list[str]:
+def format_member_notes(found: Sequence[MemberRow]) -> list[str]:
     """Return one line for each member that has a note, such as an error."""
     return [f"{row.cells[0]}: {row.cells[NOTE]}" for row in found if row.cells[NOTE]]
 
 
-def format_plain(found: Sequence[Row]) -> list[str]:
+def format_plain(found: Sequence[MemberRow]) -> list[str]:
     """Format the table of members as plain text, without terminal escape sequences."""
     return align_columns([HEADINGS, *(row.cells for row in found)])
 
@@ -203,16 +203,16 @@ def run(context: Context) -> None:
 
     With ``--once``, or if the output is not a terminal, print a single table.
     """
-    pause_seconds = context.seconds("interval")
+    pause_seconds = context.duration_flag("interval")
     if pause_seconds < MIN_REFRESH_SECONDS:
         raise CommandError(f"--interval must be at least {MIN_REFRESH_SECONDS:g}s")
-    sort = context.text("sort")
+    sort = context.string_flag("sort")
     if sort not in SORT_KEYS:
         raise CommandError(f"--sort must be one of {', '.join(SORT_KEYS)}")
     cluster, jobs = context.connect(sync=False), JobPool(context)
     tables = _poll_tables(
-        MemberSurvey(cluster, jobs),
-        ClientSurvey(cluster, jobs, sort).lines,
+        MemberStatusCollector(cluster, jobs),
+        ClientUsageCollector(cluster, jobs, sort).table_lines,
         lambda: time.sleep(pause_seconds),
     )
     if context.is_set("once") or not context.streams.out.isatty():
@@ -222,7 +222,7 @@ def run(context: Context) -> None:
 
 
 def _poll_tables(
-    survey: MemberSurvey,
+    collector: MemberStatusCollector,
     list_clients: Callable[[DiscoveredCluster], Sequence[str]],
     pause: Callable[[], object],
 ) -> Iterator[Screen | str]:
@@ -234,8 +234,8 @@ def _poll_tables(
     before: dict[str, Observation] = {}
     while True:
         try:
-            found = survey.find()
-            now = survey.observe(found)
+            found = collector.discover_members()
+            now = collector.fetch_statuses(found)
         except MemberListUnavailable as problem:
             yield str(problem)
         else:
@@ -284,5 +284,5 @@ def _render_screen(found: Screen | str, width: int) -> Group | Text:
     for row in found.members:
         style = "red" if row.bad else "bold" if row.cells[1] == "leader" else ""
         table.add_row(*(Text(row.cells[column], style=style) for column in columns))
-    notes = (Text(line, style="red") for line in format_notes(found.members))
+    notes = (Text(line, style="red") for line in format_member_notes(found.members))
     return Group(table, *notes, *map(Text, found.clients))

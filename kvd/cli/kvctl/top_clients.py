@@ -44,7 +44,7 @@ class ClientRow:
 
 
 @attrs.frozen
-class ClientSurvey:
+class ClientUsageCollector:
     """
     Asks all members which of their clients use the most resources.
 
@@ -55,7 +55,7 @@ class ClientSurvey:
     _jobs: JobPool
     _sort: str
 
-    def lines(self, found: DiscoveredCluster) -> list[str]:
+    def table_lines(self, found: DiscoveredCluster) -> list[str]:
         """
         Return the client table's lines, and a note on each member that failed to list
         them.

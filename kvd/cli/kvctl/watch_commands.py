@@ -18,7 +18,12 @@ from kvd.cli.kvctl.errors import (
     etcdctl_error,
 )
 from kvd.cli.kvctl.keys import key_argument
-from kvd.cli.kvctl.node import KeysResponse, key_target, parse_response, print_response
+from kvd.cli.kvctl.node import (
+    KeysResponse,
+    key_request_path,
+    parse_response,
+    print_response,
+)
 from kvd.cli.kvctl.transport import Request
 
 RUNNING_MAX: Final = 1000
@@ -33,7 +38,7 @@ def watch_changes(context: Context, key: str) -> Iterator[KeysResponse]:
 
     :raises CommandError: if the cluster is unreachable or no longer has the next event.
     """
-    after = context.number("after-index")
+    after = context.int_flag("after-index")
     index = (after + 1) % 2**64 if after else 0
     while True:
         query = {
@@ -42,7 +47,7 @@ def watch_changes(context: Context, key: str) -> Iterator[KeysResponse]:
             "recursive": "true" if context.is_set("recursive") else "false",
         }
         try:
-            request = Request("GET", key_target(key, query), long_poll=True)
+            request = Request("GET", key_request_path(key, query), long_poll=True)
             response = parse_response(context.cluster.send(request))
         except InvalidResponse as error:
             if str(error) == EMPTY_BODY:

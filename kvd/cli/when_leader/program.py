@@ -20,7 +20,7 @@ _FILES = (".tac", ".py")
 
 
 @attrs.frozen
-class Program:
+class ServiceFactory:
     """
     A named factory for the service that the leader runs.
 
@@ -34,7 +34,7 @@ class Program:
 
 def load_program(
     words: Sequence[str], *, makers: Iterable[IServiceMaker], parent: object
-) -> Program:
+) -> ServiceFactory:
     """
     Load the twistd plugin or application file named on the command line.
 
@@ -62,10 +62,10 @@ def load_program(
         options.parseOptions(arguments)
     except usage.UsageError as problem:
         raise usage.UsageError(f"{name}: {problem}") from None
-    return Program(name, lambda: cast(IService, maker.makeService(options)))
+    return ServiceFactory(name, lambda: cast(IService, maker.makeService(options)))
 
 
-def _load_application_file(name: str, arguments: Sequence[str]) -> Program:
+def _load_application_file(name: str, arguments: Sequence[str]) -> ServiceFactory:
     """
     Check an application file's syntax, and return a program that loads it on each run.
     """
@@ -79,4 +79,4 @@ def _load_application_file(name: str, arguments: Sequence[str]) -> Program:
     except (OSError, SyntaxError, ValueError) as problem:
         why = getattr(problem, "strerror", problem)
         raise usage.UsageError(f"{name}: {why}") from None
-    return Program(name, lambda: IService(loadApplication(path, "python")))
+    return ServiceFactory(name, lambda: IService(loadApplication(path, "python")))

@@ -22,7 +22,7 @@ from twisted.logger import Logger
 from kvd.base.process.watchdog import exit_on_signal
 from kvd.base.reactor import Reactor
 from kvd.base.timers import Timers
-from kvd.cli.when_leader.program import Program
+from kvd.cli.when_leader.program import ServiceFactory
 from kvd.client import TLS, Client, ClientError, Limits
 from kvd.client.recipes import Election, Held
 from kvd.client.v3 import Client as V3Client
@@ -37,7 +37,7 @@ _CHECKS_PER_TIMEOUT: Final = 8
 
 
 @attrs.frozen(kw_only=True)
-class Settings:
+class ElectionSettings:
     """
     The settings of a candidate in an election.
 
@@ -73,7 +73,7 @@ class Settings:
         )
 
 
-class Alarm:
+class KillTimer:
     """
     A watchdog that kills the process with SIGALRM unless it is rearmed in time.
 
@@ -102,7 +102,7 @@ class Alarm:
 
 
 @attrs.define(kw_only=True, slots=False, eq=False, repr=False)
-class WhenLeader(MultiService):
+class WhenLeaderService(MultiService):
     """
     Campaigns in an election, and runs a service while this process is the leader.
 
@@ -123,9 +123,9 @@ class WhenLeader(MultiService):
 
     _reactor: Reactor
     _client: Client | V3Client
-    _settings: Settings
-    _program: Program
-    _guard: Alarm
+    _settings: ElectionSettings
+    _program: ServiceFactory
+    _guard: KillTimer
     _problem: str = attrs.field(default="", init=False)
     # The Deferred that is currently awaited. stopService cancels it.
     _waiting: Deferred[Any] | None = attrs.field(default=None, init=False)
@@ -179,7 +179,7 @@ class WhenLeader(MultiService):
             try:
                 held = await self._campaign()
                 if held is not None:
-                    await self._lead(held)
+                    await self._run_as_leader(held)
             except Exception:  # noqa: BLE001 -- campaign again even after a bug
                 self._log.failure("unexpected error in the election; campaigning again")
                 await self._wait_before_retry()
@@ -192,13 +192,15 @@ class WhenLeader(MultiService):
             try:
                 # Query the current leader first, so that an unreachable cluster is
                 # logged. Campaigning would retry instead of failing.
-                leader = await self._wait(self._election.leader())
+                leader = await self._await_unless_stopped(self._election.leader())
                 self._problem = ""
                 self._log.info(
                     "current leader: {leader}",
                     leader="none" if leader is None else leader.name,
                 )
-                held: Held = await self._wait(self._election.campaign(self._name))
+                held: Held = await self._await_unless_stopped(
+                    self._election.campaign(self._name)
+                )
             except CancelledError:
                 # Before stopping, wait for this candidate's election key to be deleted.
                 # Otherwise other candidates would have to wait for it to expire.
@@ -210,7 +212,7 @@ class WhenLeader(MultiService):
                 return held
         return None
 
-    async def _lead(self, held: Held) -> None:
+    async def _run_as_leader(self, held: Held) -> None:
         """
         Run the child service until leadership is lost or this service stops, then
         resign.
@@ -223,10 +225,10 @@ class WhenLeader(MultiService):
         # The cleanup below is not in a ``finally`` block, which would also run if the
         # coroutine were garbage-collected. None is needed, because the only possible
         # exception is CancelledError, which is suppressed.
-        started = self._start(held.token)
+        started = self._start_child(held.token)
         if started:
             with suppress(CancelledError):
-                why = await self._wait(lost)
+                why = await self._await_unless_stopped(lost)
                 self._log.warn("lost leadership: {why}", why=why)
         for service in list(self.services):
             await self._stop_child(service)
@@ -251,7 +253,7 @@ class WhenLeader(MultiService):
         checks.every(seconds / _CHECKS_PER_TIMEOUT, check_leadership, now=True)
         return checks
 
-    def _start(self, token: int) -> bool:
+    def _start_child(self, token: int) -> bool:
         """
         Start the child service, and return whether that succeeded.
 
@@ -289,7 +291,7 @@ class WhenLeader(MultiService):
 
     # -- waiting -----------------------------------------------------------------------
 
-    async def _wait(self, deferred: Deferred[Any]) -> Any:  # noqa: ANN401 -- any Deferred result
+    async def _await_unless_stopped(self, deferred: Deferred[Any]) -> Any:  # noqa: ANN401 -- any Deferred result
         """
         Await a Deferred, canceling it if this service stops.
 
@@ -305,7 +307,7 @@ class WhenLeader(MultiService):
 
     async def _wait_before_retry(self) -> None:
         with suppress(CancelledError):
-            await self._wait(deferLater(self._reactor, RETRY_SECONDS))
+            await self._await_unless_stopped(deferLater(self._reactor, RETRY_SECONDS))
 
     def _log_problem_once(self, problem: str) -> None:
         """Log an election error, unless it repeats the previous one."""

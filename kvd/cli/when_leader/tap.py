@@ -12,8 +12,8 @@ from twisted.plugin import getPlugins
 from twisted.python import usage
 
 from kvd.base.process.clock import use_monotonic_clock
-from kvd.cli.when_leader.program import Program, load_program
-from kvd.cli.when_leader.service import Settings
+from kvd.cli.when_leader.program import ServiceFactory, load_program
+from kvd.cli.when_leader.service import ElectionSettings
 from kvd.client import TLS, Client
 from kvd.client.endpoints import Endpoints
 from kvd.client.tls import ClientTlsPolicy
@@ -75,8 +75,8 @@ class Options(usage.Options):
 
     def __init__(self) -> None:
         super().__init__()  # type: ignore[no-untyped-call]  # untyped in Twisted
-        self.settings: Settings | None = None
-        self.program: Program | None = None
+        self.settings: ElectionSettings | None = None
+        self.program: ServiceFactory | None = None
         self._words: tuple[str, ...] = ()
 
     def parseArgs(self, *words: str) -> None:
@@ -92,7 +92,7 @@ class Options(usage.Options):
         """
         try:
             super().parseOptions(options)  # type: ignore[no-untyped-call]  # untyped in Twisted
-            self.settings = self._settings()
+            self.settings = self._build_settings()
             self.program = load_program(
                 self._words, makers=getPlugins(IServiceMaker), parent=self.parent
             )
@@ -101,7 +101,7 @@ class Options(usage.Options):
         except (usage.UsageError, ValueError) as problem:
             _exit_with_error(str(problem))
 
-    def _settings(self) -> Settings:
+    def _build_settings(self) -> ElectionSettings:
         """
         Validate the options and build the election settings.
 
@@ -124,7 +124,7 @@ class Options(usage.Options):
         )
         if self["api"] not in _CLIENTS:
             raise usage.UsageError(f"--api must be 2 or 3, not {self['api']!r}")
-        settings = Settings(
+        settings = ElectionSettings(
             endpoints=tuple(url for url in self["endpoints"].split(",") if url),
             election=election,
             api=self["api"],
@@ -180,7 +180,7 @@ def makeService(options: Options) -> IService:
     """
     from twisted.internet import reactor  # noqa: PLC0415 -- twistd installs it first
 
-    from kvd.cli.when_leader.service import Alarm, WhenLeader  # noqa: PLC0415 -- after the reactor
+    from kvd.cli.when_leader.service import KillTimer, WhenLeaderService  # noqa: PLC0415 -- after the reactor
 
     settings, program = options.settings, options.program
     if settings is None or program is None:
@@ -195,12 +195,12 @@ def makeService(options: Options) -> IService:
         limits=settings.limits,
         sync_seconds=SYNC_SECONDS,
     )
-    return WhenLeader(
+    return WhenLeaderService(
         reactor=reactor,
         client=client,
         settings=settings,
         program=program,
-        guard=Alarm(),
+        guard=KillTimer(),
     )
 
 

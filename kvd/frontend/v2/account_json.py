@@ -46,7 +46,7 @@ def read_user(body: bytes, depth_max: int) -> UserForm:
 
     :raises BadDocumentError:
     """
-    document = json_struct.read_first(body, depth_max=depth_max)
+    document = json_struct.parse_first_document(body, depth_max=depth_max)
     fields = json_struct.unmarshal_struct(document, _USER)
     return UserForm(
         fields.get("user", ""),
@@ -63,7 +63,7 @@ def read_role(body: bytes, depth_max: int) -> PutRole:
 
     :raises BadDocumentError:
     """
-    document = json_struct.read_first(body, depth_max=depth_max)
+    document = json_struct.parse_first_document(body, depth_max=depth_max)
     fields = json_struct.unmarshal_struct(document, _ROLE)
     return PutRole(
         fields.get("role", ""),

@@ -16,7 +16,7 @@ from twisted.web.resource import IResource
 from werkzeug.exceptions import MethodNotAllowed
 
 from kvd.base.gocompat import json_struct
-from kvd.base.gocompat.urls import BadUrlError, peer_urls
+from kvd.base.gocompat.urls import BadUrlError, normalize_peer_urls
 from kvd.errors import ReconfigurationRejected, Unavailable
 from kvd.frontend.admin.membership import Membership
 from kvd.frontend.admin.served_member import ServedMember
@@ -223,9 +223,9 @@ def read_peer_urls(request: Request, depth_max: int) -> tuple[str, ...]:
     if request.form_problem:
         raise BadFormError(400, request.form_problem)
     try:
-        document = json_struct.read(request.body, depth_max=depth_max)
+        document = json_struct.parse_json(request.body, depth_max=depth_max)
         given = json_struct.unmarshal_struct(document, _BODY).get("peerURLs")
-        return peer_urls(given or ())
+        return normalize_peer_urls(given or ())
     except (json_struct.BadDocumentError, BadUrlError) as error:
         raise BadFormError(400, str(error)) from error
 

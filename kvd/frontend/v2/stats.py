@@ -62,7 +62,7 @@ class StatsApi:
             f'"state":"{state}",'
             f'"startTime":"{_format_local_time(self._started_ns)}",'
             f'"leaderInfo":{{"leader":"{leader}",'
-            f'"uptime":"{strings.duration(uptime_ns)}",'
+            f'"uptime":"{strings.format_duration(uptime_ns)}",'
             f'"startTime":"{_format_local_time(member.wall_time_ns() - uptime_ns)}"}},'
             f"{self._append_stats_json('recv', traffic.received_appends)},"
             f"{self._append_stats_json('send', traffic.sent_appends)}}}"

@@ -121,7 +121,7 @@ def _parse_peer_urls(given: Sequence[str]) -> tuple[str, ...]:
     :raises RequestRejected: the list of peer URLs is empty or contains an invalid URL.
     """
     try:
-        return urls.peer_urls(given)
+        return urls.normalize_peer_urls(given)
     except urls.BadUrlError:
         raise RequestRejected(rpc_errors.MEMBER_BAD_URLS) from None
 

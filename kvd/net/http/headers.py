@@ -312,7 +312,7 @@ def _parse_form_type(content_type: bytes) -> tuple[bool, str]:
     if not content_type:
         return False, ""
     try:
-        kind, problem = strings.media_type(content_type)
+        kind, problem = strings.parse_media_type(content_type)
     except strings.MediaTypeError as error:
         return False, str(error)
     return kind == b"application/x-www-form-urlencoded", problem

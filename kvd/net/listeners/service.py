@@ -16,7 +16,7 @@ from twisted.python.failure import Failure
 from kvd.base.completion import completion_of
 from kvd.base.process.descriptors import ConnectionLimits
 from kvd.base.process.host import Process, StallWatchdog
-from kvd.base.process.logs import log_start
+from kvd.base.process.logs import log_startup_banner
 from kvd.base.reactor import Reactor
 from kvd.config import Config
 from kvd.errors import ConfigError
@@ -92,7 +92,7 @@ class PortService(MultiService):
         """
         limits = self._process.prepare(sockets_each=sockets_each)
         self._watchdog.start()
-        log_start(self._log, self._source, self._warnings)
+        log_startup_banner(self._log, self._source, self._warnings)
         self._log_configuration()
         if limits is not None:
             self._tls.limit_handshakes(limits.handshakes)

@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 
 import attrs
 
-from kvd.base.gocompat.flags import duration_seconds
+from kvd.base.gocompat.flags import parse_duration_seconds
 from kvd.base.gocompat.urls import normalize_ip
 from kvd.base.process.logs import ETCD_LEVELS
 from kvd.config import TokenSigning
@@ -276,7 +276,7 @@ class Retention(ValueType):
 
 def _parse_duration(text: str) -> float:
     try:
-        return duration_seconds(text)
+        return parse_duration_seconds(text)
     except ValueError:
         raise ValueError("expected a duration such as 5s, 2h45m or 100ms") from None
 

@@ -316,7 +316,7 @@ class Transaction:
         if len(keys) > STEP_KEYS:
             # Build the map of remaining keys incrementally now. Removing this many keys
             # during the commit would block the reactor.
-            self._live_after_commit = yield from live.without(keys)
+            self._live_after_commit = yield from live.copy_without(keys)
         else:
             self._deleted = [(key, key + b"\0") for key in keys]
 

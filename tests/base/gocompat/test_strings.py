@@ -40,7 +40,7 @@ HEX = "0123456789abcdefABCDEF"
     ],
 )
 def test_duration_is_formatted_like_go(nanoseconds, shown):
-    assert strings.duration(nanoseconds) == shown
+    assert strings.format_duration(nanoseconds) == shown
 
 
 @pytest.mark.parametrize(
@@ -198,7 +198,7 @@ HOSTILE_MEDIA_TYPES = [
 def test_parsing_huge_content_type_does_not_block_the_reactor(value):
     def parse() -> None:
         with contextlib.suppress(strings.MediaTypeError):
-            strings.media_type(value)
+            strings.parse_media_type(value)
 
     assert iteration_ms(parse) < ITERATION_MAX_MS
 
@@ -224,7 +224,7 @@ def quoted_end(text: bytes) -> int | None:
 @given(st.text(alphabet='\\\\\\""(x\n', max_size=12))
 def test_quoted_media_type_parameter_is_parsed_to_the_same_end_position_as_in_go(text):
     value = f'"{text}'.encode()
-    _, problem = strings.media_type(b"a/b; a=" + value)
+    _, problem = strings.parse_media_type(b"a/b; a=" + value)
     end = quoted_end(value)
     rest = b"x" if end is None else value[end:].strip()
     assert bool(problem) == (rest not in {b"", b";"})
@@ -232,6 +232,9 @@ def test_quoted_media_type_parameter_is_parsed_to_the_same_end_position_as_in_go
 
 def test_content_type_with_over_1000_parameters_is_invalid():
     parameters = [b";a%d=b" % number for number in range(1001)]
-    assert strings.media_type(b"a/b" + b"".join(parameters[:1000])) == (b"a/b", "")
-    kind, problem = strings.media_type(b"a/b" + b"".join(parameters))
+    assert strings.parse_media_type(b"a/b" + b"".join(parameters[:1000])) == (
+        b"a/b",
+        "",
+    )
+    kind, problem = strings.parse_media_type(b"a/b" + b"".join(parameters))
     assert (kind, problem) == (b"a/b", "mime: invalid media parameter")

@@ -6,7 +6,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvd.base.gocompat.urls import BadUrlError, normalize_ip, parse_address, peer_urls
+from kvd.base.gocompat.urls import (
+    BadUrlError,
+    normalize_ip,
+    normalize_peer_urls,
+    parse_address,
+)
 
 VALID_URLS = [
     ("http://a:1", "http://a:1"),
@@ -130,40 +135,42 @@ INVALID_URLS = [
 
 @pytest.mark.parametrize(("url", "shown"), VALID_URLS, ids=ascii)
 def test_peer_url_is_normalized_like_go(url, shown):
-    assert peer_urls([url]) == (shown,)
-    assert peer_urls([shown]) == (shown,)
+    assert normalize_peer_urls([url]) == (shown,)
+    assert normalize_peer_urls([shown]) == (shown,)
 
 
 @pytest.mark.parametrize("url", INVALID_URLS, ids=ascii)
 def test_invalid_peer_url_is_rejected_and_named_in_the_error(url):
     with pytest.raises(BadUrlError) as caught:
-        peer_urls(["http://a:1", url, "bad"])
+        normalize_peer_urls(["http://a:1", url, "bad"])
     assert str(caught.value).endswith(f", and no path): {url}")
 
 
 def test_empty_peer_url_list_is_rejected():
     with pytest.raises(BadUrlError, match=r"^no valid URLs given$"):
-        peer_urls([])
+        normalize_peer_urls([])
 
 
 def test_total_length_of_peer_urls_is_limited():
     """Every member list includes all peer URLs, and every member stores that list."""
     capacity = 4096 - len("http://:1")
-    assert peer_urls([f"http://{'a' * capacity}:1"])
+    assert normalize_peer_urls([f"http://{'a' * capacity}:1"])
     for urls in ([f"http://{'a' * (capacity + 1)}:1"], ["http://a:1"] * 410):
         with pytest.raises(BadUrlError, match="longer than 4096 characters"):
-            peer_urls(urls)
+            normalize_peer_urls(urls)
 
 
 def test_peer_urls_are_sorted_bytewise_and_duplicates_are_kept():
-    assert peer_urls(["http://b:1", "http://a:1", "http://b:1", "HTTP://B:1"]) == (
+    assert normalize_peer_urls(
+        ["http://b:1", "http://a:1", "http://b:1", "HTTP://B:1"]
+    ) == (
         "http://B:1",
         "http://a:1",
         "http://b:1",
         "http://b:1",
     )
     astral, bmp = "http://a:1?\U00010000", "http://a:1?\uffff"
-    assert peer_urls([astral, bmp]) == (bmp, astral)
+    assert normalize_peer_urls([astral, bmp]) == (bmp, astral)
 
 
 pieces = st.sampled_from("//|[]:@a1?#/ ^\u00e9")
@@ -173,10 +180,10 @@ escapes = st.sampled_from(["http://", "%25", "%c3", "%zz", "%"])
 @given(st.lists(st.one_of(pieces, escapes)).map("".join))
 def test_peer_url_normalization_is_idempotent(text):
     try:
-        shown = peer_urls([f"http://{text}"])
+        shown = normalize_peer_urls([f"http://{text}"])
     except BadUrlError:
         return
-    assert peer_urls(shown) == shown
+    assert normalize_peer_urls(shown) == shown
 
 
 @pytest.mark.parametrize(

@@ -4,12 +4,17 @@ import gc
 
 import pytest
 
-from kvd.base.process.gc_pauses import LONG_SECONDS, WORK_SECONDS, YOUNG_MAX, GcPauses
+from kvd.base.process.gc_pauses import (
+    LONG_SECONDS,
+    WORK_SECONDS,
+    YOUNG_MAX,
+    GcPauseMonitor,
+)
 
 
 @pytest.fixture(autouse=True)
 def _thresholds():
-    """Restore the garbage collector's thresholds, which ``GcPauses`` changes."""
+    """Restore the garbage collector's thresholds, which ``GcPauseMonitor`` changes."""
     before = gc.get_threshold()
     yield
     gc.set_threshold(*before)
@@ -17,7 +22,7 @@ def _thresholds():
 
 def test_each_garbage_collection_pause_is_measured_per_generation():
     now = iter((1.0, 1.25, 2.0, 2.5))
-    pauses = GcPauses(lambda: next(now))
+    pauses = GcPauseMonitor(lambda: next(now))
     for generation in (2, 0):
         pauses._on_gc_phase("start", {"generation": generation})
         pauses._on_gc_phase("stop", {"generation": generation})
@@ -25,9 +30,9 @@ def test_each_garbage_collection_pause_is_measured_per_generation():
 
 
 def test_gc_pause_measurement_registers_exactly_one_gc_callback():
-    pauses = GcPauses()
+    pauses = GcPauseMonitor()
     before = list(gc.callbacks)
-    pauses.begin()
+    pauses.start()
     try:
         gc.collect(1)
         assert sum(pauses.seconds[1].counts) == 1
@@ -40,7 +45,7 @@ def test_gc_pause_measurement_registers_exactly_one_gc_callback():
 
 def test_gc_threshold_drops_after_slow_collections_and_recovers():
     now = [0.0]
-    pauses = GcPauses(lambda: now[0])
+    pauses = GcPauseMonitor(lambda: now[0])
     young = []
     gc.set_threshold(YOUNG_MAX, 1, 7)
     for seconds in [2 * LONG_SECONDS] * 9 + [LONG_SECONDS / 2] + [0.0] * 9:
@@ -60,7 +65,7 @@ def test_garbage_collection_is_forced_after_much_cpu_time_without_one(monkeypatc
     monkeypatch.setattr(gc, "collect", collected.append)
     monkeypatch.setattr(gc, "get_count", lambda: counts)
     gc.set_threshold(YOUNG_MAX, 1, 7)
-    pauses = GcPauses(work_seconds=lambda: worked[0])
+    pauses = GcPauseMonitor(work_seconds=lambda: worked[0])
 
     def collected_after(seconds, *, by_itself=None):
         collected.clear()

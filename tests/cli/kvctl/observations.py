@@ -8,7 +8,7 @@ from functools import partial
 from kvd.cli.kvctl.cluster import Cluster
 from kvd.cli.kvctl.endpoint import parse_endpoint
 from kvd.cli.kvctl.errors import EndpointFailed
-from kvd.cli.kvctl.member_survey import MemberSurvey
+from kvd.cli.kvctl.member_survey import MemberStatusCollector
 from kvd.cli.kvctl.transport import EndpointResponse
 from kvd.frontend.checks.member import Member
 from kvd.frontend.checks.observations import Observation
@@ -95,4 +95,4 @@ def make_survey(responses, *given):
     cluster = Cluster(
         endpoints, LookupTransport(responses), total_seconds=5, shuffle=list
     )
-    return MemberSurvey(cluster, SynchronousJobs(), clock=lambda: 7.0)
+    return MemberStatusCollector(cluster, SynchronousJobs(), clock=lambda: 7.0)

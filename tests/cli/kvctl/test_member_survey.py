@@ -32,7 +32,7 @@ def member_responses(url, member_id):
 
 def observe(responses, *given):
     member_survey = make_survey(responses, *given)
-    return member_survey.observe(member_survey.find())
+    return member_survey.fetch_statuses(member_survey.discover_members())
 
 
 def test_each_member_is_queried_at_its_own_client_url():
@@ -74,27 +74,27 @@ def test_endpoint_that_no_member_advertises_is_still_used_to_reach_its_member():
 def test_advertised_url_is_preferred_over_proxy_endpoint():
     found = make_survey(
         member_responses(PROXY, "a1") | member_responses(M1, "a1"), PROXY
-    ).find()
+    ).discover_members()
     assert found.endpoints == {"a1": M1}
 
 
 def test_member_list_source_that_identifies_learners_is_preferred():
     responses = member_responses(M1, "a1") | member_responses(M2, "a2")
-    assert {item.learner for item in make_survey(responses, M1).find().members} == {
-        None
-    }
+    assert {
+        item.learner for item in make_survey(responses, M1).discover_members().members
+    } == {None}
     listed = {"members": [{"ID": "161", "isLearner": True}, {"ID": "162"}]}
     rejected = json_response(
         {"error": "etcdserver: rpc not supported for learner"}, 400
     )
     responses |= {(M1, V3_LIST): rejected, (M2, V3_LIST): json_response(listed)}
-    members = make_survey(responses, M1, M2).find().members
+    members = make_survey(responses, M1, M2).discover_members().members
     assert [item.learner for item in members] == [True, False]
 
 
 def test_failure_to_query_members_lists_each_endpoints_error():
     with pytest.raises(MemberListUnavailable) as raised:
-        make_survey({(M2, "/health"): json_response({})}, M1, M2).find()
+        make_survey({(M2, "/health"): json_response({})}, M1, M2).discover_members()
     assert raised.value.errors == {
         M1: f"{M1}{V3_LIST}: connection refused",
         M2: "the response is not valid JSON: b'404 page not found'",
@@ -104,4 +104,6 @@ def test_failure_to_query_members_lists_each_endpoints_error():
 def test_querying_all_members_fails_on_an_invalid_or_empty_member_list():
     for body in (b"<html>", b"{}", json.dumps({"members": []}).encode()):
         with pytest.raises(MemberListUnavailable):
-            make_survey({(M1, "/v2/members"): json_response(body)}, M1).find()
+            make_survey(
+                {(M1, "/v2/members"): json_response(body)}, M1
+            ).discover_members()

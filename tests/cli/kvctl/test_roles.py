@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from kvd.cli.kvctl.accounts import checked_path
+from kvd.cli.kvctl.accounts import validate_permission_path
 from kvd.cli.kvctl.errors import CommandError
 from tests.cli.kvctl.fake_transport import run
 
@@ -122,14 +122,14 @@ def test_rejected_role_change_prints_error(responses):
 )
 def test_non_canonical_permission_path_is_rejected(path, right):
     with pytest.raises(CommandError) as failed:
-        checked_path(path)
+        validate_permission_path(path)
     assert str(failed.value) == f"Not canonical path; please use `--path={right}`"
-    assert checked_path(right) == right
+    assert validate_permission_path(right) == right
 
 
 @pytest.mark.parametrize("path", ["/", "/a", "/a/", "/a*", "/*", "/é", "/\udcff"])
 def test_canonical_permission_path_is_accepted(path):
-    assert checked_path(path) == path
+    assert validate_permission_path(path) == path
 
 
 @pytest.mark.parametrize(

@@ -13,7 +13,7 @@ from kvd.cli.kvctl.top import (
     HEADINGS,
     build_rows,
     columns_that_fit,
-    format_notes,
+    format_member_notes,
     format_plain,
 )
 from kvd.frontend.checks.observations import format_bytes, replication_lag
@@ -31,13 +31,13 @@ GETS, PUTS = (
 )
 
 
-class FakeSurvey:
-    """A fake survey that returns prepared observations, or fails for None."""
+class FakeStatusCollector:
+    """Returns prepared observations, or fails for None."""
 
     def __init__(self, *observations):
         self.observations = list(observations)
 
-    def find(self):
+    def discover_members(self):
         if self.observations[0] is None:
             self.observations.pop(0)
             raise MemberListUnavailable(
@@ -45,14 +45,14 @@ class FakeSurvey:
             )
         return self.observations.pop(0)
 
-    def observe(self, found):
+    def fetch_statuses(self, found):
         return found
 
 
 def tables(*observations):
     pauses = []
     made = top._poll_tables(
-        FakeSurvey(*observations), lambda _: (), lambda: pauses.append(1)
+        FakeStatusCollector(*observations), lambda _: (), lambda: pauses.append(1)
     )
     screens = [next(made) for _ in observations]
     return [getattr(screen, "members", screen) for screen in screens], pauses
@@ -335,7 +335,7 @@ def test_optional_columns_are_dropped_on_narrow_terminal():
 
 
 def test_notes_about_members_are_formatted_as_separate_lines():
-    assert format_notes(
+    assert format_member_notes(
         build_rows([healthy_observation("m1"), unreachable_observation("m2", "gone")])
     ) == ["m2: gone"]
 
@@ -349,4 +349,4 @@ def test_control_characters_from_members_are_escaped():
         ]
     )
     assert all(cell.isprintable() for row in found for cell in row.cells)
-    assert all(line.isprintable() for line in format_notes(found))
+    assert all(line.isprintable() for line in format_member_notes(found))

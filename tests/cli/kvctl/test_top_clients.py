@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from kvd.cli.kvctl.member_survey import DiscoveredCluster
-from kvd.cli.kvctl.top_clients import SORT_KEYS, ClientSurvey
+from kvd.cli.kvctl.top_clients import SORT_KEYS, ClientUsageCollector
 from kvd.cli.kvctl.transport import EndpointResponse
 from tests.cli.kvctl.conftest import run_kvctl
 from tests.cli.kvctl.observations import make_member
@@ -37,7 +37,7 @@ def survey(responses, *, sort="cpu", auth=None, given=()):
         transport=SimpleNamespace(send=send, auth=auth), deadline=lambda: None
     )
     jobs = SimpleNamespace(map=lambda function, items: list(map(function, items)))
-    return ClientSurvey(cluster, jobs, sort).lines(found), trusted
+    return ClientUsageCollector(cluster, jobs, sort).table_lines(found), trusted
 
 
 @pytest.mark.parametrize(("sort", "field"), list(zip(SORT_KEYS, RANKED, strict=True)))

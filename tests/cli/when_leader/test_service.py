@@ -11,12 +11,12 @@ from twisted.internet.defer import Deferred
 from twisted.internet.error import CannotListenError
 from twisted.logger import globalLogPublisher
 
-from kvd.cli.when_leader.program import Program
+from kvd.cli.when_leader.program import ServiceFactory
 from kvd.cli.when_leader.service import (
     RETRY_SECONDS,
     TOKEN_VARIABLE,
-    Settings,
-    WhenLeader,
+    ElectionSettings,
+    WhenLeaderService,
 )
 from kvd.client.v3 import prefix
 from kvd.testing import InMemoryMember
@@ -84,13 +84,13 @@ class Candidate:
             "margin_seconds": 4.0,
             **settings,
         }
-        self.settings = Settings(**chosen)
+        self.settings = ElectionSettings(**chosen)
         self.client = world.inside.client(limits=self.settings.limits)
-        self.service = WhenLeader(
+        self.service = WhenLeaderService(
             reactor=world.inside.clock,
             client=self.client,
             settings=self.settings,
-            program=Program("work", lambda: FakeService(self)),
+            program=ServiceFactory("work", lambda: FakeService(self)),
             guard=self,
         )
 
@@ -388,7 +388,7 @@ def test_election_works_with_v3_api(member):
     started = []
 
     def candidate(name):
-        settings = Settings(
+        settings = ElectionSettings(
             endpoints=(member.url,),
             election="boss",
             api="3",
@@ -396,11 +396,11 @@ def test_election_works_with_v3_api(member):
             ttl=20,
             margin_seconds=4.0,
         )
-        service = WhenLeader(
+        service = WhenLeaderService(
             reactor=member.reactor,
             client=member.v3_client(),
             settings=settings,
-            program=Program("work", lambda: started.append(name) or Service()),
+            program=ServiceFactory("work", lambda: started.append(name) or Service()),
             guard=NullWatchdog(),
         )
         service.startService()

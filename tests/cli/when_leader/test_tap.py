@@ -14,7 +14,7 @@ from twisted.python import usage
 from twisted.scripts.twistd import ServerOptions
 
 from kvd.cli.when_leader.program import load_program
-from kvd.cli.when_leader.service import Alarm, Settings
+from kvd.cli.when_leader.service import ElectionSettings, KillTimer
 from kvd.cli.when_leader.tap import Options
 from kvd.client import TLS
 from tests.certificates import make_certificates
@@ -71,7 +71,7 @@ def test_help_begins_with_one_line_of_usage(capsys):
 
 def test_omitted_options_have_defaults():
     settings = parse_options("x.tac").settings
-    assert settings == Settings(
+    assert settings == ElectionSettings(
         endpoints=("http://127.0.0.1:2379",),
         election="/x",
         name="",
@@ -100,7 +100,7 @@ def test_all_options_are_parsed_into_settings(tmp_path):
     tls = TLS.from_files(
         ca_file="ca.pem", cert_file="client-ann.pem", key_file="client-ann.key"
     )
-    assert settings == Settings(
+    assert settings == ElectionSettings(
         endpoints=("https://a:1", "https://b:2"),
         election="/x",
         api="3",
@@ -230,7 +230,7 @@ def test_watchdog_alarm_works_even_if_sigalrm_was_ignored_or_blocked():
     """
     before = signal.signal(signal.SIGALRM, signal.SIG_IGN)
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGALRM])
-    alarm = Alarm()
+    alarm = KillTimer()
     try:
         alarm.arm(1000)
         assert signal.getsignal(signal.SIGALRM) is signal.SIG_DFL
@@ -246,7 +246,8 @@ def test_watchdog_alarm_kills_a_process_running_as_pid_1_in_a_container():
     """The kernel does not apply default signal actions to PID 1."""
     require(os.geteuid() == 0, "root")
     program = (
-        "from kvd.cli.when_leader.service import Alarm; Alarm().arm(0.1)\n"
+        "from kvd.cli.when_leader.service import KillTimer\n"
+        "KillTimer().arm(0.1)\n"
         "import re; re.match('(a|a)*b', 'a' * 64)"
     )
     namespace = ["unshare", "--pid", "--kill-child", "--mount-proc"]
@@ -255,7 +256,7 @@ def test_watchdog_alarm_kills_a_process_running_as_pid_1_in_a_container():
 
 
 def test_watchdog_alarm_uses_the_kernel_interval_timer():
-    alarm = Alarm()
+    alarm = KillTimer()
     assert signal.getsignal(signal.SIGALRM) is signal.SIG_DFL
     alarm.arm(1000)
     try:

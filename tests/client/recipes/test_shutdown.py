@@ -4,8 +4,8 @@ import pytest
 from twisted.application.service import Service
 from twisted.internet.defer import CancelledError, Deferred
 
-from kvd.cli.when_leader.program import Program
-from kvd.cli.when_leader.service import Settings, WhenLeader
+from kvd.cli.when_leader.program import ServiceFactory
+from kvd.cli.when_leader.service import ElectionSettings, WhenLeaderService
 from kvd.client import Limits
 from kvd.client.recipes import DoubleBarrier, Election, Lock, Queue, ServiceRegistry
 from kvd.testing import InMemoryCluster
@@ -128,17 +128,17 @@ def test_leader_only_service_stops_within_a_single_shutdown_timeout(
 ):
     if not is_leader:
         cluster.result_of(Election(client, "/election").campaign("other"))
-    service = WhenLeader(
+    service = WhenLeaderService(
         reactor=cluster.reactor,
         client=client,
-        settings=Settings(
+        settings=ElectionSettings(
             endpoints=cluster.endpoints,
             election="/election",
             name="me",
             ttl=30,
             margin_seconds=4.0,
         ),
-        program=Program("work", Service),
+        program=ServiceFactory("work", Service),
         guard=NullWatchdog(),
     )
     service.startService()

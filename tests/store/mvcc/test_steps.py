@@ -143,12 +143,12 @@ def test_copy_of_a_sorted_map_minus_some_keys_is_built_incrementally():
     for number in range(5000):
         numbers.put(number, -number)
     gone = [*range(1000, 3500), 4999]
-    left = finished(numbers.without(gone))
+    left = finished(numbers.copy_without(gone))
     kept = sorted({*range(5000)} - {*gone})
     assert left.range_items(0, None, 5000) == (kept, [-item for item in kept])
     assert (len(left), left.count(999, 4000)) == (len(kept), 501)
     assert len(numbers) == 5000
-    assert 3 <= steps_of(numbers.without(gone)) <= 5
+    assert 3 <= steps_of(numbers.copy_without(gone)) <= 5
 
 
 def test_transaction_that_scans_the_store_too_often_is_rejected(subject, monkeypatch):

@@ -9,7 +9,7 @@ from itertools import islice, takewhile
 from random import Random
 from typing import TYPE_CHECKING, Final
 
-from kvd.cli.kvctl.bench.keyspaces import Keyspace, V2Keys, V3Keys
+from kvd.cli.kvctl.bench.keyspaces import Keyspace, V2Keyspace, V3Keyspace
 from kvd.cli.kvctl.bench.load import LoadGenerator, LoadResult
 from kvd.cli.kvctl.bench.report import build_report, format_report
 from kvd.cli.kvctl.endpoint import parse_endpoint
@@ -46,14 +46,14 @@ def run(context: Context) -> int:
     """
     kind, seconds = _validate_flags(context)
     cluster = context.cluster
-    keyspace = (V3Keys if context.text("api") == "3" else V2Keys)(
+    keyspace = (V3Keyspace if context.string_flag("api") == "3" else V2Keyspace)(
         cluster, f"/kvctl-bench-{secrets.token_hex(8)}"
     )
     setting = {
         "kind": kind,
-        "clients": context.number("clients"),
-        "keys": context.number("keys"),
-        "sizeBytes": context.number("size"),
+        "clients": context.int_flag("clients"),
+        "keys": context.int_flag("keys"),
+        "sizeBytes": context.int_flag("size"),
         "endpoints": len(cluster.endpoints),
     }
     context.warn(
@@ -65,7 +65,7 @@ def run(context: Context) -> int:
     try:
         _run_benchmark(context, kind, keyspace, seconds, result)
     except KeyboardInterrupt:
-        if not result.done:
+        if not result.finished_count:
             raise
         interrupted = True
     finally:
@@ -90,9 +90,9 @@ def _validate_flags(context: Context) -> tuple[str, float]:
     if word not in WORKLOADS or len(context.args) > 1:
         raise CommandError(f"bench: expected one of {', '.join(WORKLOADS)}")
     for name, (least, most) in BOUNDS.items():
-        if not least <= context.number(name) <= most:
+        if not least <= context.int_flag(name) <= most:
             raise CommandError(f"bench: --{name} must be between {least} and {most}")
-    seconds = context.seconds("seconds")
+    seconds = context.duration_flag("seconds")
     if not 0 <= seconds <= SECONDS_MAX:
         raise CommandError(
             f"bench: --seconds must be between 0s and {SECONDS_MAX:.0f}s"
@@ -108,8 +108,8 @@ def _run_benchmark(
 
     :param seconds: duration of the measurement, or 0 to send ``--total`` requests.
     """
-    keys = context.number("keys")
-    writes = keyspace.writes(keys, b"v" * context.number("size"))
+    keys = context.int_flag("keys")
+    writes = keyspace.write_requests(keys, b"v" * context.int_flag("size"))
     for _ in range(_PRELOAD_ATTEMPTS_MAX):
         preload = LoadResult()
         _run_load(context, "writing the keys", keys, iter(writes), preload)
@@ -118,14 +118,14 @@ def _run_benchmark(
         for reason, count in preload.errors.most_common():
             context.warn(f"kvctl: {count} keys could not be written: {reason}")
     # The choice of keys does not need cryptographic randomness.
-    reads = keyspace.reads(keys, linearizable=kind == "quorum-get")
+    reads = keyspace.read_requests(keys, linearizable=kind == "quorum-get")
     requests = generate_requests(kind, writes, reads, Random())  # noqa: S311
     if seconds:
         end_seconds = time.monotonic() + seconds
         requests = takewhile(lambda _: time.monotonic() < end_seconds, requests)
     else:
-        requests = islice(requests, context.number("total"))
-    total = seconds or context.number("total")
+        requests = islice(requests, context.int_flag("total"))
+    total = seconds or context.int_flag("total")
     _run_load(context, kind, total, requests, result, timed=seconds > 0)
 
 
@@ -160,13 +160,13 @@ def _run_load(
     load = LoadGenerator(
         cluster.transport,
         [parse_endpoint(url) for url in cluster.endpoints],
-        context.number("clients"),
-        context.seconds("total-timeout"),
+        context.int_flag("clients"),
+        context.duration_flag("total-timeout"),
         requests,
         result,
     )
     with progress_bar(context, what, total) as advance:
-        load.run(lambda seconds: advance(seconds if timed else result.done))
+        load.run(lambda seconds: advance(seconds if timed else result.finished_count))
 
 
 def remove_keys(

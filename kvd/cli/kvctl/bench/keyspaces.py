@@ -11,7 +11,7 @@ from kvd.cli.kvctl.gateway import Gateway, prefix_range_end, translate_errors
 from kvd.cli.kvctl.transport import Request
 
 
-class V2Keys:
+class V2Keyspace:
     """
     The benchmark's keys in the v2 API.
 
@@ -25,11 +25,11 @@ class V2Keys:
         self._cluster = cluster
         self._path = f"/v2/keys{prefix}"
 
-    def writes(self, count: int, value: bytes) -> list[Request]:
+    def write_requests(self, count: int, value: bytes) -> list[Request]:
         form = urlencode({"value": value}).encode()
         return [Request("PUT", f"{self._path}/{key}", form) for key in range(count)]
 
-    def reads(self, count: int, *, linearizable: bool) -> list[Request]:
+    def read_requests(self, count: int, *, linearizable: bool) -> list[Request]:
         query = "?quorum=true" if linearizable else ""
         return [Request("GET", f"{self._path}/{key}{query}") for key in range(count)]
 
@@ -44,7 +44,7 @@ class V2Keys:
         return self._cluster.send(request).status == 404
 
 
-class V3Keys:
+class V3Keyspace:
     """The benchmark's keys in the v3 API, reached through the JSON gateway."""
 
     delete_command = "kvctl --api 3 del --prefix"
@@ -55,14 +55,14 @@ class V3Keys:
         key = f"{prefix}/".encode()
         self._range = {"key": key, "range_end": prefix_range_end(key)}
 
-    def writes(self, count: int, value: bytes) -> list[Request]:
+    def write_requests(self, count: int, value: bytes) -> list[Request]:
         with translate_errors():
             # Send one read first, to log in and to report missing permissions before
             # the benchmark starts.
             self.is_empty()
         return self._build_requests("kv/put", count, value=value)
 
-    def reads(self, count: int, *, linearizable: bool) -> list[Request]:
+    def read_requests(self, count: int, *, linearizable: bool) -> list[Request]:
         return self._build_requests("kv/range", count, serializable=not linearizable)
 
     def _build_requests(
@@ -79,4 +79,4 @@ class V3Keys:
         return not self._gateway.request("kv/range", message, reads=True).get("count")
 
 
-Keyspace: TypeAlias = V2Keys | V3Keys
+Keyspace: TypeAlias = V2Keyspace | V3Keyspace

@@ -54,7 +54,7 @@ class LoadResult:
         self.errors[why if known else "other errors"] += 1
 
     @property
-    def done(self) -> int:
+    def finished_count(self) -> int:
         """The number of finished requests."""
         return self.latencies.total() + self.errors.total()
 

@@ -41,7 +41,7 @@ class HandshakeResult:
     error: str = ""
 
 
-def check_files(files: TlsFiles, *, now: dt.datetime) -> Iterator[Finding]:
+def check_tls_files(files: TlsFiles, *, now: dt.datetime) -> Iterator[Finding]:
     """
     Check the client's certificate, private key and CA files.
 
@@ -108,9 +108,9 @@ def _check_validity_period(
     what: str, certificate: x509.Certificate, now: dt.datetime
 ) -> Finding:
     if certificate.not_valid_before_utc > now:
-        begins = certificate.not_valid_before_utc.isoformat(" ", "seconds")
+        valid_from = certificate.not_valid_before_utc.isoformat(" ", "seconds")
         return problem(
-            f"{what} is not valid until {begins}",
+            f"{what} is not valid until {valid_from}",
             "check the system clocks, or wait until then",
         )
     left = certificate.not_valid_after_utc - now

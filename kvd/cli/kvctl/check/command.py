@@ -20,7 +20,7 @@ from kvd.cli.kvctl.jobs import JobPool
 from kvd.cli.kvctl.member_survey import (
     DiscoveredCluster,
     MemberListUnavailable,
-    MemberSurvey,
+    MemberStatusCollector,
 )
 from kvd.frontend.checks import certificate_expiry, clocks, disk, host_names, quorum
 from kvd.frontend.checks.backup import check_backup
@@ -45,7 +45,7 @@ def run(context: Context) -> int:
     configuration file can therefore be validated before any member is running.
     """
     findings = list(_check_local_host(context))
-    if are_endpoints_given(context) or not context.text("config"):
+    if are_endpoints_given(context) or not context.string_flag("config"):
         findings += _check_cluster(context, JobPool(context))
     if context.output == "json":
         context.print_lines(format_json(findings))
@@ -56,15 +56,15 @@ def run(context: Context) -> int:
 
 def _check_cluster(context: Context, jobs: JobPool) -> Iterator[Finding]:
     files = tls_files(context)
-    yield from certificates.check_files(files, now=datetime.now(UTC))
+    yield from certificates.check_tls_files(files, now=datetime.now(UTC))
     try:
         cluster = context.connect(sync=False)
     except CommandError as failure:
         yield problem("flags", failure.text, failure.hint or "correct the flags first")
         return
-    survey = MemberSurvey(cluster, jobs)
+    collector = MemberStatusCollector(cluster, jobs)
     try:
-        found = survey.find()
+        found = collector.discover_members()
     except MemberListUnavailable as error:
         for url, text in error.errors.items():
             # If access was denied, the error's second line says which credentials are
@@ -76,7 +76,7 @@ def _check_cluster(context: Context, jobs: JobPool) -> Iterator[Finding]:
             yield problem("quorum", f"{url} {state}: {reason}", credentials or hint)
         yield from _check_server_certificates(cluster.endpoints, files, jobs)
         return
-    seen = survey.observe(found)
+    seen = collector.fetch_statuses(found)
     yield from quorum.check_quorum(seen)
     yield from disk.check_members_disks(seen)
     yield from check_backup(seen)
@@ -105,8 +105,8 @@ _NO_QUORUM_HINT: Final = (
 
 
 def _check_local_host(context: Context) -> Iterator[Finding]:
-    data_dir, config = context.text("data-dir"), None
-    if path := context.text("config"):
+    data_dir, config = context.string_flag("data-dir"), None
+    if path := context.string_flag("config"):
         config = yield from configuration.check_configuration(
             path, read_file=_read_file, exists=os.path.exists
         )

@@ -71,7 +71,7 @@ class Backlog:
             superseded[-1][record.key] = record
             self._bytes += record.size_bytes
 
-    def groups(self) -> list[tuple[Record, ...]]:
+    def ordered_groups(self) -> list[tuple[Record, ...]]:
         """
         Return the changes in groups that must be written to the target in order.
 

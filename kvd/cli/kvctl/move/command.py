@@ -16,7 +16,7 @@ from twisted.internet.threads import blockingCallFromThread
 from kvd.base.reactor import Reactor
 from kvd.cli.kvctl.cluster_access import (
     build_settings,
-    given_endpoints,
+    configured_endpoints,
     read_credentials,
 )
 from kvd.cli.kvctl.errors import SERVER_ERROR, CommandError, etcdctl_error
@@ -29,7 +29,7 @@ from kvd.cli.kvctl.tls import TlsFiles
 from kvd.cli.kvctl.transfer.clients import MARKER, ClusterClients, Reporter
 from kvd.cli.kvctl.transfer.export_command import normalize_prefix
 from kvd.cli.kvctl.transfer.record_writer import Store
-from kvd.cli.kvctl.transfer.v2_store import MigratedStore, V2Store
+from kvd.cli.kvctl.transfer.v2_store import V2AsV3Store, V2Store
 from kvd.cli.kvctl.transfer.v3_store import LeaseMirror, V3Store
 from kvd.client import (
     TLS,
@@ -65,8 +65,8 @@ def run(context: Context) -> int:
 
     # Cast to Any, because no single type covers all the reactor's interfaces.
     reactor = cast(Any, installed)
-    context.arguments(0, "move: this command takes options only, no arguments")
-    if context.text("only") not in {"", "2", "3"}:
+    context.require_arguments(0, "move: this command takes options only, no arguments")
+    if context.string_flag("only") not in {"", "2", "3"}:
         raise CommandError("move: --only must be 2 or 3 (the API version to migrate)")
     source, target = _connect_clusters(context, reactor)
     Thread(target=reactor.run, args=(False,), daemon=True).start()
@@ -101,28 +101,31 @@ def _connect_clusters(
         make_clients, reactor, lambda line: context.warn(f"kvctl: {line}")
     )
 
-    if context.text("v2-to-v3"):
-        if context.text("from") or context.text("to"):
+    if context.string_flag("v2-to-v3"):
+        if context.string_flag("from") or context.string_flag("to"):
             problem = "move: --v2-to-v3 works within the cluster given by --endpoints"
             raise CommandError(f"{problem}; remove --from and --to")
         settings = build_settings(context)
-        urls = [item.url for item in given_endpoints(context)]
-        side = connect("cluster", urls, settings.files, settings.auth)
-        return side, side
-    sides = []
+        urls = [item.url for item in configured_endpoints(context)]
+        clients = connect("cluster", urls, settings.files, settings.auth)
+        return clients, clients
+    all_clients = []
     for flag, name in (("from", "source"), ("to", "target")):
-        if not context.text(flag):
+        if not context.string_flag(flag):
             raise CommandError(
                 f"move: --{flag} is required: give the {name}'s client URLs"
             )
         files = TlsFiles(
-            *(context.text(f"{flag}-{item}") for item in ("cacert", "cert", "key"))
+            *(
+                context.string_flag(f"{flag}-{item}")
+                for item in ("cacert", "cert", "key")
+            )
         )
-        user, prompt = context.text(f"{flag}-user"), f"Password for the {name}: "
+        user, prompt = context.string_flag(f"{flag}-user"), f"Password for the {name}: "
         auth = read_credentials(context, user, prompt)
-        urls = context.text(flag).split(",")
-        sides.append(connect(name, urls, files, auth))
-    return sides[0], sides[1]
+        urls = context.string_flag(flag).split(",")
+        all_clients.append(connect(name, urls, files, auth))
+    return all_clients[0], all_clients[1]
 
 
 def make_clients(
@@ -161,8 +164,8 @@ async def _run_migration(
     advance: ProgressCallback | None,
 ) -> Migration:
     flags = ("endpoints",) if source is target else ("from", "to")
-    for flag, side in zip(flags, (source, target), strict=False):
-        await check_reachable(flag, side)
+    for flag, clients in zip(flags, (source, target), strict=False):
+        await check_reachable(flag, clients)
     leases = LeaseMirror(source, target)
     stores = await select_stores(context, source, target, leases)
     move = Migration(
@@ -172,7 +175,7 @@ async def _run_migration(
         source.report,
         context.is_set("when-equal"),
         advance,
-        context.seconds("quiet"),
+        context.duration_flag("quiet"),
     )
     await move.claim_target(delete_others=context.is_set("delete-others"))
     for api, copy in (("2", copy_v2_accounts), ("3", copy_v3_accounts)):
@@ -180,22 +183,22 @@ async def _run_migration(
             await copy(source, target)
     if not context.is_set("when-equal"):
         context.warn("kvctl: press Enter to start the switchover")
-        _call_on_enter(context, reactor, move.request_switchover)
+        _call_on_enter_key(context, reactor, move.request_switchover)
     await move.run()
     return move
 
 
-async def check_reachable(flag: str, side: ClusterClients) -> None:
+async def check_reachable(flag: str, clients: ClusterClients) -> None:
     """
     Wait a few seconds for a cluster's first response, to detect wrong URLs early.
 
     :param flag: name of the flag that supplied the URLs.
     :raises CommandError: if no valid etcd response arrives in time.
     """
-    retries = side.v3.retries
+    retries = clients.v3.retries
     until = retries.clock.seconds() + _REACH_TIMEOUT_SECONDS
     # A serializable read gets a response even if the cluster has no leader.
-    request = partial(side.v3.range, MARKER, serializable=True)
+    request = partial(clients.v3.range, MARKER, serializable=True)
     try:
         await retries.until_response(request, deadline_seconds=until)
     except (NoResponse, OutcomeUnknown) as problem:
@@ -218,45 +221,47 @@ async def select_stores(
     :raises CommandError: if a cluster does not serve a selected API, or the
         ``--v2-to-v3`` key is not a directory.
     """
-    if top := context.text("v2-to-v3"):
+    if top := context.string_flag("v2-to-v3"):
         top = normalize_prefix(top)
         if not (await source.send(source.v2.get, top)).node.dir:
             raise CommandError(f"move: --v2-to-v3: {top} is not a directory")
         keys = V3Store(target, leases, top.rstrip("/").encode() + b"/")
-        return {"2": [(MigratedStore(source, top), keys)]}
-    tops = ("/", *map(normalize_prefix, context.texts("hidden")))
+        return {"2": [(V2AsV3Store(source, top), keys)]}
+    tops = ("/", *map(normalize_prefix, context.repeated_flag("hidden")))
     wanted: dict[str, list[tuple[Store, Store]]] = {
         "3": [(V3Store(source, leases), V3Store(target, leases))],
         "2": [(V2Store(source, top), V2Store(target, top)) for top in tops],
     }
-    if only := context.text("only"):
+    if only := context.string_flag("only"):
         wanted = {only: wanted[only]}
-    elif not context.texts("hidden") and (why := await _why_skip_v2(source, target)):
+    elif not context.repeated_flag("hidden") and (
+        why := await _reason_to_skip_v2(source, target)
+    ):
         source.report(f"migrating only the v3 API, because {why}")
         del wanted["2"]
     for api, pairs in wanted.items():
-        for side, store in zip((source, target), pairs[0], strict=True):
-            if not await _has_api(store):
-                problem = f"move: the {side.name} does not serve the v{api} API"
+        for clients, store in zip((source, target), pairs[0], strict=True):
+            if not await _is_api_served(store):
+                problem = f"move: the {clients.name} does not serve the v{api} API"
                 other = "2" if api == "3" else "3"
                 raise CommandError(f"{problem}; use --only {other} to skip it")
     return wanted
 
 
-async def _why_skip_v2(source: ClusterClients, target: ClusterClients) -> str:
+async def _reason_to_skip_v2(source: ClusterClients, target: ClusterClients) -> str:
     """
     Return the reason why it is safe not to migrate v2 keys, or "" if it is not safe.
     """
-    if not await _has_api(V2Store(source)):
+    if not await _is_api_served(V2Store(source)):
         return "the source does not serve the v2 API"
-    if await _has_api(V2Store(target)):
+    if await _is_api_served(V2Store(target)):
         return ""
     if (await source.send(source.v2.get, "/", quorum=True)).node.nodes:
         return ""
     return "the target does not serve the v2 API and the source has no v2 keys"
 
 
-async def _has_api(store: Store) -> bool:
+async def _is_api_served(store: Store) -> bool:
     try:
         await store.read_marker()
     except RequestRejected as rejection:
@@ -266,7 +271,7 @@ async def _has_api(store: Store) -> bool:
     return True
 
 
-def _call_on_enter(
+def _call_on_enter_key(
     context: Context, reactor: Reactor, callback: Callable[[], None]
 ) -> None:
     """
@@ -274,18 +279,18 @@ def _call_on_enter(
     EOF).
     """
 
-    def wait() -> None:
+    def wait_for_line() -> None:
         if context.streams.stdin.readline():
             reactor.callFromThread(callback)
 
-    Thread(target=wait, daemon=True).start()
+    Thread(target=wait_for_line, daemon=True).start()
 
 
 def _print_report(context: Context, move: Migration, target: ClusterClients) -> int:
     """Print the result of the final comparison, and return the exit status."""
     for mover in move.migrators:
         found, complete = mover.comparison, mover.full_comparison
-        title = mover.source.title
+        title = mover.source.display_name
         for name, digest in sorted(complete.subtrees.items()):
             context.print_lines(f"{title} {name}  {digest} on both sides")
         if found is not complete:
@@ -304,7 +309,7 @@ def _print_report(context: Context, move: Migration, target: ClusterClients) -> 
         return EXIT_DIFFERENT
     for line in move.warnings:
         context.warn(f"kvctl: warning: {line}")
-    if any(mover.source.title == "v2" for mover in move.migrators):
+    if any(mover.source.display_name == "v2" for mover in move.migrators):
         context.warn("kvctl: hidden v2 keys are included only if named with --hidden")
     context.print_lines(
         f"{move.summary}; the switchover took {move.read_only_seconds:.1f} s"

@@ -17,7 +17,7 @@ _OPERATIONS_MAX: Final = 128  # operations per transaction (etcd's max-txn-ops)
 _BATCH_BYTES: Final = 1 << 20
 
 
-class Batch:
+class WriteBatch:
     """
     Changes to write to the target in one request, with only the newest for each key.
     """
@@ -72,7 +72,7 @@ async def join_by_key(
             left, right = await anext(source, None), await anext(target, None)
 
 
-class Digest:
+class KeyValueDigest:
     """The count and checksum of an ordered sequence of keys and values."""
 
     def __init__(self) -> None:
@@ -128,7 +128,7 @@ class Comparison:
         self.different = ProblemKeys()
         self.rejected = ProblemKeys()
         self.lossy = ProblemKeys()
-        self.subtrees: dict[str, Digest] = {}
+        self.subtrees: dict[str, KeyValueDigest] = {}
 
     def add(self, source: Record | None, target: Record | None) -> Record | None:
         """
@@ -159,11 +159,11 @@ class Comparison:
             return None
         return source
 
-    def _subtree_digest(self, key: bytes) -> Digest:
+    def _subtree_digest(self, key: bytes) -> KeyValueDigest:
         first, slash, _ = key[1:].partition(b"/")
         name = (key[:1] + first + slash).decode(errors="backslashreplace")
         if not slash:
             name = "(top-level keys)"
         if name not in self.subtrees and len(self.subtrees) >= SUBTREES_MAX:
             name = "(other prefixes)"
-        return self.subtrees.setdefault(name, Digest())
+        return self.subtrees.setdefault(name, KeyValueDigest())

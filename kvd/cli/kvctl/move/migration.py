@@ -74,8 +74,9 @@ class Migration:
             )
             if not may_proceed and await _has_keys(migrator.target):
                 raise CommandError(
-                    f"move: the target already has keys ({migrator.target.title}), so "
-                    "nothing was written; use --delete-others to replace them"
+                    "move: the target already has keys "
+                    f"({migrator.target.display_name}), so nothing was written; "
+                    "use --delete-others to replace them"
                 )
         for migrator in self.migrators:
             await migrator.target.write_marker(await migrator.source.cluster_id())
@@ -148,16 +149,18 @@ class Migration:
                 expiring = sum(it.full_comparison.expiring for it in self.migrators)
                 for migrator in watched:
                     margin = REVISION_MARGIN + self._leases.count + expiring
-                    await migrator.raise_above_source(margin)
+                    await migrator.raise_revision_above_source(margin)
             await self._leases.renew()
             has_lost, self._leases.has_lost = self._leases.has_lost, False
             # Migrate the v2 or v3 store again if clients wrote to it on the source
             # while the other stores' migrations were finishing.
-            moving = [e for e in watched if has_lost or not await e.is_current()]
+            moving = [
+                e for e in watched if has_lost or not await e.is_source_unchanged()
+            ]
 
     async def _copy_leases(self) -> None:
         if any(isinstance(migrator.source, V3Store) for migrator in self.migrators):
-            await self._leases.copy()
+            await self._leases.copy_all()
 
     @property
     def is_equal(self) -> bool:

@@ -17,12 +17,17 @@ from twisted.internet.task import deferLater
 from kvd.base.timers import Timers
 from kvd.cli.kvctl.errors import SERVER_ERROR, CommandError
 from kvd.cli.kvctl.move.backlog import Backlog, BacklogReader
-from kvd.cli.kvctl.move.comparison import Batch, Comparison, ProblemKeys, join_by_key
-from kvd.cli.kvctl.move.timeline import Step, Timeline
-from kvd.cli.kvctl.transfer.clients import for_each
+from kvd.cli.kvctl.move.comparison import (
+    Comparison,
+    ProblemKeys,
+    WriteBatch,
+    join_by_key,
+)
+from kvd.cli.kvctl.move.timeline import ReplayedWrite, WriteOrder
+from kvd.cli.kvctl.transfer.clients import run_concurrently
 from kvd.cli.kvctl.transfer.record_writer import Store
 from kvd.cli.kvctl.transfer.records import Record
-from kvd.cli.kvctl.transfer.v2_store import MigratedStore
+from kvd.cli.kvctl.transfer.v2_store import V2AsV3Store
 from kvd.client import (
     ClientError,
     Closed,
@@ -157,7 +162,7 @@ class StoreMigrator:
     _task: tuple[str, int, int] | None = attrs.field(default=None, init=False)
 
     def __str__(self) -> str:
-        found, title = self.comparison, self.source.title
+        found, title = self.comparison, self.source.display_name
         if self._task is not None:
             name, done, total = self._task
             return f"{title}: {name}, {done} of {total} writes"
@@ -203,9 +208,9 @@ class StoreMigrator:
         return self.is_in_sync or self._is_steady
 
     @property
-    def is_in_place(self) -> bool:
+    def is_within_one_cluster(self) -> bool:
         """True if keys are migrated from v2 to v3 within one running cluster."""
-        return isinstance(self.source, MigratedStore)
+        return isinstance(self.source, V2AsV3Store)
 
     async def detect_import_support(self) -> None:
         """
@@ -213,12 +218,12 @@ class StoreMigrator:
 
         Call this only after the migration's marker key has been written to the target.
         """
-        if not self.is_in_place:
+        if not self.is_within_one_cluster:
             mark = await self.source.cluster_id()
-            position = await self._source_position()
+            position = await self._read_source_revision()
             self.imports = await self.target.import_marker(mark, position + 1)
 
-    async def raise_above_source(self, margin: int) -> None:
+    async def raise_revision_above_source(self, margin: int) -> None:
         """
         Raise the target's revision above the source's, and discard its history.
 
@@ -229,9 +234,9 @@ class StoreMigrator:
         # A watcher from the source resumes at its last revision plus 1. Add 2, so that
         # the target has compacted that revision and the watcher gets a "compacted"
         # error.
-        goal = await self._source_position() + margin + 2
+        goal = await self._read_source_revision() + margin + 2
         await self._raise_revision(goal)
-        if not self.imports and not self.is_in_place:
+        if not self.imports and not self.is_within_one_cluster:
             await self.target.compact()
 
     async def _raise_revision(self, goal: int) -> None:
@@ -245,9 +250,11 @@ class StoreMigrator:
             return
         progress = partial(self._set_progress_step, "raising the revision")
         padded = goal + self.target.history_length
-        self.is_ahead = await pad_revision(self.target, padded, mark, progress)
+        self.is_ahead = await advance_revision_with_writes(
+            self.target, padded, mark, progress
+        )
         self._task = None
-        if self.is_in_place and not self.is_ahead:
+        if self.is_within_one_cluster and not self.is_ahead:
             # Raise the revision through the import API only as a last resort, because
             # an import cancels all watchers of this running cluster.
             self.is_ahead = await self.target.import_marker(mark, goal)
@@ -268,7 +275,7 @@ class StoreMigrator:
         tries = 0
         while True:
             await self._compare()
-            if self.is_switching and await self.is_current():
+            if self.is_switching and await self.is_source_unchanged():
                 tries += 1
                 if not self.comparison.different.count or tries == _ATTEMPTS_MAX:
                     return
@@ -277,25 +284,25 @@ class StoreMigrator:
                 tries = 0
                 await self._follow_changes()
 
-    async def is_current(self) -> bool:
+    async def is_source_unchanged(self) -> bool:
         """
         Return whether the source has had no writes since the last comparison started.
 
         Keys that have expired on the source since then are deleted from the target.
         """
-        position, found = await self._source_position(), self.comparison
+        position, found = await self._read_source_revision(), self.comparison
         if position > found.position and not found.is_stale:
-            await self._follow_expiries(position)
+            await self._apply_expirations(position)
             found.is_stale = position > found.position
         return not found.is_stale
 
-    async def _follow_expiries(self, until: int) -> None:
+    async def _apply_expirations(self, until: int) -> None:
         """
         Apply the source's expirations since the last comparison to the target.
 
         Stop at revision ``until``, or at the first change that is not an expiration.
         """
-        found, batch = self.comparison, Batch()
+        found, batch = self.comparison, WriteBatch()
         watch = self.source.watch_expiries(found.position)
         with closing(watch), suppress(ClientError):
             while found.position < until:
@@ -317,7 +324,7 @@ class StoreMigrator:
                 found.position = self._applied = position
         await self._write(batch)
 
-    async def _source_position(self) -> int:
+    async def _read_source_revision(self) -> int:
         """
         Read the source's current revision or index.
 
@@ -348,7 +355,7 @@ class StoreMigrator:
         Compare all or only recently written keys, and fix those that differ on the
         target.
         """
-        position = await self._source_position()
+        position = await self._read_source_revision()
         if position != self.comparison.position:
             self.compared_seconds = self._clock.seconds()
         self.comparison = Comparison(position, exact=self.imports)
@@ -358,8 +365,10 @@ class StoreMigrator:
             self._written, self._written_bytes = set(), 0
             self._applied, self.is_in_sync, self._stale_comparisons = position, False, 0
             self._is_steady = False
-        timeline = Timeline(self.comparison.position, recreates=not self.is_in_place)
-        batch = Batch()
+        timeline = WriteOrder(
+            self.comparison.position, recreates=not self.is_within_one_cluster
+        )
+        batch = WriteBatch()
         sides = self.source.records(only), self.target.records(only)
         async for source, target in join_by_key(*sides):
             change = self.comparison.add(source, target)
@@ -376,7 +385,7 @@ class StoreMigrator:
             is_few = self.full_comparison.count <= self.small_store_keys
             self._always_compares_all = is_few or not self.source.supports_partial_reads
 
-    async def _restore_revision_order(self, timeline: Timeline) -> None:
+    async def _restore_revision_order(self, timeline: WriteOrder) -> None:
         """
         Rewrite keys that are missing on the target, or whose revisions are in a
         different order than on the source.
@@ -400,7 +409,7 @@ class StoreMigrator:
             self._written = None
 
     async def _replay_writes(
-        self, stale: Sequence[bytes], steps: Sequence[Step]
+        self, stale: Sequence[bytes], steps: Sequence[ReplayedWrite]
     ) -> None:
         """
         Delete the ``stale`` keys from the target, then replay the writes in ``steps``.
@@ -411,13 +420,13 @@ class StoreMigrator:
         if (stale or steps) and not self.comparison.different.count:
             key = steps[0].key if steps else stale[0]
             self.comparison.different.add(key, _OUT_OF_ORDER)
-        batch, revision = Batch(), 0
+        batch, revision = WriteBatch(), 0
         for key in stale:
             await self._add_to_batch(batch, (Record(key, None),))
         for first in range(0, len(steps), _READ_AHEAD):
             self._set_progress_step("writing keys in order", first, len(steps))
             chunk = steps[first : first + _READ_AHEAD]
-            found = await self.source.find_all(sorted({step.key for step in chunk}))
+            found = await self.source.read_keys(sorted({step.key for step in chunk}))
             records = {record.key: record for record in found}
             for step in chunk:
                 record = records.get(step.key)
@@ -450,14 +459,17 @@ class StoreMigrator:
             self.comparison.position = self._applied
             # Clients wrote to the source after its watch was closed. Return no keys to
             # compare, so that the caller first copies those writes to the target.
-            if not await self.is_current():
+            if not await self.is_source_unchanged():
                 self._stale_comparisons += 1
                 return ()
         for _ in range(_ATTEMPTS_MAX):
             count = await self.source.count()
             # The key counts of source and target can differ briefly, because a lease
             # expires on one cluster before the other.
-            if not await self.is_current() or count == await self.target.count():
+            if (
+                not await self.is_source_unchanged()
+                or count == await self.target.count()
+            ):
                 return sorted(self._written)
             await deferLater(self._clock, _EXPIRY_GRACE_SECONDS)
         return None
@@ -515,8 +527,8 @@ class StoreMigrator:
             # Superseded source changes were skipped, so the target's revision lags.
             # Raise it first, or keys would get lower revisions than on the source.
             await self._raise_revision(backlog.position)
-        batch = Batch()
-        for group in backlog.groups():
+        batch = WriteBatch()
+        for group in backlog.ordered_groups():
             for record in group:
                 await self._add_to_batch(batch, (record,))
             # Write each source revision separately, to preserve their order.
@@ -529,7 +541,7 @@ class StoreMigrator:
         Measure the target's lag, and close the source watch when both clusters' keys
         should be compared again.
         """
-        position = await self._source_position()
+        position = await self._read_source_revision()
         seen_position, seen_applied = self._last_poll
         self._last_poll = position, self._applied
         # Treat an idle watch as caught up even if the source's index is higher. The v2
@@ -548,7 +560,9 @@ class StoreMigrator:
         if is_finished or is_late:
             watch.close()
 
-    async def _add_to_batch(self, batch: Batch, changes: tuple[Record, ...]) -> None:
+    async def _add_to_batch(
+        self, batch: WriteBatch, changes: tuple[Record, ...]
+    ) -> None:
         """Add changes to a batch, writing the batch first if they do not fit."""
         if not batch.has_capacity(changes):
             await self._write(batch)
@@ -561,20 +575,20 @@ class StoreMigrator:
             if not is_few or self._written_bytes > self.tracked_bytes_max:
                 self._written = None
 
-    async def _write(self, batch: Batch) -> None:
+    async def _write(self, batch: WriteBatch) -> None:
         for records in batch.take():
             is_removed = any(record.value is None for record in records)
             if is_removed and not self._is_following:
                 # Before deleting keys that the source lacks, check that the source has
                 # not lost data. This call raises an error if it has.
-                await self._source_position()
+                await self._read_source_revision()
             await self._write_records(records)
 
     async def _write_records(self, records: tuple[Record, ...]) -> None:
         """
         Write records in one request, or one by one if the target rejects the batch.
         """
-        write = self.target.import_all if self.imports else self.target.write
+        write = self.target.import_records if self.imports else self.target.write
         try:
             await write(records)
         except _DENIED:
@@ -587,7 +601,7 @@ class StoreMigrator:
                 await self._write_records((record,))
 
 
-async def pad_revision(
+async def advance_revision_with_writes(
     target: Store, goal: int, mark: str, progress: Callable[[int, int], object]
 ) -> bool:
     """
@@ -604,5 +618,5 @@ async def pad_revision(
     for done in range(0, total, _PADDING_STEP):
         progress(done, total)
         writes = range(min(_PADDING_STEP, total - done))
-        await for_each(writes, lambda _: target.write_marker(mark))
+        await run_concurrently(writes, lambda _: target.write_marker(mark))
     return True

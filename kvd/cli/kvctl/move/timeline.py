@@ -14,7 +14,7 @@ from kvd.cli.kvctl.transfer.records import Record
 _MISSING: Final = 0
 
 
-class Step(NamedTuple):
+class ReplayedWrite(NamedTuple):
     """
     One write to replay on the target: a key's creation or its last modification.
 
@@ -31,7 +31,7 @@ class Step(NamedTuple):
     target_revision: int
 
 
-class Timeline:
+class WriteOrder:
     """
     The revisions at which keys were created and last modified, on source and target.
 
@@ -45,7 +45,7 @@ class Timeline:
     def __init__(self, position: int, *, recreates: bool) -> None:
         self._position = position
         self._recreates = recreates
-        self._steps: list[Step] = []
+        self._steps: list[ReplayedWrite] = []
         self._too_new: list[bytes] = []
 
     def add(self, source: Record, target: Record | None, *, is_equal: bool) -> None:
@@ -60,15 +60,19 @@ class Timeline:
                 self._too_new.append(key)
             return
         if target is None:
-            self._steps.append(Step(created, key, created, True, _MISSING))
+            self._steps.append(ReplayedWrite(created, key, created, True, _MISSING))
         elif self._recreates:
             target_revision = target.revisions.created
-            self._steps.append(Step(created, key, created, True, target_revision))
+            self._steps.append(
+                ReplayedWrite(created, key, created, True, target_revision)
+            )
         if modified <= self._position:
             target_revision = (
                 target.revisions.modified if target and is_equal else _MISSING
             )
-            self._steps.append(Step(modified, key, created, False, target_revision))
+            self._steps.append(
+                ReplayedWrite(modified, key, created, False, target_revision)
+            )
 
     def find_reordered_key(self, source: int, target: int) -> bytes | None:
         """
@@ -83,7 +87,7 @@ class Timeline:
                 return step.key
         return None
 
-    def plan(self, *, is_ahead: bool) -> tuple[list[bytes], list[Step]]:
+    def plan(self, *, is_ahead: bool) -> tuple[list[bytes], list[ReplayedWrite]]:
         """
         Return the keys to delete from the target, and then the writes to replay on it.
 

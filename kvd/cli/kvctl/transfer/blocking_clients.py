@@ -52,7 +52,7 @@ class _BufferedResponse:
 
 
 @attrs.frozen
-class ClusterHttp:
+class BlockingHttpAdapter:
     """
     A replacement for treq that sends a client's requests through :class:`Cluster`.
 
@@ -108,7 +108,7 @@ def connect_cluster(context: Context) -> tuple[Cluster, tuple[str, str] | None]:
 
     :raises CommandError: if the cluster is unreachable or the flags are invalid.
     """
-    if context.text("api") == "2":
+    if context.string_flag("api") == "2":
         return context.cluster, None
     gateway = connect_gateway(context)
     with translate_errors():
@@ -124,7 +124,7 @@ def make_blocking_clients(
 
     :param seconds: the timeout per request, or 0 to use the command's timeout.
     """
-    http = ClusterHttp(cluster, seconds)
+    http = BlockingHttpAdapter(cluster, seconds)
     # Disable the clients' response size limit, because kvctl's transport has its own.
     limits = client.Limits(body_bytes_max=1 << 62)
     v2 = client.Client(Clock(), [_URL], http=http, limits=limits)

@@ -100,7 +100,7 @@ async def create_if_absent(request: Awaitable[object]) -> bool:
     return True
 
 
-async def is_supported(importing: Awaitable[object]) -> bool:
+async def try_import(importing: Awaitable[object]) -> bool:
     """
     Await a request to kvd's key import API. Return False if the cluster does not
     support or permit it.
@@ -116,7 +116,7 @@ async def is_supported(importing: Awaitable[object]) -> bool:
     return True
 
 
-async def for_each(
+async def run_concurrently(
     items: Iterable[T], work: Callable[[T], Coroutine[Any, Any, object]]
 ) -> None:
     """

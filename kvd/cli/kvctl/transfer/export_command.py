@@ -47,10 +47,10 @@ Write = Callable[[bytes], object]
 
 def run(context: Context) -> None:
     """Export the keys, and warn about values that could not be read exactly."""
-    (path,) = context.arguments(
+    (path,) = context.require_arguments(
         1, "export: expected one file, or - for standard output"
     )
-    is_v3 = context.text("api") == "3"
+    is_v3 = context.string_flag("api") == "3"
     try:
         header, records = _read_export(context)
         with _open_output(context, path) as write:
@@ -79,29 +79,37 @@ def _read_export(context: Context) -> tuple[Header, Iterator[Record]]:
     :raises ClusterError: if no endpoint responds. The iterator may raise it too.
     :raises ClientError: if the cluster rejects a request.
     """
-    api, prefix, piecewise = context.text("api"), context.text("prefix"), False
+    api, prefix, piecewise = (
+        context.string_flag("api"),
+        context.string_flag("prefix"),
+        False,
+    )
     cluster, auth = connect_cluster(context)
     if api == "3":
-        side, first = make_blocking_clients(cluster, auth), as_bytes(prefix)
+        clients, first = make_blocking_clients(cluster, auth), as_bytes(prefix)
         # Get the current revision with a read inside the prefix, since the user may
         # lack permission for other keys.
-        index = run_blocking(side.send(side.v3.range, keys_of(first), limit=1)).revision
-        store = V3Store(side, LeaseMirror(side, side), first, index)
-        records = with_lease_ttls(side, iterate_blocking(store.records()))
+        index = run_blocking(
+            clients.send(clients.v3.range, keys_of(first), limit=1)
+        ).revision
+        store = V3Store(clients, LeaseMirror(clients, clients), first, index)
+        records = with_lease_ttls(clients, iterate_blocking(store.records()))
     else:
         prefix, piecewise = normalize_prefix(prefix), context.is_set("piecewise")
-        side = make_blocking_clients(cluster, seconds=context.seconds("wait"))
-        request = side.send(side.v2.get, prefix, recursive=not piecewise, quorum=True)
+        clients = make_blocking_clients(cluster, seconds=context.duration_flag("wait"))
+        request = clients.send(
+            clients.v2.get, prefix, recursive=not piecewise, quorum=True
+        )
         found = run_blocking(request)
         index, top = found.etcd_index, None if piecewise else found.node
-        tree = V2Store(side, prefix, piecewise, implied=False, ages=False)
+        tree = V2Store(clients, prefix, piecewise, implied=False, ages=False)
         records = iterate_blocking(tree.records(top=top))
     warn_about_unexported_keys(context, cluster, prefix)
     return Header(prefix=prefix, index=index, piecewise=piecewise, api=api), records
 
 
 def with_lease_ttls(
-    side: ClusterClients, records: Iterator[Record]
+    clients: ClusterClients, records: Iterator[Record]
 ) -> Iterator[Record]:
     """
     Set each leased record's TTL from its lease, and drop those whose lease has expired.
@@ -110,7 +118,7 @@ def with_lease_ttls(
     @lru_cache(LEASES_MAX)
     def remaining_ttl(lease_id: int) -> int:
         """Return a lease's remaining seconds, or 0 or less if it has expired."""
-        request = side.call("lease/timetolive", ID=lease_id)
+        request = clients.call("lease/timetolive", ID=lease_id)
         return int(run_blocking(request).get("TTL", 0))
 
     for record in records:

@@ -20,12 +20,12 @@ from kvd.cli.kvctl.transfer.blocking_clients import (
 from kvd.cli.kvctl.transfer.export_command import normalize_prefix
 from kvd.cli.kvctl.transfer.import_file import (
     InvalidExportFile,
-    records,
+    read_records,
     records_in_creation_order,
     validate_file,
 )
 from kvd.cli.kvctl.transfer.import_run import ImportRun, ImportStopped
-from kvd.cli.kvctl.transfer.record_writer import Outcome, RecordWriter, Store
+from kvd.cli.kvctl.transfer.record_writer import ImportOutcome, RecordWriter, Store
 from kvd.cli.kvctl.transfer.records import Header
 from kvd.cli.kvctl.transfer.v2_store import V2Store
 from kvd.cli.kvctl.transfer.v3_store import LeaseMirror, V3Store
@@ -42,10 +42,10 @@ def run(context: Context) -> int:
     """
     Import the file, and return exit status 0, or 1 for conflicts or omitted records.
     """
-    on_conflict = _conflict_outcome(context)
+    on_conflict = _parse_conflict_policy(context)
     with _open_input(context) as file:
         try:
-            header, count = validate_file(file, context.text("api"))
+            header, count = validate_file(file, context.string_flag("api"))
         except InvalidExportFile as broken:
             lines = "\n".join(
                 f"{context.args[0]}: {printable(item)}" for item in broken.problems
@@ -55,12 +55,16 @@ def run(context: Context) -> int:
 
 
 def _import(
-    context: Context, file: BinaryIO, header: Header, count: int, on_conflict: Outcome
+    context: Context,
+    file: BinaryIO,
+    header: Header,
+    count: int,
+    on_conflict: ImportOutcome,
 ) -> int:
     writer = _make_writer(context, header, on_conflict)
-    jobs = context.number("jobs")
+    jobs = context.int_flag("jobs")
     ordered = not (context.is_set("unordered") or context.is_set("dry-run"))
-    read = records_in_creation_order if ordered else records
+    read = records_in_creation_order if ordered else read_records
     with (
         ThreadPoolExecutor(jobs, thread_name_prefix="kvctl") as executor,
         progress_bar(context, "import", count) as advance,
@@ -69,14 +73,14 @@ def _import(
             writer,
             executor,
             jobs=jobs,
-            stop_at_conflict=on_conflict is Outcome.CONFLICT
+            stop_at_conflict=on_conflict is ImportOutcome.CONFLICT
             and not context.is_set("dry-run"),
             done=advance,
             ordered=ordered,
         )
         stopped: BaseException | None = None
         try:
-            import_run.run(read(file, context.text("api")))
+            import_run.run(read(file, context.string_flag("api")))
         except (
             ImportStopped,
             ClusterError,
@@ -88,7 +92,7 @@ def _import(
 
 
 def _make_writer(
-    context: Context, header: Header, on_conflict: Outcome
+    context: Context, header: Header, on_conflict: ImportOutcome
 ) -> RecordWriter:
     """
     Create the record writer for the selected API version.
@@ -97,22 +101,22 @@ def _make_writer(
     """
     cluster, auth = connect_cluster(context)
 
-    def connect() -> Store:
+    def connect_store() -> Store:
         """
         Create the cluster client for one thread, with its own random endpoint order.
         """
         own = copy(cluster)
         own.reshuffle()
-        side = make_blocking_clients(own, auth)
+        clients = make_blocking_clients(own, auth)
         if header.api == "2":
-            return V2Store(side)
-        return V3Store(side, LeaseMirror(side, side))
+            return V2Store(clients)
+        return V3Store(clients, LeaseMirror(clients, clients))
 
-    prefix = context.text("prefix")
+    prefix = context.string_flag("prefix")
     if prefix and header.api == "2":
         prefix = normalize_prefix(prefix)
     return RecordWriter(
-        connect,
+        connect_store,
         header,
         prefix or header.prefix,
         on_conflict,
@@ -132,7 +136,7 @@ def _print_report(
     """
     would, counts = "would be " if context.is_set("dry-run") else "", import_run.counts
     summary = ", ".join(
-        f"{counts[item]} {would}{item.value}" for item in Outcome if counts[item]
+        f"{counts[item]} {would}{item.value}" for item in ImportOutcome if counts[item]
     )
     context.print_lines(f"{summary or 'nothing imported'}; {count} in the file")
     for note in import_run.notes:
@@ -146,29 +150,29 @@ def _print_report(
             raise stopped
         if isinstance(stopped, ClusterError):
             raise etcdctl_error(stopped)
-        is_rejected = not counts[Outcome.CONFLICT]
+        is_rejected = not counts[ImportOutcome.CONFLICT]
         status = SERVER_ERROR if is_rejected else EXIT_INCOMPLETE
         raise CommandError(f"kvctl: {printable(str(stopped))}", status)
-    missing = counts[Outcome.CONFLICT] + counts[Outcome.LEFT_OUT]
+    missing = counts[ImportOutcome.CONFLICT] + counts[ImportOutcome.LEFT_OUT]
     return EXIT_INCOMPLETE if missing else 0
 
 
-def _conflict_outcome(context: Context) -> Outcome:
+def _parse_conflict_policy(context: Context) -> ImportOutcome:
     """
     Validate the flags, and return what to do if a key exists with other content.
 
     :raises CommandError: if the flags are invalid.
     """
-    context.arguments(1, "import: expected one file, or - for standard input")
-    if not JOBS_RANGE[0] <= context.number("jobs") <= JOBS_RANGE[1]:
+    context.require_arguments(1, "import: expected one file, or - for standard input")
+    if not JOBS_RANGE[0] <= context.int_flag("jobs") <= JOBS_RANGE[1]:
         raise CommandError(
             f"import: --jobs must be between {JOBS_RANGE[0]} and {JOBS_RANGE[1]}"
         )
     if context.is_set("overwrite") and context.is_set("skip"):
         raise CommandError("import: --overwrite and --skip are mutually exclusive")
     if context.is_set("overwrite"):
-        return Outcome.REPLACED
-    return Outcome.SKIPPED if context.is_set("skip") else Outcome.CONFLICT
+        return ImportOutcome.REPLACED
+    return ImportOutcome.SKIPPED if context.is_set("skip") else ImportOutcome.CONFLICT
 
 
 @contextmanager

@@ -56,7 +56,7 @@ def validate_file(file: BinaryIO, api: str = "2") -> tuple[Header, int]:
     return validator.header, validator.count
 
 
-def records(file: BinaryIO, api: str = "2") -> Iterator[tuple[int, Record]]:
+def read_records(file: BinaryIO, api: str = "2") -> Iterator[tuple[int, Record]]:
     """
     Yield the line number and record of each key in a validated file.
 
@@ -70,7 +70,7 @@ def records(file: BinaryIO, api: str = "2") -> Iterator[tuple[int, Record]]:
 
 def records_in_creation_order(file: BinaryIO, api: str) -> Iterator[tuple[int, Record]]:
     """
-    Like :func:`records`, but yield the keys in creation order.
+    Like :func:`read_records`, but yield the keys in creation order.
 
     Values are not kept in memory for sorting.
     """

@@ -11,7 +11,7 @@ from typing import Final
 
 import attrs
 
-from kvd.cli.kvctl.transfer.record_writer import Outcome, RecordWriter
+from kvd.cli.kvctl.transfer.record_writer import ImportOutcome, RecordWriter
 from kvd.cli.kvctl.transfer.records import Record
 from kvd.client import ClientError
 
@@ -46,7 +46,7 @@ class ImportRun:
     _stop_at_conflict: bool = attrs.field(kw_only=True)
     _done: Callable[[int], object] = attrs.field(kw_only=True)
     _ordered: bool = attrs.field(default=False, kw_only=True)
-    counts: Counter[Outcome] = attrs.field(factory=Counter, init=False)
+    counts: Counter[ImportOutcome] = attrs.field(factory=Counter, init=False)
     line: int = attrs.field(default=1, init=False)
     notes: list[str] = attrs.field(factory=list, init=False)
 
@@ -74,7 +74,7 @@ class ImportRun:
         self._write_group(group)
 
     def _write_group(self, group: Sequence[tuple[int, Record]]) -> None:
-        put, futures = self._writer.put, list[Future[Outcome]]()
+        put, futures = self._writer.put, list[Future[ImportOutcome]]()
         try:
             for _, record in group:
                 futures.append(self._executor.submit(put, record))
@@ -89,7 +89,9 @@ class ImportRun:
             raise end
 
     def _count_outcomes(
-        self, group: Sequence[tuple[int, Record]], futures: Sequence[Future[Outcome]]
+        self,
+        group: Sequence[tuple[int, Record]],
+        futures: Sequence[Future[ImportOutcome]],
     ) -> BaseException | None:
         """
         Count the results of one group of writes, and return any error that stops the
@@ -105,12 +107,12 @@ class ImportRun:
             elif error is None:
                 outcome = future.result()
                 self.counts[outcome] += 1
-                if self._stop_at_conflict and outcome is Outcome.CONFLICT:
+                if self._stop_at_conflict and outcome is ImportOutcome.CONFLICT:
                     error = ImportStopped(
                         f"{location} already exists with different content; use "
                         "--overwrite or --skip"
                     )
-                elif outcome in {Outcome.CONFLICT, Outcome.LEFT_OUT}:
+                elif outcome in {ImportOutcome.CONFLICT, ImportOutcome.LEFT_OUT}:
                     self.notes.append(f"{location}: {outcome.value}")
                     del self.notes[NOTES_MAX:]
             end = end or error

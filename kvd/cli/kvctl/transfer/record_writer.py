@@ -13,14 +13,14 @@ import attrs
 from kvd.cli.kvctl.gateway import as_bytes
 from kvd.cli.kvctl.transfer.blocking_clients import run_blocking
 from kvd.cli.kvctl.transfer.records import Header, Record
-from kvd.cli.kvctl.transfer.v2_store import V2Store, encode_lossy
+from kvd.cli.kvctl.transfer.v2_store import V2Store, encode_with_replacement
 from kvd.cli.kvctl.transfer.v3_store import V3Store
 from kvd.client import NotADirectory, NotAFile
 
 Store: TypeAlias = V2Store | V3Store
 
 
-class Outcome(Enum):
+class ImportOutcome(Enum):
     """The result of importing one record."""
 
     CREATED = "created"
@@ -47,7 +47,7 @@ class RecordWriter:
     _connect: Callable[[], Store]
     _header: Header
     _prefix: str
-    _otherwise: Outcome
+    _otherwise: ImportOutcome
     _lossy: bool = attrs.field(default=False, kw_only=True)
     _dry: bool = attrs.field(default=False, kw_only=True)
     _thread_local: local = attrs.field(factory=local, init=False)
@@ -59,7 +59,7 @@ class RecordWriter:
             source, prefix = source.rstrip(b"/"), prefix.rstrip(b"/")
         return prefix + record.key.removeprefix(source)
 
-    def put(self, record: Record) -> Outcome:
+    def put(self, record: Record) -> ImportOutcome:
         """
         Write one record.
 
@@ -68,7 +68,7 @@ class RecordWriter:
         :raises ClusterError: if no endpoint responds.
         """
         if record.lossy and not self._lossy:
-            return Outcome.LEFT_OUT
+            return ImportOutcome.LEFT_OUT
         if not hasattr(self._thread_local, "store"):
             self._thread_local.store = self._connect()
         moved = attrs.evolve(
@@ -76,27 +76,27 @@ class RecordWriter:
         )
         return run_blocking(self._put(self._thread_local.store, moved))
 
-    async def _put(self, store: Store, record: Record) -> Outcome:
+    async def _put(self, store: Store, record: Record) -> ImportOutcome:
         try:
             existing = await (
                 store.find(record.key) if self._dry else store.create(record)
             )
             if existing is None:
-                return Outcome.CREATED
+                return ImportOutcome.CREATED
             if await self._has_same_content(store, record, existing):
-                return Outcome.UNCHANGED
+                return ImportOutcome.UNCHANGED
             # Never delete a directory in order to write a key in its place.
             may_replace = existing.key != record.key + b"/"
-            if self._otherwise is Outcome.REPLACED and may_replace:
+            if self._otherwise is ImportOutcome.REPLACED and may_replace:
                 if not self._dry:
                     await store.replace(record, existing)
-                return Outcome.REPLACED
+                return ImportOutcome.REPLACED
         # A conflict: a directory was just created at this key, or a parent is not a
         # directory.
         except (NotAFile, NotADirectory):
             pass
-        is_skipped = self._otherwise is Outcome.SKIPPED
-        return Outcome.SKIPPED if is_skipped else Outcome.CONFLICT
+        is_skipped = self._otherwise is ImportOutcome.SKIPPED
+        return ImportOutcome.SKIPPED if is_skipped else ImportOutcome.CONFLICT
 
     async def _has_same_content(
         self, store: Store, record: Record, existing: Record
@@ -106,7 +106,10 @@ class RecordWriter:
         if not existing.lossy or not isinstance(store, V2Store):
             return record.value == existing.value
         value = record.value or b""
-        if encode_lossy(value.decode(errors="surrogateescape")) != existing.value:
+        if (
+            encode_with_replacement(value.decode(errors="surrogateescape"))
+            != existing.value
+        ):
             return False
         # The v2 API cannot return invalid UTF-8, so let the server compare the value.
         return self._dry or not value or await store.has_value(record)

@@ -14,8 +14,8 @@ from kvd.cli.kvctl.transfer.clients import (
     MARKER,
     ClusterClients,
     KeyFilter,
-    for_each,
-    is_supported,
+    run_concurrently,
+    try_import,
 )
 from kvd.cli.kvctl.transfer.records import REPLACEMENT, Record, Revisions
 from kvd.client import (
@@ -56,7 +56,7 @@ class V2Store:
     supports_partial_reads = False
     history_length = 1000
 
-    _side: ClusterClients
+    _clients: ClusterClients
     _top: str = "/"
     _piecewise: bool = False
     _implied: bool = True
@@ -64,7 +64,7 @@ class V2Store:
     size: int = attrs.field(default=0, init=False)
 
     @property
-    def title(self) -> str:
+    def display_name(self) -> str:
         return "v2" if self._top == "/" else f"v2 {self._top}"
 
     @property
@@ -77,7 +77,7 @@ class V2Store:
         return self._top != "/"
 
     async def cluster_id(self) -> str:
-        return (await self._side.send(self._side.v2.get, "/")).cluster_id
+        return (await self._clients.send(self._clients.v2.get, "/")).cluster_id
 
     async def read_marker(self) -> tuple[int, str]:
         """
@@ -86,7 +86,7 @@ class V2Store:
         That key marks a cluster as the target of an unfinished migration.
         """
         try:
-            found = await self._side.send(self._side.v2.get, _MARKER, quorum=True)
+            found = await self._clients.send(self._clients.v2.get, _MARKER, quorum=True)
         except KeyNotFound as absent:
             return absent.index, ""
         return found.etcd_index, found.node.value or ""
@@ -98,7 +98,7 @@ class V2Store:
         An empty ``cluster_id`` deletes the marker key.
         """
         if cluster_id:
-            await self._side.send(self._side.v2.set, _MARKER, cluster_id)
+            await self._clients.send(self._clients.v2.set, _MARKER, cluster_id)
         else:
             await self._delete_key(_MARKER)
 
@@ -110,7 +110,7 @@ class V2Store:
         """
         revisions = Revisions(index, index)
         marker = Record(_MARKER.encode(), cluster_id.encode(), revisions=revisions)
-        return await is_supported(self._import_record(marker))
+        return await try_import(self._import_record(marker))
 
     async def compact(self) -> None:
         """Do nothing, because the v2 event history cannot be compacted on request."""
@@ -135,7 +135,7 @@ class V2Store:
         :param top: the store's top node, if it has already been read recursively.
         """
         self.size = 0
-        now = self._side.v3.clock.seconds if self._ages else float
+        now = self._clients.v3.clock.seconds if self._ages else float
         # A stack of (node, whether its descendants are loaded, time when it was read).
         stack = [(top or Node(self._top, dir=True), top is not None, now())]
         while stack:
@@ -166,9 +166,11 @@ class V2Store:
         Return the node and whether the read was recursive, or None if the key does not
         exist.
         """
-        get = self._side.v2.get
+        get = self._clients.v2.get
         try:
-            found = await self._side.send(get, key, quorum=True, recursive=is_recursive)
+            found = await self._clients.send(
+                get, key, quorum=True, recursive=is_recursive
+            )
         except KeyNotFound:
             return None
         except BadResponse:  # the response exceeds the client's size limit
@@ -184,7 +186,7 @@ class V2Store:
         found = await self._read(key, is_recursive=False)
         return None if found is None else _node_to_record(found[0])
 
-    async def find_all(self, keys: Sequence[bytes]) -> list[Record]:
+    async def read_keys(self, keys: Sequence[bytes]) -> list[Record]:
         """Read the given keys, skipping missing keys and directories."""
         found: list[Record] = []
 
@@ -194,11 +196,11 @@ class V2Store:
                 if record is not None and record.key == key:
                     found.append(record)
 
-        await for_each(keys, find)
+        await run_concurrently(keys, find)
         return found
 
     def watch(self, after: int) -> Watch:
-        return self._side.v2.watch(
+        return self._clients.v2.watch(
             self._top, recursive=True, after_index=after, relist=False
         )
 
@@ -217,9 +219,11 @@ class V2Store:
         expiring = [it for it in records if self.is_directory(it) and it.ttl]
         for directory in expiring:
             await self._write_record(directory)
-        await for_each([it for it in records if it not in expiring], self._write_record)
+        await run_concurrently(
+            [it for it in records if it not in expiring], self._write_record
+        )
 
-    async def import_all(self, records: tuple[Record, ...]) -> None:
+    async def import_records(self, records: tuple[Record, ...]) -> None:
         """
         Write records through kvd's import API, which preserves their source indexes.
         """
@@ -227,11 +231,11 @@ class V2Store:
         # imported key.
         await self.write(tuple(record for record in records if record.value is None))
         kept = [record for record in records if record.value is not None]
-        await for_each(kept, self._import_record)
+        await run_concurrently(kept, self._import_record)
 
     async def _import_record(self, record: Record) -> None:
-        await self._side.send(
-            self._side.v2.import_node,
+        await self._clients.send(
+            self._clients.v2.import_node,
             record.key,
             None if self.is_directory(record) else record.value,
             created_index=record.revisions.created,
@@ -247,11 +251,13 @@ class V2Store:
         if modified > created and not self.is_directory(record):
             with suppress(KeyNotFound):  # unlike a set, an update keeps createdIndex
                 await self._send_record(
-                    record, self._side.v2.update, self._side.v2.set_dir
+                    record, self._clients.v2.update, self._clients.v2.set_dir
                 )
                 return
         try:
-            await self._send_record(record, self._side.v2.set, self._side.v2.set_dir)
+            await self._send_record(
+                record, self._clients.v2.set, self._clients.v2.set_dir
+            )
         except NotAFile:
             if not record.key.endswith(b"/"):
                 raise
@@ -271,19 +277,19 @@ class V2Store:
         # Use a TTL of at least 1 second, because 0 would mean no expiry.
         ttl = None if record.ttl is None else max(1, record.ttl)
         if record.key.endswith(b"/"):
-            await self._side.send(to_directory, record.key, ttl=ttl)
+            await self._clients.send(to_directory, record.key, ttl=ttl)
         else:
-            await self._side.send(to_key, record.key, record.value, ttl=ttl)
+            await self._clients.send(to_key, record.key, record.value, ttl=ttl)
 
     async def _delete_key(self, key: Text) -> None:
         with suppress(KeyNotFound):
-            await self._side.send(self._side.v2.delete, key, recursive=True)
+            await self._clients.send(self._clients.v2.delete, key, recursive=True)
 
     async def create(self, record: Record) -> Record | None:
         """
         Create a key and return None, or return the existing record if there is one.
         """
-        client = self._side.v2
+        client = self._clients.v2
         try:
             await self._send_record(record, client.create, client.mkdir)
         # The create failed because the key exists, so return its record. If it was
@@ -298,7 +304,7 @@ class V2Store:
 
         :raises NotAFile: if a directory was created at that key in the meantime.
         """
-        client = self._side.v2
+        client = self._clients.v2
         is_kept = existing.key == record.key
         to_directory = client.update_dir if is_kept else client.set_dir
         await self._send_record(record, client.set, to_directory)
@@ -308,7 +314,7 @@ class V2Store:
         Check a key's exact value with a compare-and-swap, which works for invalid
         UTF-8.
         """
-        swap = partial(self._side.v2.compare_and_swap, prev_value=record.value)
+        swap = partial(self._clients.v2.compare_and_swap, prev_value=record.value)
         try:
             await self._send_record(record, swap, swap)
         except CompareFailed:
@@ -316,7 +322,7 @@ class V2Store:
         return True
 
 
-class MigratedStore(V2Store):
+class V2AsV3Store(V2Store):
     """
     A v2 tree presented as v3 keys, as ``etcdctl migrate`` would convert it.
 
@@ -331,8 +337,8 @@ class MigratedStore(V2Store):
             if not record.key.endswith(b"/"):
                 yield attrs.evolve(record, ttl=None)
 
-    async def find_all(self, keys: Sequence[bytes]) -> list[Record]:
-        found = await super().find_all(keys)
+    async def read_keys(self, keys: Sequence[bytes]) -> list[Record]:
+        found = await super().read_keys(keys)
         return [attrs.evolve(record, ttl=None) for record in found]
 
     def decode_event(self, event: Event) -> tuple[int, tuple[Record, ...]]:
@@ -347,7 +353,7 @@ class MigratedStore(V2Store):
         return index, tuple(attrs.evolve(record, ttl=None) for record in keys)
 
 
-def encode_lossy(text: str) -> bytes:
+def encode_with_replacement(text: str) -> bytes:
     """
     Encode text as the v2 API would return it, replacing lone surrogates with U+FFFD.
     """
@@ -356,11 +362,11 @@ def encode_lossy(text: str) -> bytes:
 
 def _key_bytes(node: Node) -> bytes:
     """Return a node's key as bytes, with a trailing slash for a directory."""
-    return encode_lossy(node.key) + (b"/" if node.dir else b"")
+    return encode_with_replacement(node.key) + (b"/" if node.dir else b"")
 
 
 def _node_to_record(node: Node) -> Record:
-    key, value = _key_bytes(node), encode_lossy(node.value or "")
+    key, value = _key_bytes(node), encode_with_replacement(node.value or "")
     ttl = node.ttl if node.expiration else None
     lossy = _REPLACED in key or _REPLACED in value
     revisions = Revisions(node.created_index, node.modified_index)

@@ -14,8 +14,8 @@ from kvd.cli.kvctl.transfer.clients import (
     ClusterClients,
     KeyFilter,
     create_if_absent,
-    for_each,
-    is_supported,
+    run_concurrently,
+    try_import,
 )
 from kvd.cli.kvctl.transfer.records import Record, Revisions
 from kvd.client import BadResponse
@@ -67,13 +67,15 @@ class LeaseMirror:
         """The number of leases that are being kept alive on the target."""
         return len(self._due)
 
-    async def copy(self) -> None:
+    async def copy_all(self) -> None:
         """
         Grant all of the source's leases on the target, including those without keys.
         """
         found = await self._source.call("lease/leases")
         ids = (int(item["ID"]) for item in found.get("leases", ()))
-        await for_each([item for item in ids if not self.has(item)], self.grant)
+        await run_concurrently(
+            [item for item in ids if not self.is_mirrored(item)], self.grant
+        )
 
     async def grant(self, lease_id: int, ttl: int | None = None) -> None:
         """
@@ -82,7 +84,7 @@ class LeaseMirror:
         :param ttl: defaults to the granted TTL on the source. Nothing is granted if the
             lease has expired there.
         """
-        if self.has(lease_id):
+        if self.is_mirrored(lease_id):
             return
         if ttl is None and not (ttl := await self.source_ttl(lease_id)):
             return
@@ -92,7 +94,7 @@ class LeaseMirror:
         # An existing lease may be about to expire, so renew it immediately.
         self._schedule_renewal(lease_id, ttl if is_new else 0)
 
-    def has(self, lease_id: int) -> bool:
+    def is_mirrored(self, lease_id: int) -> bool:
         """
         Return whether the target has this lease. ID 0, for no lease, is always valid.
         """
@@ -106,7 +108,7 @@ class LeaseMirror:
         """Renew the leases for which a third of the TTL has elapsed."""
         now = self._target.v3.clock.seconds()
         due = [item for item, seconds in self._due.items() if seconds <= now]
-        await for_each(due, self._renew)
+        await run_concurrently(due, self._renew)
 
     async def _renew(self, lease_id: int) -> None:
         ttl = await self.source_ttl(lease_id)
@@ -143,14 +145,14 @@ class V3Store:
     is_subtree = False
     history_length = 0
 
-    _side: ClusterClients
+    _clients: ClusterClients
     _leases: LeaseMirror
     _first: bytes = b""
     _revision: int = 0
     size: int = attrs.field(default=0, init=False)
 
     @property
-    def title(self) -> str:
+    def display_name(self) -> str:
         return f"v3 {self._first.decode(errors='replace')}".strip()
 
     @property
@@ -158,7 +160,7 @@ class V3Store:
         return MARKER.encode() + self._first
 
     async def cluster_id(self) -> str:
-        found = await self._side.call("cluster/member/list")
+        found = await self._clients.call("cluster/member/list")
         return f"{int(found['header']['cluster_id']):x}"
 
     async def read_marker(self) -> tuple[int, str]:
@@ -167,7 +169,7 @@ class V3Store:
 
         That key marks a cluster as the target of an unfinished migration.
         """
-        found = await self._side.send(self._side.v3.range, self._marker_key)
+        found = await self._clients.send(self._clients.v3.range, self._marker_key)
         return found.revision, found.kvs[0].text if found.kvs else ""
 
     async def write_marker(self, cluster_id: str) -> None:
@@ -176,9 +178,9 @@ class V3Store:
 
         An empty ``cluster_id`` deletes the marker key.
         """
-        key, client = self._marker_key, self._side.v3
+        key, client = self._marker_key, self._clients.v3
         then = [Put(key, cluster_id) if cluster_id else Delete(key)]
-        await self._side.send(client.txn, then=then, idempotent=True)
+        await self._clients.send(client.txn, then=then, idempotent=True)
 
     async def import_marker(self, cluster_id: str, revision: int) -> bool:
         """
@@ -188,13 +190,13 @@ class V3Store:
         """
         revisions = Revisions(revision, revision, 1)
         marker = Record(self._marker_key, cluster_id.encode(), revisions=revisions)
-        return await is_supported(self._import_records([marker]))
+        return await try_import(self._send_import([marker]))
 
     async def compact(self) -> None:
         """Compact the history up to the current revision."""
         revision, _ = await self.read_marker()
         with suppress(Compacted):
-            await self._side.send(self._side.v3.compact, revision)
+            await self._clients.send(self._clients.v3.compact, revision)
 
     def is_directory(self, _: Record) -> bool:
         return False
@@ -202,7 +204,7 @@ class V3Store:
     async def count(self) -> int:
         _, mark = await self.read_marker()
         keys = prefix(self._first)
-        found = await self._side.send(self._side.v3.range, keys, limit=1)
+        found = await self._clients.send(self._clients.v3.range, keys, limit=1)
         return found.count - (bool(mark) and not self._first)
 
     async def records(self, only: KeyFilter = None) -> AsyncIterator[Record]:
@@ -216,7 +218,7 @@ class V3Store:
         if only is not None:
             for first in range(0, len(only), _KEYS_PER_TXN):
                 reads = [Get(key) for key in only[first : first + _KEYS_PER_TXN]]
-                done = await self._side.send(self._side.v3.txn, then=reads)
+                done = await self._clients.send(self._clients.v3.txn, then=reads)
                 for kv in (kv for found in done.results for kv in found.kvs):
                     yield _kv_to_record(kv)
             return
@@ -240,8 +242,8 @@ class V3Store:
         """Read one page of keys, reducing the limit if the response is too large."""
         while True:
             try:
-                return await self._side.send(
-                    self._side.v3.range, keys, limit=limit, revision=self._revision
+                return await self._clients.send(
+                    self._clients.v3.range, keys, limit=limit, revision=self._revision
                 )
             except BadResponse:
                 if limit == 1:
@@ -252,17 +254,17 @@ class V3Store:
         """Read one key, or return None if it does not exist."""
         return await anext(self.records([key]), None)
 
-    async def find_all(self, keys: Sequence[bytes]) -> list[Record]:
+    async def read_keys(self, keys: Sequence[bytes]) -> list[Record]:
         """Read the given keys, skipping those that do not exist."""
         return [record async for record in self.records(keys)]
 
     def watch(self, after: int) -> Watch:
-        return self._side.v3.watch(prefix(self._first), after=after, relist=False)
+        return self._clients.v3.watch(prefix(self._first), after=after, relist=False)
 
     def watch_expiries(self, after: int) -> Watch:
         """Watch with previous key-values included, which :meth:`is_expiry` needs."""
         keys = prefix(self._first)
-        return self._side.v3.watch(keys, after=after, previous=True, relist=False)
+        return self._clients.v3.watch(keys, after=after, previous=True, relist=False)
 
     async def is_expiry(self, change: Changes) -> bool:
         """Return whether a change only deletes the keys of one expired lease."""
@@ -282,7 +284,7 @@ class V3Store:
         """Write records in one transaction, skipping those whose lease has expired."""
         await self._write(records)
 
-    async def import_all(self, records: tuple[Record, ...]) -> None:
+    async def import_records(self, records: tuple[Record, ...]) -> None:
         """
         Write records through kvd's import API, which preserves their source revisions
         and versions.
@@ -291,9 +293,9 @@ class V3Store:
         if deleted:
             await self._write(deleted)
         kept = tuple(record for record in records if record.value is not None)
-        await self._write_with_leases(kept, self._import_records)
+        await self._write_with_leases(kept, self._send_import)
 
-    async def _import_records(self, records: Sequence[Record]) -> None:
+    async def _send_import(self, records: Sequence[Record]) -> None:
         kvs = [
             {
                 "key": record.key,
@@ -306,7 +308,7 @@ class V3Store:
             for record in records
         ]
         if kvs:
-            await self._side.call("kvd/import", kvs=kvs)
+            await self._clients.call("kvd/import", kvs=kvs)
 
     async def create(self, record: Record) -> Record | None:
         """
@@ -336,8 +338,8 @@ class V3Store:
                 else Put(item.key, item.value, lease=item.lease)
                 for item in writable
             ]
-            return await self._side.send(
-                self._side.v3.txn, then=operations, idempotent=True, **condition
+            return await self._clients.send(
+                self._clients.v3.txn, then=operations, idempotent=True, **condition
             )
 
         return await self._write_with_leases(records, send)
@@ -355,8 +357,12 @@ class V3Store:
         leased = {item.lease: item.ttl for item in records if item.value is not None}
         tries = 0
         while True:
-            await for_each(leased.items(), lambda lease: self._leases.grant(*lease))
-            writable = [item for item in records if self._leases.has(item.lease)]
+            await run_concurrently(
+                leased.items(), lambda lease: self._leases.grant(*lease)
+            )
+            writable = [
+                item for item in records if self._leases.is_mirrored(item.lease)
+            ]
             try:
                 return await send(writable)
             # A record's lease expired before the write arrived, so retry without the

@@ -43,7 +43,7 @@ def _send_auth_change(
     print_response(context, response, [done])
 
 
-def _make_change_handler(method: str, fields: str, done: str) -> CommandHandler:
+def _make_auth_command(method: str, fields: str, done: str) -> CommandHandler:
     """
     Return a command handler that copies its arguments into a v3 request's fields.
 
@@ -70,7 +70,7 @@ def _list_accounts(context: Context) -> None:
     print_response(context, response, response.get(f"{kind}s", ()))
 
 
-def _new_password(context: Context, name: str) -> str:
+def _prompt_new_password(context: Context, name: str) -> str:
     """Prompt for a password, twice on a terminal."""
     password = prompt_password(context.streams, f"Password of {name}: ")
     is_typed = context.streams.stdin.isatty()
@@ -88,7 +88,9 @@ def _password_field(password: str) -> Message:
 def _add_user(context: Context) -> None:
     name, colon, password = _require_arguments(context, 1)[0].partition(":")
     if not context.is_set("no-password"):
-        fields = _password_field(password if colon else _new_password(context, name))
+        fields = _password_field(
+            password if colon else _prompt_new_password(context, name)
+        )
     elif colon:
         raise usage_error("user add command takes no password with `--no-password`")
     else:
@@ -100,7 +102,7 @@ def _add_user(context: Context) -> None:
 
 def _change_password(context: Context) -> None:
     (name,) = _require_arguments(context, 1)
-    message = {"name": name, **_password_field(_new_password(context, name))}
+    message = {"name": name, **_password_field(_prompt_new_password(context, name))}
     _send_auth_change(context, "user/changepw", message, "Password updated")
 
 
@@ -185,23 +187,23 @@ def _show_status(context: Context) -> None:
 
 HANDLERS: Final[dict[str, CommandHandler]] = {
     "user add": _add_user,
-    "user delete": _make_change_handler("user/delete", "name", "User {} deleted"),
+    "user delete": _make_auth_command("user/delete", "name", "User {} deleted"),
     "user get": _show_user,
     "user list": _list_accounts,
     "user passwd": _change_password,
-    "user grant-role": _make_change_handler(
+    "user grant-role": _make_auth_command(
         "user/grant", "user role", "Role {1} is granted to user {0}"
     ),
-    "user revoke-role": _make_change_handler(
+    "user revoke-role": _make_auth_command(
         "user/revoke", "name role", "Role {1} is revoked from user {0}"
     ),
-    "role add": _make_change_handler("role/add", "name", "Role {} created"),
-    "role delete": _make_change_handler("role/delete", "role", "Role {} deleted"),
+    "role add": _make_auth_command("role/add", "name", "Role {} created"),
+    "role delete": _make_auth_command("role/delete", "role", "Role {} deleted"),
     "role get": _show_role,
     "role list": _list_accounts,
     "role grant-permission": _grant_permission,
     "role revoke-permission": _revoke_permission,
     "auth enable": _enable_auth,
-    "auth disable": _make_change_handler("disable", "", "Authentication Disabled"),
+    "auth disable": _make_auth_command("disable", "", "Authentication Disabled"),
     "auth status": _show_status,
 }

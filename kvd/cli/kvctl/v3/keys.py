@@ -28,13 +28,13 @@ def put(context: Context) -> None:
     missing = "put command needs 1 argument and input from stdin or 2 arguments"
     if not context.args:
         raise usage_error(missing)
-    if revision := context.number("from-revision"):
+    if revision := context.int_flag("from-revision"):
         _put_from_revision(context, revision)
         return
     message = {
         "key": as_bytes(context.args[0]),
         "value": as_bytes(value_argument(context, usage_error(missing))),
-        "lease": parse_int64(context.text("lease"), _BAD_LEASE),
+        "lease": parse_int64(context.string_flag("lease"), _BAD_LEASE),
     }
     print_response(context, connect_gateway(context).call("kv/put", message), ["OK"])
 
@@ -46,7 +46,7 @@ def _put_from_revision(context: Context, revision: int) -> None:
     if len(context.args) > 1:
         raise usage_error("put command does not accept a value with `--from-revision`")
     key = {"key": as_bytes(context.args[0])}
-    lease = parse_int64(context.text("lease"), _BAD_LEASE)
+    lease = parse_int64(context.string_flag("lease"), _BAD_LEASE)
     gateway = connect_gateway(context)
     old = gateway.call("kv/range", {**key, "revision": revision}, reads=True)
     if not old.get("kvs"):
@@ -67,8 +67,8 @@ def get(context: Context) -> None:
     """Read a key, or a range of keys."""
     message = {
         **key_range_fields(context),
-        "limit": context.number("limit"),
-        "revision": context.number("rev"),
+        "limit": context.int_flag("limit"),
+        "revision": context.int_flag("rev"),
         "keys_only": context.is_set("keys-only"),
     }
     gateway = connect_gateway(context)

@@ -26,7 +26,7 @@ _KEYS_PER_PAGE: Final = 1000
 _VALUES_PER_PAGE: Final = 100
 
 
-def scan(
+def scan_prefix(
     gateway: Gateway,
     prefix: bytes,
     *,
@@ -62,9 +62,9 @@ def run(context: Context) -> None:
     directory = context.args[0].rstrip("/") + "/" if context.args else ""
     gateway = connect_gateway(context, "simple")
     if context.is_set("tree") or context.is_set("values"):
-        kvs = scan(gateway, as_bytes(directory), values=context.is_set("values"))
+        kvs = scan_prefix(gateway, as_bytes(directory), values=context.is_set("values"))
         print_tree(
-            context, build_tree(directory, kvs, context.number("response-bytes-max"))
+            context, build_tree(directory, kvs, context.int_flag("response-bytes-max"))
         )
         return
 
@@ -75,7 +75,9 @@ def run(context: Context) -> None:
         return prefix_range_end(child) if child.endswith(b"/") else key + b"\0"
 
     shown = ""
-    for kv in scan(gateway, as_bytes(directory), values=False, next_key=next_key):
+    for kv in scan_prefix(
+        gateway, as_bytes(directory), values=False, next_key=next_key
+    ):
         child = _direct_child(decode_base64_text(kv["key"]), directory)
         if child != shown:
             context.print_lines(child)

@@ -29,7 +29,7 @@ def run(context: Context, pause: Callable[[float], object] = time.sleep) -> None
         if end:
             raise usage_error("`range_end` and `--prefix` are mutually exclusive")
         key, end = key or b"\0", prefix_range_end(key)
-    request = {"key": key, "range_end": end, "start_revision": context.number("rev")}
+    request = {"key": key, "range_end": end, "start_revision": context.int_flag("rev")}
     gateway = connect_gateway(context)
     has_started = False
     while True:

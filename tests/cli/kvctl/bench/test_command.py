@@ -7,7 +7,7 @@ import json
 import pytest
 
 from kvd.cli.kvctl.bench.command import remove_keys
-from kvd.cli.kvctl.bench.keyspaces import V2Keys
+from kvd.cli.kvctl.bench.keyspaces import V2Keyspace
 from kvd.cli.kvctl.bench.load import LoadResult
 from kvd.cli.kvctl.bench.report import build_report, format_report
 from kvd.cli.kvctl.errors import EndpointFailed
@@ -62,7 +62,7 @@ DONE = {"action": "delete", "node": {"key": "/b", "dir": True}}
 def run_cleanup(*responses):
     context = make_context("bench", *responses)
     pauses = []
-    remove_keys(context, V2Keys(context.cluster, "/b"), pauses.append)
+    remove_keys(context, V2Keyspace(context.cluster, "/b"), pauses.append)
     assert context.transport.responses == []
     return context, pauses
 

@@ -186,7 +186,7 @@ def test_interrupted_benchmark_waits_for_in_flight_requests():
         LoadGenerator(
             FakeTransport(connection), endpoints, 1, 10.0, iter([GET]), result
         ).run(interrupt)
-    assert result.done == 1
+    assert result.finished_count == 1
 
 
 def test_number_of_distinct_error_messages_is_limited():

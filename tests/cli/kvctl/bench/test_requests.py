@@ -7,15 +7,15 @@ from itertools import islice
 from random import Random
 
 from kvd.cli.kvctl.bench.command import generate_requests
-from kvd.cli.kvctl.bench.keyspaces import V2Keys
+from kvd.cli.kvctl.bench.keyspaces import V2Keyspace
 from kvd.cli.kvctl.transport import Request
 
-KEYS = V2Keys(None, "/bench")
-WRITES = KEYS.writes(3, b"vvvv")
+KEYS = V2Keyspace(None, "/bench")
+WRITES = KEYS.write_requests(3, b"vvvv")
 
 
 def sample_requests(kind, count, writes=WRITES):
-    reads = KEYS.reads(len(writes), linearizable=kind == "quorum-get")
+    reads = KEYS.read_requests(len(writes), linearizable=kind == "quorum-get")
     return list(islice(generate_requests(kind, writes, reads, Random(1)), count))
 
 

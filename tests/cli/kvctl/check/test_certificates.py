@@ -14,8 +14,8 @@ from cryptography.hazmat.primitives.serialization import (
 
 from kvd.cli.kvctl.check.certificates import (
     HandshakeResult,
-    check_files,
     check_member_certificates,
+    check_tls_files,
 )
 from kvd.cli.kvctl.tls import TlsFiles
 from kvd.frontend.checks.certificate_expiry import check_reported_certificates
@@ -46,7 +46,7 @@ def files(tmp_path):
 
 
 def findings(given, now=NOW):
-    return list(check_files(given, now=now))
+    return list(check_tls_files(given, now=now))
 
 
 def problem_messages(given, now=NOW):

@@ -4,7 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from kvd.cli.kvctl.move.comparison import NAMES_MAX, SUBTREES_MAX, Batch, Comparison
+from kvd.cli.kvctl.move.comparison import (
+    NAMES_MAX,
+    SUBTREES_MAX,
+    Comparison,
+    WriteBatch,
+)
 from kvd.cli.kvctl.transfer.records import Record
 
 
@@ -50,7 +55,7 @@ def test_comparison_report_lists_a_limited_number_of_keys_and_subtrees():
 
 
 def test_write_batch_keeps_the_newest_change_per_key_and_fits_the_request_limits():
-    batch = Batch()
+    batch = WriteBatch()
     for number in range(500):
         changes = (Record(b"a", b"%d" % number), Record(b"b", None))
         assert batch.has_capacity(changes)

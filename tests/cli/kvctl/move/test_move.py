@@ -14,7 +14,7 @@ from kvd.cli.kvctl.errors import CommandError
 from kvd.cli.kvctl.move.migration import Migration
 from kvd.cli.kvctl.move.migrator import StoreMigrator
 from kvd.cli.kvctl.transfer.clients import ClusterClients
-from kvd.cli.kvctl.transfer.v2_store import MigratedStore
+from kvd.cli.kvctl.transfer.v2_store import V2AsV3Store
 from kvd.cli.kvctl.transfer.v3_store import LeaseMirror, V3Store
 from kvd.client import Limits, RequestRejected
 from kvd.client.v3 import Delete, Put
@@ -560,10 +560,10 @@ class RejectingTarget(V3Store):
     A target that rejects one key, as if its size limit were lower than the source's.
     """
 
-    async def import_all(self, records):
+    async def import_records(self, records):
         if any(item.key == b"/a" for item in records):
             raise RequestRejected(400, "etcdserver: request is too large")
-        await super().import_all(records)
+        await super().import_records(records)
 
 
 def test_rejected_key_is_reported_and_other_keys_are_migrated(clusters):
@@ -588,7 +588,7 @@ def test_v2_to_v3_migration_copies_tree_and_follows_changes(clusters):
     leases = LeaseMirror(source.side, source.side)
     store = V3Store(source.side, leases, b"/app/")
     clock = source.side.v3.clock
-    one = StoreMigrator(MigratedStore(source.side, "/app"), store, clock)
+    one = StoreMigrator(V2AsV3Store(source.side, "/app"), store, clock)
     move = Migration([one], leases, clock, clusters.messages.append)
     results = clusters.start(move.claim_target(delete_others=False))
     clusters.finish(results)
@@ -681,7 +681,7 @@ class WriteOnCloseWatch:
     def close(self):
         self._watch.close()
         if self._store is not None:
-            client = self._store._side.v3
+            client = self._store._clients.v3
             self._store.late_write = lambda: client.delete("/5")
             self._store = None
 

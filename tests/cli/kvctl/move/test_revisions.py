@@ -13,8 +13,8 @@ from kvd.cli.kvctl.errors import CommandError
 from kvd.cli.kvctl.move import migration
 from kvd.cli.kvctl.move.migration import Migration
 from kvd.cli.kvctl.move.migrator import StoreMigrator
-from kvd.cli.kvctl.transfer.clients import MARKER, is_supported
-from kvd.cli.kvctl.transfer.v2_store import MigratedStore, V2Store
+from kvd.cli.kvctl.transfer.clients import MARKER, try_import
+from kvd.cli.kvctl.transfer.v2_store import V2AsV3Store, V2Store
 from kvd.cli.kvctl.transfer.v3_store import LeaseMirror, V3Store
 from kvd.client import EventIndexCleared, KeyNotFound, RequestRejected
 from kvd.client.v3 import Compacted, Put, prefix
@@ -181,7 +181,7 @@ def delay_writes(store, clock, seconds):
         return call
 
     kind = type(store)
-    names = "write", "import_all", "write_marker"
+    names = "write", "import_records", "write_marker"
     methods = {name: delayed(getattr(kind, name)) for name in names}
     store.__class__ = type("Delayed", (kind,), {"__slots__": (), **methods})
 
@@ -375,7 +375,7 @@ def test_switchover_compares_all_keys_again_only_if_an_old_key_is_rewritten(
 class IgnoresRevisions(V3Store):
     """A target that claims to import, but writes keys as usual."""
 
-    import_all = V3Store.write
+    import_records = V3Store.write
 
 
 class IgnoresWrites(OldV3Store):
@@ -420,7 +420,7 @@ def test_v2_to_v3_migration_keeps_key_order_and_ends_above_the_v2_index(
         cluster.result_of(cluster.v2.set(key, "1"))
     leases, clock = LeaseMirror(side, side), side.v3.clock
     migrator = StoreMigrator(
-        MigratedStore(side, "/app"), V3Store(side, leases, b"/app/"), clock
+        V2AsV3Store(side, "/app"), V3Store(side, leases, b"/app/"), clock
     )
     move = Migration([migrator], leases, clock, clusters.messages.append)
     results = start(clusters, move)
@@ -447,6 +447,6 @@ def test_etcd_and_mixed_version_clusters_are_detected_as_lacking_the_import_api(
     async def rejected(*error):
         raise RequestRejected(*error)
 
-    assert not clusters.source.result_of(is_supported(rejected(status, message)))
+    assert not clusters.source.result_of(try_import(rejected(status, message)))
     with pytest.raises(RequestRejected):
-        clusters.source.result_of(is_supported(rejected(400, "something else")))
+        clusters.source.result_of(try_import(rejected(400, "something else")))

@@ -9,7 +9,7 @@ from urllib.parse import unquote_to_bytes
 from kvd.cli.kvctl.cluster import Cluster
 from kvd.cli.kvctl.endpoint import parse_endpoint
 from kvd.cli.kvctl.transfer.records import Record
-from kvd.cli.kvctl.transfer.v2_store import encode_lossy
+from kvd.cli.kvctl.transfer.v2_store import encode_with_replacement
 from kvd.cli.kvctl.transport import EndpointResponse
 
 
@@ -72,7 +72,7 @@ class FakeStore:
             node["dir"] = True
         else:
             text = value.decode(errors="surrogateescape")
-            node["value"] = encode_lossy(text).decode()
+            node["value"] = encode_with_replacement(text).decode()
         if expires:
             node |= {"expiration": "2030", "ttl": 5}
         return make_response(200, json.dumps({"action": "get", "node": node}).encode())

@@ -10,7 +10,7 @@ from kvd.cli.kvctl.transfer import import_file
 from kvd.cli.kvctl.transfer.import_file import (
     PROBLEMS_MAX,
     InvalidExportFile,
-    records,
+    read_records,
     validate_file,
 )
 from kvd.cli.kvctl.transfer.records import EndMarker, Header, Record, encode
@@ -34,7 +34,7 @@ def problems(*lines):
 def test_validating_an_import_file_counts_its_records_and_rewinds_it():
     file = export_file(HEADER, A, B, EndMarker(2))
     assert validate_file(file) == (HEADER, 2)
-    assert list(records(file)) == [(2, A), (3, B)]
+    assert list(read_records(file)) == [(2, A), (3, B)]
 
 
 def test_import_file_may_contain_the_key_that_equals_the_export_prefix():
@@ -118,4 +118,4 @@ def test_overlong_line_is_reported_and_skipped(monkeypatch):
 
 def test_import_file_that_changes_after_validation_is_detected():
     with pytest.raises(InvalidExportFile, match="line 2: expected one JSON object"):
-        list(records(export_file(HEADER, b"x\n")))
+        list(read_records(export_file(HEADER, b"x\n")))

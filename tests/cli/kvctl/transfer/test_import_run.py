@@ -7,7 +7,7 @@ from concurrent.futures import Executor, Future
 import pytest
 
 from kvd.cli.kvctl.transfer.import_run import NOTES_MAX, ImportRun, ImportStopped
-from kvd.cli.kvctl.transfer.record_writer import Outcome
+from kvd.cli.kvctl.transfer.record_writer import ImportOutcome
 from kvd.client import RequestRejected
 from tests.cli.kvctl.transfer.fake_store import v2_record
 
@@ -58,13 +58,13 @@ def make_import_run(
 
 
 def test_import_counts_outcomes_and_reports_progress_after_each_batch_of_records():
-    outcomes = [Outcome.CREATED, Outcome.UNCHANGED, Outcome.CREATED]
+    outcomes = [ImportOutcome.CREATED, ImportOutcome.UNCHANGED, ImportOutcome.CREATED]
     steps = []
     import_run = make_import_run(
         lambda record: outcomes[int(record.key[1:]) % 3], jobs=1, done=steps.append
     )
     import_run.run(keys(9))
-    assert import_run.counts == {Outcome.CREATED: 6, Outcome.UNCHANGED: 3}
+    assert import_run.counts == {ImportOutcome.CREATED: 6, ImportOutcome.UNCHANGED: 3}
     assert import_run.line == 10
     assert steps == [4, 8, 9]
 
@@ -77,9 +77,9 @@ def test_records_read_ahead_of_the_writes_are_limited_by_the_number_of_jobs():
             ahead.append(number - len(done))
             yield item
 
-    make_import_run(lambda record: done.append(record) or Outcome.CREATED, jobs=3).run(
-        read()
-    )
+    make_import_run(
+        lambda record: done.append(record) or ImportOutcome.CREATED, jobs=3
+    ).run(read())
     assert len(done) == 100
     assert max(ahead) == 3 * 4 - 1
 
@@ -88,7 +88,7 @@ def test_directory_with_ttl_is_written_before_its_contents():
     order = []
     steps = []
     make_import_run(
-        lambda record: order.append(record.key) or Outcome.CREATED,
+        lambda record: order.append(record.key) or ImportOutcome.CREATED,
         jobs=50,
         done=lambda _: steps.append(len(order)),
     ).run(
@@ -105,7 +105,7 @@ def test_directory_with_ttl_is_written_before_its_contents():
 
 def test_conflict_stops_import_and_records_last_completed_line():
     def put(record):
-        return Outcome.CONFLICT if record.key == b"/5" else Outcome.CREATED
+        return ImportOutcome.CONFLICT if record.key == b"/5" else ImportOutcome.CREATED
 
     import_run = make_import_run(put)
     with pytest.raises(
@@ -117,14 +117,14 @@ def test_conflict_stops_import_and_records_last_completed_line():
         import_run.run(keys(30))
     assert import_run.line == 6
     # Records submitted before the conflict was known are completed and counted.
-    assert import_run.counts[Outcome.CREATED] > 5
-    assert import_run.counts[Outcome.CONFLICT] == 1
+    assert import_run.counts[ImportOutcome.CREATED] > 5
+    assert import_run.counts[ImportOutcome.CONFLICT] == 1
 
 
 def test_import_that_continues_past_conflicts_counts_them_and_lists_the_first_ones():
-    import_run = make_import_run(lambda _: Outcome.CONFLICT, stop=False)
+    import_run = make_import_run(lambda _: ImportOutcome.CONFLICT, stop=False)
     import_run.run(keys(NOTES_MAX + 5))
-    assert import_run.counts == {Outcome.CONFLICT: NOTES_MAX + 5}
+    assert import_run.counts == {ImportOutcome.CONFLICT: NOTES_MAX + 5}
     assert len(import_run.notes) == NOTES_MAX
     assert import_run.notes[0] == "line 2: /new/0: in conflict"
 
@@ -133,7 +133,7 @@ def test_rejected_record_stops_import_with_line_number():
     def put(record):
         if record.key == b"/3":
             raise RequestRejected(413, "too large")
-        return Outcome.CREATED
+        return ImportOutcome.CREATED
 
     import_run = make_import_run(put)
     with pytest.raises(ImportStopped, match="line 5: /new/3: 413: too large"):
@@ -149,12 +149,12 @@ def test_ctrl_c_skips_records_that_were_not_yet_submitted():
         raise KeyboardInterrupt
 
     import_run = make_import_run(
-        lambda record: started.append(record) or Outcome.CREATED, jobs=2
+        lambda record: started.append(record) or ImportOutcome.CREATED, jobs=2
     )
     with pytest.raises(KeyboardInterrupt):
         import_run.run(interrupted())
     assert import_run.line == 9
-    assert len(started) == import_run.counts[Outcome.CREATED] == 8
+    assert len(started) == import_run.counts[ImportOutcome.CREATED] == 8
 
 
 class QueuedFuture(Future):
@@ -177,10 +177,10 @@ class InterruptedExecutor(SynchronousExecutor):
 
 
 def test_interrupted_import_still_counts_its_completed_records():
-    import_run = make_import_run(lambda _: Outcome.CREATED, InterruptedExecutor())
+    import_run = make_import_run(lambda _: ImportOutcome.CREATED, InterruptedExecutor())
     with pytest.raises(KeyboardInterrupt):
         import_run.run(keys(8))
-    assert (import_run.line, import_run.counts) == (4, {Outcome.CREATED: 3})
+    assert (import_run.line, import_run.counts) == (4, {ImportOutcome.CREATED: 3})
 
 
 def test_unexpected_exception_propagates():

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvd.cli.kvctl.transfer.record_writer import Outcome
+from kvd.cli.kvctl.transfer.record_writer import ImportOutcome
 from kvd.cli.kvctl.transfer.records import Revisions, decode, encode
 from tests.cli.kvctl.transfer.fake_store import FakeStore, v2_record
 from tests.cli.kvctl.transfer.test_import_command import export_file, run_import
@@ -33,7 +33,7 @@ def test_keys_are_imported_in_creation_order_by_default(flags, expected):
 def test_only_keys_of_one_revision_are_written_concurrently():
     groups = []
     running = make_import_run(
-        lambda _: Outcome.CREATED, done=groups.append, ordered=True
+        lambda _: ImportOutcome.CREATED, done=groups.append, ordered=True
     )
     records = [v2_record("/a", b"", revisions=Revisions(n)) for n in (1, 2, 2, 2, 3)]
     running.run(numbered(*records))

@@ -6,9 +6,9 @@ import pytest
 
 from kvd.cli.kvctl.errors import InvalidResponse
 from kvd.cli.kvctl.transfer.blocking_clients import make_blocking_clients
-from kvd.cli.kvctl.transfer.record_writer import Outcome, RecordWriter
+from kvd.cli.kvctl.transfer.record_writer import ImportOutcome, RecordWriter
 from kvd.cli.kvctl.transfer.records import Header
-from kvd.cli.kvctl.transfer.v2_store import V2Store, encode_lossy
+from kvd.cli.kvctl.transfer.v2_store import V2Store, encode_with_replacement
 from kvd.client import ClientError
 from tests.cli.kvctl.transfer.fake_store import (
     FakeStore,
@@ -17,7 +17,7 @@ from tests.cli.kvctl.transfer.fake_store import (
     v2_record,
 )
 
-ALL = (Outcome.CONFLICT, Outcome.SKIPPED, Outcome.REPLACED)
+ALL = (ImportOutcome.CONFLICT, ImportOutcome.SKIPPED, ImportOutcome.REPLACED)
 BYTES = b"\xff\xfe"
 
 
@@ -27,7 +27,7 @@ def store():
 
 
 def make_writer(
-    store, otherwise=Outcome.CONFLICT, source="/", destination="/", **options
+    store, otherwise=ImportOutcome.CONFLICT, source="/", destination="/", **options
 ):
     header = Header(prefix=source, index=1)
     return RecordWriter(
@@ -53,9 +53,9 @@ def make_writer(
 )
 def test_writing_a_record_twice_is_idempotent(store, otherwise, record):
     put = make_writer(store, otherwise).put
-    assert put(record) is Outcome.CREATED
+    assert put(record) is ImportOutcome.CREATED
     before = dict(store.nodes)
-    assert put(record) is Outcome.UNCHANGED
+    assert put(record) is ImportOutcome.UNCHANGED
     value = None if record.key == b"/a/" else record.value
     assert store.nodes == before == {"/a": (value, record.ttl is not None)}
 
@@ -63,9 +63,9 @@ def test_writing_a_record_twice_is_idempotent(store, otherwise, record):
 @pytest.mark.parametrize(
     ("otherwise", "outcome"),
     [
-        (Outcome.CONFLICT, Outcome.CONFLICT),
-        (Outcome.SKIPPED, Outcome.SKIPPED),
-        (Outcome.REPLACED, Outcome.REPLACED),
+        (ImportOutcome.CONFLICT, ImportOutcome.CONFLICT),
+        (ImportOutcome.SKIPPED, ImportOutcome.SKIPPED),
+        (ImportOutcome.REPLACED, ImportOutcome.REPLACED),
     ],
 )
 @pytest.mark.parametrize(
@@ -92,13 +92,15 @@ def test_conflict_policy_decides_outcome_for_existing_key(
     assert make_writer(store, otherwise).put(record) is outcome
     value = None if record.key == b"/a/" else record.value
     changed = (value, record.ttl is not None)
-    assert store.nodes["/a"] == (changed if outcome is Outcome.REPLACED else existing)
+    assert store.nodes["/a"] == (
+        changed if outcome is ImportOutcome.REPLACED else existing
+    )
 
 
 def test_directory_is_never_replaced_by_a_key(store):
     store.put("/a")
-    put = make_writer(store, Outcome.REPLACED).put
-    assert put(v2_record("/a", b"1")) is Outcome.CONFLICT
+    put = make_writer(store, ImportOutcome.REPLACED).put
+    assert put(v2_record("/a", b"1")) is ImportOutcome.CONFLICT
     assert store.nodes == {"/a": (None, False)}
 
 
@@ -106,39 +108,45 @@ def test_directory_is_never_replaced_by_a_key(store):
 def test_key_in_place_of_parent_directory_is_a_conflict(store, dry):
     store.put("/a", b"1")
     record = v2_record("/a/b", b"2")
-    assert make_writer(store, dry=dry).put(record) is Outcome.CONFLICT
-    assert make_writer(store, Outcome.REPLACED, dry=dry).put(record) is Outcome.CONFLICT
-    assert make_writer(store, Outcome.SKIPPED, dry=dry).put(record) is Outcome.SKIPPED
+    assert make_writer(store, dry=dry).put(record) is ImportOutcome.CONFLICT
+    assert (
+        make_writer(store, ImportOutcome.REPLACED, dry=dry).put(record)
+        is ImportOutcome.CONFLICT
+    )
+    assert (
+        make_writer(store, ImportOutcome.SKIPPED, dry=dry).put(record)
+        is ImportOutcome.SKIPPED
+    )
     assert store.nodes == {"/a": (b"1", False)}
 
 
 def test_a_dry_run_writes_nothing(store):
-    put = make_writer(store, Outcome.REPLACED, dry=True).put
-    assert put(v2_record("/a", b"1")) is Outcome.CREATED
-    assert put(v2_record("/d", ttl=5)) is Outcome.CREATED
+    put = make_writer(store, ImportOutcome.REPLACED, dry=True).put
+    assert put(v2_record("/a", b"1")) is ImportOutcome.CREATED
+    assert put(v2_record("/d", ttl=5)) is ImportOutcome.CREATED
     assert store.nodes == {}
     assert {method for method, _, _ in store.sent} == {"GET"}
 
 
 def test_record_that_lost_bytes_on_export_is_omitted_unless_requested(store):
     record = v2_record("/a", "\ufffd".encode(), lossy=True)
-    assert make_writer(store).put(record) is Outcome.LEFT_OUT
+    assert make_writer(store).put(record) is ImportOutcome.LEFT_OUT
     assert store.sent == []
-    assert make_writer(store, lossy=True).put(record) is Outcome.CREATED
+    assert make_writer(store, lossy=True).put(record) is ImportOutcome.CREATED
 
 
 def test_records_can_be_written_under_another_prefix(store):
     put = make_writer(store, source="/p", destination="/other/place").put
-    assert put(v2_record("/p/a b", b"1")) is Outcome.CREATED
+    assert put(v2_record("/p/a b", b"1")) is ImportOutcome.CREATED
     assert store.nodes == {"/other/place/a b": (b"1", False)}
     up = make_writer(store, source="/p", destination="/").put
-    assert up(v2_record("/p/a", b"1")) is Outcome.CREATED
+    assert up(v2_record("/p/a", b"1")) is ImportOutcome.CREATED
     assert "/a" in store.nodes
 
 
 def test_url_special_characters_in_keys_are_preserved(store):
     for key in ("/a?b", "/a#b", "/a%41", "/ä/ö", "/a+b&c=d"):
-        assert make_writer(store).put(v2_record(key, b"&=+%")) is Outcome.CREATED
+        assert make_writer(store).put(v2_record(key, b"&=+%")) is ImportOutcome.CREATED
         assert store.nodes[key] == (b"&=+%", False)
 
 
@@ -147,7 +155,7 @@ def test_concurrently_deleted_key_is_created_on_retry(store):
         error_response(105, "Key already exists"),
         error_response(100, "Key not found"),
     ]
-    assert make_writer(store).put(v2_record("/a", b"1")) is Outcome.CREATED
+    assert make_writer(store).put(v2_record("/a", b"1")) is ImportOutcome.CREATED
     assert store.nodes == {"/a": (b"1", False)}
 
 
@@ -180,15 +188,15 @@ def test_key_that_becomes_a_directory_during_replace_is_a_conflict(store):
     store.put("/a", b"1")
     store.next = [error_response(105, ""), store.send("GET", "/v2/keys/a", b"")]
     store.nodes["/a"] = (None, False)
-    put = make_writer(store, Outcome.REPLACED).put
-    assert put(v2_record("/a", b"2")) is Outcome.CONFLICT
+    put = make_writer(store, ImportOutcome.REPLACED).put
+    assert put(v2_record("/a", b"2")) is ImportOutcome.CONFLICT
 
 
 def test_replacement_of_invalid_utf8_matches_that_of_the_v2_server():
     # Like Go, replace each byte of this truncated UTF-8 sequence separately.
     text = b"\xf0\x9f\x98".decode(errors="surrogateescape")
-    assert encode_lossy(text) == ("\ufffd" * 3).encode()
-    assert encode_lossy("ä") == "ä".encode()
+    assert encode_with_replacement(text) == ("\ufffd" * 3).encode()
+    assert encode_with_replacement("ä") == "ä".encode()
 
 
 def test_key_with_replaced_invalid_utf8_and_an_empty_value_is_imported_idempotently(
@@ -196,4 +204,7 @@ def test_key_with_replaced_invalid_utf8_and_an_empty_value_is_imported_idempoten
 ):
     record = v2_record("/\ufffd", b"")
     put = make_writer(store, lossy=True).put
-    assert [put(record), put(record)] == [Outcome.CREATED, Outcome.UNCHANGED]
+    assert [put(record), put(record)] == [
+        ImportOutcome.CREATED,
+        ImportOutcome.UNCHANGED,
+    ]

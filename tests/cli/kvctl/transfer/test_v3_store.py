@@ -11,7 +11,7 @@ from kvd.cli.kvctl.errors import ClusterError, EndpointFailed
 from kvd.cli.kvctl.transfer import export_command
 from kvd.cli.kvctl.transfer.blocking_clients import make_blocking_clients
 from kvd.cli.kvctl.transfer.import_file import InvalidExportFile, validate_file
-from kvd.cli.kvctl.transfer.record_writer import Outcome, RecordWriter
+from kvd.cli.kvctl.transfer.record_writer import ImportOutcome, RecordWriter
 from kvd.cli.kvctl.transfer.records import (
     EndMarker,
     Header,
@@ -41,14 +41,14 @@ def make_writer(*responses):
     side = make_blocking_clients(context.cluster)
     store = V3Store(side, LeaseMirror(side, side))
     return RecordWriter(
-        lambda: store, HEADER, "/b", Outcome.CONFLICT
+        lambda: store, HEADER, "/b", ImportOutcome.CONFLICT
     ), context.transport.sent
 
 
 def test_imported_keys_share_one_lease_that_a_second_run_reuses():
     exists = error_response("lease already exists")
     first, requested = make_writer({}, CREATED, CREATED)
-    assert [first.put(RECORD), first.put(RECORD)] == [Outcome.CREATED] * 2
+    assert [first.put(RECORD), first.put(RECORD)] == [ImportOutcome.CREATED] * 2
     assert [target for _, target, _ in requested] == [
         *("/v3/lease/grant", "/v3/kv/txn", "/v3/kv/txn")
     ]
@@ -57,14 +57,14 @@ def test_imported_keys_share_one_lease_that_a_second_run_reuses():
     assert put == {"key": "L2L/", "value": "/w==", "lease": granted["ID"]}
     assert granted["TTL"] == 5
     again, requested = make_writer(exists, CREATED)
-    assert again.put(RECORD) is Outcome.CREATED
+    assert again.put(RECORD) is ImportOutcome.CREATED
     assert [json.loads(body) for _, _, body in requested] == [granted, written]
 
 
 def test_lease_that_expires_during_import_is_granted_again():
     ended = error_response("requested lease not found")
     late, requested = make_writer({}, ended, {}, CREATED)
-    assert late.put(RECORD) is Outcome.CREATED
+    assert late.put(RECORD) is ImportOutcome.CREATED
     assert len(requested) == 4
 
 

@@ -9,7 +9,7 @@ import pytest
 from kvd.cli.kvctl.errors import CommandError
 from kvd.cli.kvctl.gateway import prefix_range_end
 from kvd.cli.kvctl.tree import ASCII, draw_tree
-from kvd.cli.kvctl.v3.listing import DEPTH_MAX, build_tree, scan
+from kvd.cli.kvctl.v3.listing import DEPTH_MAX, build_tree, scan_prefix
 
 
 def kvs(*keys, value="1"):
@@ -36,7 +36,7 @@ class PagingGateway:
 
 def test_all_pages_are_read_at_the_first_pages_revision():
     pages = PagingGateway("/a", "/b", "/c")
-    assert list(scan(pages, b"/", values=True)) == pages.kvs
+    assert list(scan_prefix(pages, b"/", values=True)) == pages.kvs
     assert pages.sent == [(b"/", 0), (b"/a\0", 7), (b"/b\0", 7)]
 
 
