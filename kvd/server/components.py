@@ -60,7 +60,7 @@ if TYPE_CHECKING:
 
 # The base request timeout. As in etcd, two election timeouts are added to it.
 _REQUEST_SECONDS = 5.0
-# The maximum size of a command in the Raft log, excluding the value that it writes.
+# The bytes that a Raft log entry may need in addition to the client's request body.
 _COMMAND_OVERHEAD_BYTES = 2 << 20
 # Size limits of the in-memory Raft log: the entries since the last snapshot, and the
 # catch-up entries kept from before it. If more entries are configured, the limits grow
@@ -68,7 +68,9 @@ _COMMAND_OVERHEAD_BYTES = 2 << 20
 _LOG_BYTES = 32 << 20
 _CATCHUP_BYTES = 8 << 20
 _SMALL_ENTRY_BYTES = 256
-_LOG_BYTES_MAX = 256 << 20  # A huge snapshot-count must not let the WAL fill the disk.
+# Caps the log size between snapshots, so that a huge snapshot-count cannot fill the
+# disk.
+_LOG_BYTES_MAX = 256 << 20
 # Maximum size of the committed entries in one Raft ``Ready`` batch. The node applies up
 # to eight batches per reactor iteration, which is about 4,000 small writes or 50 ms.
 # Without a limit, the 100,000 entries that may be pending after a restart would block
@@ -189,7 +191,8 @@ class Components:
         """
         Create all components now, so that errors surface at startup, not shutdown.
         """
-        # Creating these two components also creates all the others.
+        # Accessing these two cached properties creates all other components too, as
+        # their dependencies.
         _ = self.threads, self.metrics
 
     @cached_property
@@ -239,13 +242,13 @@ class Components:
 
     @cached_property
     def settings(self) -> NodeSettings:
-        """The settings of the Raft node."""
+        """The Raft node's timeouts and limits, derived from the configuration."""
         directory_id = self.directory.directory_id
         return node_settings(self.config, self.identity, directory_id=directory_id)
 
     @cached_property
     def raft(self) -> Raft:
-        """The Raft core."""
+        """The sans-IO Raft state machine, initialized from the recovered log."""
         return Raft(
             RaftConfig(
                 member_id=self.settings.member_id,
@@ -407,8 +410,8 @@ class Components:
             context=context,
             cluster=self.cluster,
             users=self.auth,
-            # The lambda defers the access to ``self.site``, which is itself created
-            # from these services.
+            # ``self.site`` is built from the v3 API, so access it lazily to avoid a
+            # cycle.
             authenticate_root=lambda value, client: self.site.roots.authenticate_root(  # noqa: PLW0108
                 value, client
             ),

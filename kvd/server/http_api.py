@@ -93,7 +93,8 @@ class HttpApi:
     @app.route("/v2/members", branch=True, strict_slashes=False)
     def members(self, request: Request) -> IResource:
         """List and change the members of the cluster."""
-        request.postpath = request.postpath or [b""]  # The trailing slash is optional.
+        # Treat /v2/members like /v2/members/.
+        request.postpath = request.postpath or [b""]
         return self._members.app.resource()
 
     @app.route("/v2/machines")
@@ -116,7 +117,7 @@ class HttpApi:
     @endpoint
     def import_key(self, request: Request) -> RouteResult:
         """
-        Import a v2 key with the created and modified indexes that the client gives.
+        Write a v2 key with client-supplied created and modified indexes (migration).
         """
         return self._imports.handle(parsed(request))
 

@@ -33,7 +33,9 @@ PROXY_DIRECTORY: Final = "proxy"
 
 
 class ProcessRole(Enum):
-    """The role of a process, fixed by the first use of its data directory."""
+    """
+    Whether a process is a member or a proxy. Its data directory records the choice.
+    """
 
     MEMBER = "member"
     PROXY = "proxy"

@@ -113,9 +113,9 @@ class KvdService(PortService):
         self._components: Components | None = None
         self._autopilot: Autopilot | None = None
         tls = self._tls
-        # The client ports, the WAL and the peer ports share one queue of work to run
-        # after the reactor has read its sockets, because every write passes through all
-        # three.
+        # The client ports, the WAL and the peer ports share one queue of callbacks that
+        # run after socket reads. A write passes through all three, so it can then be
+        # batched without waiting for another reactor iteration.
         self._after_reading = after_reading = AfterReading(reactor)
         self._client_ports = ListenerGroup(
             reactor,
@@ -170,9 +170,10 @@ class KvdService(PortService):
         try:
             components = await self._create_components(*await self._recover_or_join())
         finally:
-            # Close the health probes' keep-alive connections, which still reach the
-            # temporary startup handler. No new connection can reach that handler,
-            # because the code below hands over the ports without yielding.
+            # Close the connections that health probes opened during startup, or they
+            # would keep getting "starting" responses. No new ones can be opened,
+            # because the code below installs the real handler before it yields to the
+            # reactor.
             self._startup_probes.drain(0)
         components.create_all()
         self._components = components
@@ -292,7 +293,8 @@ class KvdService(PortService):
 
     def _environment(self) -> Environment:
         """
-        Return the member's real dependencies, which in-memory test members replace.
+        Return the real clock, network, TLS and randomness. In-memory tests override
+        this.
         """
         return Environment(
             reactor=self.reactor,
@@ -489,7 +491,7 @@ def _recovery_advice(error: BaseException, *, has_autopilot: bool) -> str:
                 "Replacing a dead member)"
             )
         case DataLost():
-            return ""  # the error message already includes advice
+            return ""  # The message of DataLost already includes recovery advice.
         case UpgradeRequired():
             return (
                 ". No data is lost: the newer release can use the same data directory"

@@ -91,7 +91,8 @@ class V3Api:
 
     def kv_and_watch_rpcs(self) -> Rpcs:
         """
-        Return the RPCs of the KV and Watch services, without the authorization wrapper.
+        Return the gRPC handlers of the KV and Watch services, without permission
+        checks.
         """
         keys = Keys(self.context, self.quota, self.authorization)
         return {
@@ -140,7 +141,9 @@ class V3Api:
 
     @cached_property
     def rpcs(self) -> Rpcs:
-        """All RPCs, wrapped in the availability, authorization and audit layers."""
+        """
+        All gRPC handlers, wrapped with availability checks, authorization and auditing.
+        """
         leases = coroutine_rpcs("etcdserverpb.Lease", self.leases)
         stored = {**self.kv_and_watch_rpcs(), **leases}
         # The Lock and Election services access keys with their caller's permissions.
@@ -160,8 +163,8 @@ class V3Api:
         if self.context.config.enable_v2:
             guard = V2AuthGuard(self.context, self.users, self.authenticate_root)
             services = guard.wrap_rpcs(services)
-        # The order of these wrappers decides which error a client sees if several
-        # checks fail. The outermost check, added last, runs first.
+        # The wrapper that is added last runs first. The order therefore decides which
+        # error a client sees if its request fails several checks.
         services = self.authorization.wrap_rpcs(services)
         return self._with_audit(self._availability.wrap_rpcs(services))
 

@@ -58,7 +58,7 @@ class WebUi:
 
     @cached_property
     def changes(self) -> ChangeHistory:
-        """The recent changes in the v2 and v3 stores."""
+        """The history of recent v2 and v3 key changes that the web UI shows."""
         member = self.member
         changes = ChangeHistory(
             clock=member.clock, bytes_max=member.config.ui_changes_bytes_max
@@ -111,7 +111,10 @@ class WebUi:
         return StaticFiles()
 
     def start(self) -> None:
-        """Start recording changes and metrics, and serving peers' status queries."""
+        """
+        Start recording key changes and metrics for the web UI, and serving them to
+        peers.
+        """
         self.changes.start()
         self._cluster_survey.start()
         self._metric_sampler.start()

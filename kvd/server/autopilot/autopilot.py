@@ -41,7 +41,7 @@ from kvd.store.membership.feature_level import NEWEST
 from kvd.store.membership.members import MemberRecord
 
 SURVEY_SECONDS: Final = 0.5
-"""The pause between two rounds of requests for the peers' status (surveys)."""
+"""The pause between two rounds of status requests to the peers."""
 
 LOG_INTERVAL_SECONDS: Final = 30.0
 """How often autopilot logs again why it is waiting, if the reason is unchanged."""
@@ -80,7 +80,7 @@ class Autopilot:
         self._peer_ports = peer_ports
         self._on_waiting = on_waiting
         # Join under a random member ID, so that a process that has lost its data never
-        # reuses an ID that has voted or acknowledged entries (safety rule 3).
+        # reuses an ID that has voted or acknowledged entries (autopilot safety rule 3).
         self._record = MemberRecord(
             1 + environment.randbelow(_MEMBER_IDS),
             config.name,
@@ -113,10 +113,10 @@ class Autopilot:
         self, open_storage: Callable[[], Deferred[OpenedStorage]]
     ) -> OpenedStorage:
         """
-        Open the storage, and start with an empty one if the data is unusable.
+        Open the member's storage. If the data is corrupt or quarantined, start empty.
 
         The unusable data is moved aside only once the cluster has shown that it has a
-        quorum without this member (safety rule 6).
+        quorum without this member (autopilot safety rule 6).
         """
         try:
             return await _check_directory_id(await open_storage())
@@ -154,8 +154,8 @@ class Autopilot:
 
         async def check_for_leader(survey: SurveyResult) -> SurveyResult | str:
             nonlocal leaderless_at, checked_at
-            # Querying the peers can take seconds, so conservatively date their
-            # responses to the previous check.
+            # Querying the peers can take seconds. To be safe, assume that their
+            # responses are as old as the previous round of queries.
             reported_at, checked_at = checked_at, self._clock.seconds()
             leaders = [report for report in survey.reports if report.is_leader]
             if not any(cluster_id in {None, it.cluster_id} for it in leaders):
@@ -252,7 +252,9 @@ class Autopilot:
     # -- Running -----------------------------------------------------------------------
 
     def start(self, components: Components) -> None:
-        """Start autopilot's periodic tasks. Call this before accepting peers."""
+        """
+        Start autopilot's periodic tasks. Call this before accepting peer connections.
+        """
         self._manager = manager = MembershipManager(
             components=components,
             record=attrs.evolve(
@@ -309,7 +311,9 @@ class Autopilot:
 
 async def _check_directory_id(opened: OpenedStorage) -> OpenedStorage:
     """
-    Check that the data directory's random ID is readable, or else close the storage.
+    Return the opened storage if its data directory's ID file is readable.
+
+    Otherwise close the storage and raise the error.
     """
     try:
         await opened.persistence.directory_identity()

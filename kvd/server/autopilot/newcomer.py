@@ -31,7 +31,11 @@ def describe_missing_leader(survey: SurveyResult) -> str:
 
 
 def _derive_cluster_id(initial_members: InitialMembers) -> int:
-    """Derive a cluster ID that differs each time that a cluster is bootstrapped."""
+    """
+    Derive the cluster ID from the initial members' IDs and data directory IDs.
+
+    Directory IDs are random, so every newly bootstrapped cluster gets a different ID.
+    """
     ids = initial_members.directory_ids
     return derive_cluster_id([*ids, *ids.values()])
 
@@ -39,9 +43,10 @@ def _derive_cluster_id(initial_members: InitialMembers) -> int:
 @attrs.define(kw_only=True, eq=False)
 class NewMemberStartup:
     """
-    A process without a Raft log, which takes one step after each survey.
+    Decides whether a process without a Raft log bootstraps a cluster or joins one.
 
-    ::
+    :meth:`step` is called after each round of status requests to the peers. A
+    *bootstrap list* names the initial members and their data directories' IDs::
 
         empty --- all initial members are empty ---> bootstrap list stored
           |                                            |            |
@@ -50,8 +55,8 @@ class NewMemberStartup:
         applying --- the leader has added it ---> joined            v bootstrapped
                                                                bootstrapped
 
-    :ivar report: what this process currently reports. A bootstrap list appears in it
-        only once it is on disk.
+    :ivar report: the status that this process currently reports to peers. A bootstrap
+        list appears in it only once it is on disk.
     :param identity: the identity on disk, if an earlier start was interrupted.
     :param hard_state: the term and vote on disk.
     """
@@ -79,7 +84,8 @@ class NewMemberStartup:
             )
         if self._identity is not None:
             return await self._start_initial_member(self._identity, survey)
-        # Never bootstrap after seeing a process that has data (safety rule 1).
+        # Once any peer reports data, a cluster already exists, so this process must
+        # never bootstrap a new one (autopilot safety rule 1).
         if any(report.has_data for report in survey.reports):
             self.report = attrs.evolve(self.report, has_data=True)
         if self.report.has_data or self._config.initial_cluster_state == "existing":
@@ -135,9 +141,14 @@ class NewMemberStartup:
         return self._initial_member_id_of(self.report.record)
 
     async def _propose_bootstrap_list(self, survey: SurveyResult) -> str:
-        """Store the list of initial members, if all have responded and have no data."""
+        """
+        Store the list of initial members on disk, if all have responded and are empty.
+
+        Return the reason why this process must keep waiting.
+        """
         config = self._config
-        # Every configured peer must respond before a bootstrap (safety rule 1).
+        # Every configured peer must respond before a new cluster is bootstrapped
+        # (autopilot safety rule 1).
         if survey.problems:
             return (
                 f"a new cluster needs all initial members: {'; '.join(survey.problems)}"
@@ -147,7 +158,8 @@ class NewMemberStartup:
         found = survey.configured if config.initial_cluster else survey.reports
         records = [item.record for item in found if not item.record.stays_learner]
         for record in records:
-            # Bootstrap only with exactly the expected members (safety rule 1).
+            # Do not bootstrap a cluster with a process that initial-cluster does not
+            # list (autopilot safety rule 1).
             if not self._is_in_initial_cluster(record):
                 return (
                     f"initial-cluster does not list {record.name}, which responds at "
@@ -159,7 +171,8 @@ class NewMemberStartup:
         }
         names = {record.name for record in records}
         expected = max(len(config.initial_cluster), config.intended_voters)
-        # Never bootstrap (safety rule 1).
+        # Bootstrap only if exactly the expected number of distinct members has
+        # responded (autopilot safety rule 1).
         if not expected == len(records) == len(directory_ids) == len(names):
             return (
                 f"a new cluster needs exactly {expected} members with distinct names "
@@ -180,9 +193,7 @@ class NewMemberStartup:
         return "the initial members have not all agreed to bootstrap yet"
 
     def _is_in_initial_cluster(self, record: MemberRecord) -> bool:
-        """
-        Return whether ``initial-cluster``, if set, has a process's name or peer URL.
-        """
+        """Return whether ``initial-cluster`` is unset or lists a peer's name or URL."""
         listed = self._config.initial_cluster
         return not listed or any(
             name == record.name or {*urls} & {*record.peer_urls}
@@ -191,9 +202,9 @@ class NewMemberStartup:
 
     def _matches_stored_members(self, member_ids: Iterable[int]) -> bool:
         """
-        Return whether this set of initial members agrees with any set already on disk.
+        Return whether these initial members are the ones stored on disk, if any are.
 
-        A data directory may bootstrap at most one cluster (safety rule 2).
+        A data directory may bootstrap at most one cluster (autopilot safety rule 2).
         """
         stored = self.report.initial_members.directory_ids
         return not stored or stored.keys() == set(member_ids)
@@ -236,7 +247,13 @@ class NewMemberStartup:
     async def _start_initial_member(
         self, identity: Identity, survey: SurveyResult
     ) -> tuple[Identity, InitialLog] | str:
-        """Write the first log entries of an initial member, or wait for a leader."""
+        """
+        Return the identity and the Raft log with which this member starts.
+
+        An initial member writes the cluster's first log entries itself. Any other
+        member starts with an empty log once a leader has responded, and until then this
+        method returns the reason for waiting.
+        """
         self.report = attrs.evolve(
             self.report, cluster_id=identity.cluster_id, has_data=True, applies_to=0
         )

@@ -78,7 +78,7 @@ class MembershipManager:
 
     async def poll_peers(self) -> None:
         """
-        Query the status of other processes, as far as this member's role requires.
+        Request status reports from peers if this member is the leader or has no leader.
 
         A leader looks for processes that want to join. A member without a leader looks
         for one, to find out whether it has been removed.
@@ -108,9 +108,9 @@ class MembershipManager:
 
     async def _look_for_leader(self, leaderless_seconds: float) -> None:
         components = self._components
-        # After force-new-cluster, a leader may claim to have removed members that still
-        # have a quorum among themselves. Give them time to elect their own leader
-        # before believing that claim.
+        # A member restarted with force-new-cluster reports the other members as
+        # removed, although they may still have a quorum. Give them time to elect their
+        # own leader before believing such a report.
         grace_seconds = ABSENT_ELECTIONS * components.settings.election_timeout_seconds
         for report in (await self._surveyor.query_all_peers()).reports:
             is_leaderless = (
@@ -127,7 +127,7 @@ class MembershipManager:
                 )
             elif report.has_removed_caller and (self.is_removed or is_leaderless):
                 # Discard this member's data only if a leader confirms that the member
-                # was removed from the cluster (safety rule 6).
+                # was removed from the cluster (autopilot safety rule 6).
                 why = "this member was removed from the cluster"
                 await components.storage.quarantine(why)
                 raise Quarantined(why)
@@ -136,15 +136,18 @@ class MembershipManager:
 
     def _current_policy(self) -> MembershipPolicy | None:
         """
-        Return the membership policy for the current state, or None if not leading.
+        Return the policy object that decides on membership changes.
+
+        Return None unless this member is the leader and has told the cluster that it
+        runs autopilot.
         """
         components = self._components
         own = components.cluster.member(self._record.member_id)
         if not self._is_leader or own is None or own.learner or not own.cluster_size:
             return None
         now = components.environment.reactor.seconds()
-        # Forget unresponsive members from earlier terms, because this member expects
-        # responses only while it is the leader.
+        # Start timing unresponsive members afresh in each term, because only a leader
+        # receives responses from its followers.
         before = self._silent_since if self._term == components.node.term else {}
         self._term = components.node.term
         self._silent_since = {
@@ -167,7 +170,11 @@ class MembershipManager:
         return policy is not None and policy.should_promote(learner)
 
     async def manage_membership(self) -> None:
-        """Publish this member's attributes, and make at most one membership change."""
+        """
+        Publish this member's autopilot settings through the Raft log if they changed.
+
+        On the leader, also make at most one membership change.
+        """
         # Ignore a failed membership change. The next call decides again, from the
         # cluster's state at that time.
         with suppress(Unavailable, ReconfigurationRejected):
@@ -233,8 +240,8 @@ class MembershipManager:
         deadline = (
             clock.seconds() + DEMOTION_ELECTIONS * settings.election_timeout_seconds
         )
-        # Even after its demotion, this member's vote may be needed until a majority has
-        # stored the fact that the demotion is committed.
+        # Keep running after the demotion until a majority knows that it is committed.
+        # Until then, an election may still need this member's vote.
         while clock.seconds() < deadline and (
             self._can_be_demoted()
             or (self._is_stopping and not components.raft.is_config_known_to_quorum)

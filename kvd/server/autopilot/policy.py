@@ -14,7 +14,8 @@ from kvd.store.membership.members import MemberRecord
 
 REPLACE_ELECTIONS: Final = 2
 """
-A new process may replace a member that is unresponsive for this many election timeouts.
+After a member has been unresponsive for this many election timeouts, a new process with
+the same name or peer URL may replace it.
 """
 
 ABSENT_ELECTIONS: Final = 10
@@ -30,7 +31,9 @@ voters would remain.
 @attrs.frozen
 class Decision:
     """
-    A membership change and its reason, or only the reason why none is possible yet.
+    Autopilot's next membership change and the reason for it.
+
+    If ``change`` is None, ``reason`` says why the change is not possible yet.
     """
 
     reason: str
@@ -153,7 +156,7 @@ class MembershipPolicy:
         """
         Return whether a member has been unresponsive long enough to be replaced.
 
-        This is safety rule 4.
+        This is autopilot safety rule 4.
         """
         return self._is_unresponsive(record, REPLACE_ELECTIONS)
 
@@ -163,7 +166,7 @@ class MembershipPolicy:
         """
         Decide to remove or demote a member, unless the other voters lack a quorum.
 
-        This is safety rule 5.
+        This is autopilot safety rule 5.
         """
         action = "removing" if kind is ConfigChangeKind.REMOVE else "demoting"
         reason = f"{action} {describe_member(record)} because {why}"

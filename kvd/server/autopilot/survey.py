@@ -40,7 +40,10 @@ from kvd.store.membership.members import MemberRecord
 
 SECRET_BYTES_MIN: Final = 16
 CALLER_SECONDS: Final = 10.0
-"""How long this process keeps querying a peer after that peer has queried it."""
+"""
+How long a peer stays on the list of peers to query after it has sent this process a
+status request.
+"""
 
 _SECRET_BYTES_MAX: Final = 4096
 _NONCE_BYTES: Final = 12
@@ -211,8 +214,8 @@ class PeerSurveyor:
     # Maps the URL of each peer that recently queried this process to the time at which
     # that peer is forgotten.
     _callers: dict[str, float] = attrs.field(factory=dict, init=False)
-    # The peer URLs of the voters that the last round of responses listed. The leader is
-    # one of them.
+    # The peer URLs of the voters named in the latest status reports. They are queried
+    # in the next round, in order to reach the leader.
     _voter_urls: Sequence[str] = attrs.field(default=(), init=False)
 
     def handle_request(self, request: bytes) -> bytes:
@@ -273,7 +276,7 @@ class PeerSurveyor:
         self, urls: Iterable[str]
     ) -> Mapping[str, StatusReport | str]:
         """
-        Query URLs in parallel, and map each to its status report or an error text.
+        Query peer URLs in parallel, and map each to a status report or error message.
         """
         queries = {
             url: Deferred.fromCoroutine(self._query_url(url))
@@ -281,7 +284,8 @@ class PeerSurveyor:
         }
         try:
             results = await gatherResults(queries.values(), consumeErrors=True)
-        except FirstError as first:  # Only cancellation or a bug makes a query raise.
+        # A failed query returns its error, so only cancellation or a bug gets here.
+        except FirstError as first:
             first.subFailure.raiseException()
         return dict(zip(queries, results, strict=True))
 

@@ -118,12 +118,11 @@ class BootstrapAgreement:
         self, states: Mapping[int, BootstrapState]
     ) -> InitialMembers | None:
         """
-        Merge the peers' lists of data directory IDs into one list of all initial
-        members.
+        Combine the data directory IDs that peers reported into one list of all members.
 
-        Return None if some member appears in no list. Second-hand information about an
-        unreachable member is enough here, because the first member to bootstrap must
-        reach all the others directly.
+        Return None if no peer has reported on some initial member. For an unreachable
+        member, what another peer reports about it is enough, because the first member
+        to bootstrap must still reach all the others directly.
         """
         directory_ids: dict[int, int] = {}
         feature_level = self._bootstrap_list.feature_level
@@ -171,7 +170,7 @@ class BootstrapAgreement:
         return states
 
     def _log_unreachable_members(self, unreachable: Mapping[int, str]) -> None:
-        """Log the unreachable initial members, at first and then periodically."""
+        """Log which initial members are unreachable, at most once per log interval."""
         now = self._clock.seconds()
         if self._logged_at is not None and now - self._logged_at < LOG_INTERVAL_SECONDS:
             return

@@ -37,7 +37,8 @@ def describe_storage_error(config: Config, error: KvdError) -> str:
     directories = [(settings.data_dir, "data-dir")]
     if settings.wal_dir:
         directories.append((settings.wal_dir, "wal-dir"))
-    # If one directory is nested in the other, check the inner one first.
+    # If data-dir and wal-dir are nested, blame the inner one for a path that is in
+    # both.
     for directory, option in sorted(directories, reverse=True):
         if _is_within(path, directory):
             return f"{option}: {error}"

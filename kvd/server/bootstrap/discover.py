@@ -49,7 +49,8 @@ class InitialMemberDiscovery:
 
         Canceling stops the discovery.
 
-        :param registrations: records on disk that this member is about to register.
+        :param registrations: the storage in which this member notes that it is about to
+            register with the discovery service.
         :param is_retry: True if an earlier bootstrap of this member was interrupted,
             even if no registration is recorded on disk.
         :raises DiscoveryFailed: discovery found no cluster that includes this member.

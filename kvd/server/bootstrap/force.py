@@ -34,11 +34,11 @@ The marker that a start with ``force-new-cluster`` stores in the data directory.
 next start without that option removes it.
 """
 
-# How much to raise a revision that cannot be derived from the wall clock, because it
-# already exceeds the current time in microseconds.
+# force-new-cluster normally raises the revision to the current time in microseconds. If
+# the revision is already higher than that, it is raised by this amount instead.
 _FALLBACK_INCREMENT: Final = 1_000_000_000
-# The latest plausible clock time (the year 2112). Revisions are derived from the clock,
-# and JSON numbers are exact only up to 2**53.
+# The latest plausible time (the year 2112). force-new-cluster sets the revision to the
+# time in microseconds, which must stay below 2**53 to be exact as a JSON number.
 _CLOCK_MICROSECONDS_MAX: Final = 1 << 52
 _READ_BYTES: Final = 1 << 20
 _BACKUP_ADVICE: Final = (
@@ -99,7 +99,8 @@ async def force_new_cluster(
     own = MemberRecord(
         identity.member_id, config.name, config.initial_advertise_peer_urls, ()
     )
-    # Initial members that never started have not published a name.
+    # Names for log messages. An initial member that never started has an empty name, so
+    # take this member's name from the configuration.
     names = {record.member_id: record.name for record in cluster.members()}
     names[identity.member_id] = config.name
     changes = changes_to_single_member(cluster, own)
@@ -107,8 +108,8 @@ async def force_new_cluster(
     hard_state, entries = recovered.hard_state, recovered.entries
     snapshot_index = recovered.snapshot.index if recovered.snapshot is not None else 0
     last_index = entries[-1].index if entries else snapshot_index
-    # The Raft log may already contain the removal of the other members, uncommitted
-    # because it needed their votes.
+    # Commit the log even if there is nothing to append. It may already contain the
+    # other members' removals, which could not be committed without their votes.
     if changes or requests or hard_state.commit < last_index:
         hard_state, added = build_committed_entries(
             changes,

@@ -131,11 +131,10 @@ def _voter_to_remove_last(
     cluster: ClusterMachine, own: MemberRecord
 ) -> MemberRecord | None:
     """
-    Choose the old voter that stays until this member has been added to the cluster.
+    Choose which old voter to remove last, after this member has been added.
 
-    A cluster must always have a voter, so one must be removed last. Prefer one that
-    shares no peer URL with this member. Return None if this member is already in the
-    cluster.
+    A cluster must have a voter at all times. Prefer one that shares no peer URL with
+    this member. Return None if this member is already in the cluster.
     """
     if cluster.member(own.member_id) is not None:
         return None
@@ -183,7 +182,7 @@ def build_committed_entries(
     term: int,
 ) -> tuple[HardState, tuple[Entry, ...]]:
     """
-    Return new log entries, and a hard state that commits the whole log.
+    Return the entries to append to the Raft log, and a hard state that commits them.
 
     :param requests: appended after the membership changes.
     :param term: the latest term known to this member. The entries use the next term, in

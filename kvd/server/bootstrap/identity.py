@@ -102,7 +102,9 @@ def bootstrap_log(
 def membership_change_entries(
     changes: Sequence[ConfigChange], *, term: int, after_index: int = 0
 ) -> tuple[Entry, ...]:
-    """Encode membership changes as log entries that belong to no client request."""
+    """
+    Encode membership changes as consecutive Raft log entries without a request ID.
+    """
     encoded = [
         encode_config_change(add_request_id_to_change(change, NO_REQUEST))
         for change in changes

@@ -103,7 +103,8 @@ class JoinRequest:
         try:
             queries = [Deferred.fromCoroutine(self._query_peer(url)) for url in urls]
             return await gatherResults(queries, consumeErrors=True)
-        except FirstError as first:  # Only cancellation or a bug makes a query raise.
+        # A failed query returns its error, so only cancellation or a bug gets here.
+        except FirstError as first:
             first.subFailure.raiseException()
 
     async def _query_peer(self, url: str) -> ClusterInfo | PeerError:

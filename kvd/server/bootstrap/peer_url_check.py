@@ -46,7 +46,10 @@ class _AddressCollector:
         self._found: set[str] = set()
 
     def resolutionBegan(self, resolutionInProgress: IHostResolution) -> None:
-        """Do nothing, because a lookup in a thread cannot be canceled."""
+        """
+        Ignore the start of the DNS lookup, which runs in a thread and cannot be
+        canceled.
+        """
 
     def addressResolved(self, address: IAddress) -> None:
         if isinstance(address, IPv4Address | IPv6Address):

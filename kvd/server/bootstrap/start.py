@@ -136,7 +136,11 @@ class Bootstrap:
             self._pending_step.cancel()
 
     def finish(self) -> Deferred[None]:
-        """Stop serving bootstrap queries. Fires when their connections have closed."""
+        """
+        Stop responding to the other initial members' bootstrap queries.
+
+        The Deferred fires when their connections have closed.
+        """
         return (
             succeed(None)
             if self._bootstrap_transport is None
@@ -192,9 +196,9 @@ class Bootstrap:
         if was_forced and has_option:
             cluster = await read_membership(opened, self._feature_level_max)
             if len(cluster.members()) == 1:
-                # Apply force-new-cluster again. There are no other members to remove,
-                # but the data may have been restored from a copy, so its revisions must
-                # be bumped.
+                # The cluster still has one member, so repeating force-new-cluster
+                # removes nobody. Repeat it to bump the revisions, in case the data
+                # directory was restored from a copy.
                 return True
             self._log.warn(
                 "force-new-cluster is ignored because it was already applied at the "
@@ -343,7 +347,8 @@ class Bootstrap:
         if not is_known:
             directory = await persistence.reset_directory_identity()
         if len(members) == 1:
-            # An earlier start stopped before writing the first Raft entries.
+            # If the member list is already on disk, an earlier start stored it but
+            # stopped before writing the first Raft entries.
             if is_known:
                 return directory.initial_members
             own_list = InitialMembers(

@@ -32,7 +32,7 @@ _RESOLV_CONF: Final = "/etc/resolv.conf"
 _HOSTS: Final = b"/etc/hosts"
 _FAMILIES: Final = {dns.A: socket.AF_INET, dns.AAAA: socket.AF_INET6}
 
-Payload = Any  # twisted.names does not type its record payloads
+Payload = Any  # twisted.names has no type annotations for DNS record payloads.
 DnsSections = tuple[list[dns.RRHeader], list[dns.RRHeader], list[dns.RRHeader]]
 
 

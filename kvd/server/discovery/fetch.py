@@ -38,7 +38,7 @@ from kvd.server.discovery.failures import DiscoveryFailed, TimedOut, Unreachable
 from kvd.server.discovery.registry import DiscoveryResponse
 
 BYTES_MAX: Final = 1 << 20
-"""Maximum size of a response body: about ten times the size for 100 members."""
+"""Maximum size of a response body: about ten times what 100 members need."""
 
 REDIRECTS_MAX: Final = 10
 """Maximum number of redirects that one request follows, as in etcd."""

@@ -33,7 +33,7 @@ REQUEST_SECONDS: Final = 5.0
 """Timeout for a request to the discovery service, as in etcd."""
 
 WATCH_SECONDS: Final = 60.0
-"""Timeout for a watch on the registrations, after which they are read again."""
+"""How long to watch for new member registrations before listing them again."""
 
 SIZE_MAX: Final = 100
 """Maximum cluster size for a discovery token."""

@@ -137,8 +137,8 @@ class SrvDiscovery:
         members = await self._look_up_members(await self._own_addresses())
         if self._name in dict(members):
             return members
-        # The SRV target whose lookup failed may be this member, so let the caller
-        # retry.
+        # This member was not found, but an address lookup got no response. That SRV
+        # target may be this member, so raise a retryable error.
         if self._last_lookup_error is not None:
             raise self._last_lookup_error
         raise DiscoveryFailed(

@@ -135,8 +135,8 @@ class TokenDiscovery:
     ) -> RegistrySnapshot:
         """Wait for a change or a timeout, and then read the registrations again."""
         self._log_progress(snapshot, size)
-        # Wait at least for the index of our own registration, because a lagging member
-        # of the discovery service may not have it yet.
+        # The discovery service may respond from a lagging member that does not have our
+        # registration yet. In that case, watch from our registration's index.
         await self._registry.wait_for_change(
             max(snapshot.index + 1, self._created_index)
         )

@@ -21,10 +21,13 @@ from kvd.server.options.schemes import scheme_problems
 
 ResolvedUrls: TypeAlias = Mapping[str, AbstractSet[UrlAddress]]
 """Maps each URL to the addresses that it resolves to."""
-_ELECTION_TIMEOUT_MAX_MS: Final = 50_000  # the same limit as in etcd
-# The minimum hang-timeout. Ordinary work can block the reactor for less than this.
+# etcd has the same upper limit for election-timeout.
+_ELECTION_TIMEOUT_MAX_MS: Final = 50_000
+# The smallest allowed hang-timeout, because normal work can block the reactor for up to
+# this long.
 _HANG_TIMEOUT_MIN_MS: Final = 1_000
-_HEARTBEATS_MIN: Final = 5  # minimum heartbeats per election timeout, as in etcd
+# As in etcd, the election timeout must be at least this many heartbeat intervals.
+_HEARTBEATS_MIN: Final = 5
 _NONE: Final[frozenset[str]] = frozenset()
 DISCOVERY_OPTIONS: Final = ("discovery", "discovery-srv", "discovery-endpoints")
 _BOOTSTRAP_OPTIONS: Final = ("initial-cluster", *DISCOVERY_OPTIONS)
@@ -90,7 +93,7 @@ def _discovery_problems(config: Config, given: Mapping[str, Setting]) -> Iterato
 
 
 def _option_pair_problems(given: Mapping[str, Setting]) -> Iterator[str]:
-    """Yield an error for each option that is set without its counterpart."""
+    """Yield an error if only one option of a pair, such as a cert and key, is set."""
     for pair in (
         ("discovery-endpoints", "discovery-token"),
         ("discovery-cert", "discovery-key"),
@@ -209,7 +212,9 @@ def bootstrap_problems(
         return
     members = dict(config.initial_cluster)
     if "name" in unreliable:
-        pass  # Without a valid name, this member's initial-cluster entry is unknown.
+        # The name option is invalid, so this member cannot be looked up in
+        # initial-cluster.
+        pass
     elif config.name not in members:
         yield format_problem(
             given,
@@ -219,7 +224,7 @@ def bootstrap_problems(
         )
     elif (
         "initial-advertise-peer-urls" not in unreliable
-        # Only a member that bootstraps must match its initial-cluster URLs.
+        # A joining member may advertise URLs that differ from initial-cluster.
         and config.initial_cluster_state == "new"
     ):
         yield from _advertised_url_problems(config, members[config.name], given)

@@ -38,9 +38,9 @@ _TLS_KEYS: Final = (
     "auto-tls",
     "ca-file",
 )
-# Maps each section of etcd's configuration file, and each key in it, to an option name.
-# The last keys of the two TLS sections exist only as flags in etcd. They are accepted
-# here so that a security restriction in a file is never ignored.
+# Maps the nested sections of etcd's configuration file, and their keys, to option
+# names. The TLS sections also accept some names that etcd has only as flags, such as
+# client-crl-file, so that a security restriction in a file is never ignored.
 SECTIONS: Final = {
     "client-transport-security": {
         **{key: key for key in _TLS_KEYS},
@@ -102,7 +102,7 @@ def parse_config_file(data: bytes, path: str) -> tuple[dict[str, Setting], list[
         location = _format_mark(error.problem_mark or error.context_mark)
         reason = quote_for_log(error.problem or error.context or "syntax error")[1:-1]
         raise ConfigError(f"{path}{location}: not valid YAML: {reason}") from None
-    # PyYAML raises this for an invalid code point, for example.
+    # PyYAML raises a plain ValueError for some input, such as an invalid code point.
     except ValueError as error:
         raise ConfigError(f"{path}: not valid YAML: {error}") from None
     if root is None or root.tag == _NULL:

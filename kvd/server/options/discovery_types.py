@@ -19,7 +19,8 @@ from kvd.server.options.values import (
 
 _LABEL: Final = r"[A-Za-z0-9_]([A-Za-z0-9_-]{0,61}[A-Za-z0-9_])?"
 _DOMAIN: Final = re.compile(rf"{_LABEL}(\.{_LABEL})*\.?", re.ASCII)
-# With its SRV prefix, a domain must fit into the 253 characters of a DNS name.
+# A DNS name has at most 253 characters. Leave space for the SRV prefix, such as
+# ``_etcd-server-ssl._tcp``.
 _DOMAIN_MAX: Final = 200
 _SUFFIX: Final = re.compile(r"[A-Za-z0-9]([A-Za-z0-9-]{0,40}[A-Za-z0-9])?", re.ASCII)
 _PRINTABLE: Final = re.compile(r"[!-~]*", re.ASCII)
@@ -147,7 +148,9 @@ def _check_url(url: str, expected: str) -> None:
 
 
 class DiscoveryEndpoints(StringList):
-    """Parses client URLs. As in etcdctl, the scheme is optional."""
+    """
+    Parses the URLs in ``discovery-endpoints``. As in etcdctl, the scheme is optional.
+    """
 
     def parse(self, text: str) -> tuple[str, ...]:
         endpoints = super().parse(text)

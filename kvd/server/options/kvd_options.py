@@ -76,8 +76,8 @@ KVD_OPTIONS: Final = (
         "data, in milliseconds; a member that differs from the majority exits; 0 "
         "disables the check",
     ),
-    # The upper bound keeps a request within the fixed size limit of a peer message. The
-    # Raft entry of a larger request would block replication forever.
+    # The upper bound of request-bytes-max keeps a request's Raft entry within the size
+    # limit of a peer message. A larger entry could never be replicated.
     kvd_option(
         "request-bytes-max",
         bytes_type(1024, 60 << 20),

@@ -134,15 +134,21 @@ class _SettingsCollector:
         self.given: dict[str, Setting] = {}
         self.warnings: list[str] = []
         self.problems: list[str] = []
-        self.invalid: set[str] = set()  # options with an invalid value
-        self.incomplete = False  # a configuration file could not be read
-        self.unread = False  # the value of a flag could not be parsed
+        # The names of the options whose value is invalid.
+        self.invalid: set[str] = set()
+        self.incomplete = False  # True if the configuration file could not be read.
+        # True if the value of a command-line flag could not be parsed.
+        self.unread = False
         # True if the error may be temporary, such as a disk that is not mounted yet.
         self.is_transient = False
         self._ignored: dict[str, Setting] = {}
 
     def options_with_unknown_value(self) -> frozenset[str]:
-        """Return the options that use their default because a value was unreadable."""
+        """
+        Return the options whose intended value is unknown because of an earlier error.
+
+        They have their default values, so conflicts that involve them are not reported.
+        """
         unreliable = set(self.invalid)
         if self.incomplete:
             unreliable |= BY_NAME.keys() - self.given.keys()
@@ -206,7 +212,9 @@ class _SettingsCollector:
             self.unread = True
 
     def warn_about_ignored_options(self) -> None:
-        """Add a single warning that lists all harmless options that have no effect."""
+        """
+        Add one warning that lists all unsupported options that are safe to ignore.
+        """
         if self._ignored:
             names = ", ".join(
                 f"{name} ({g.where})" for name, g in self._ignored.items()
@@ -289,12 +297,15 @@ def _build_config(collector: _SettingsCollector) -> Config:
         except ValueError as error:
             if given.text or given.flag or given.nested:
                 collector.reject_value(option.name, error, given)
-            else:  # as in etcd, an empty value in a file means unset
+            # As in etcd, an empty value in the configuration file leaves the option
+            # unset.
+            else:
                 del collector.given[option.name]
     name = values.get("name", _DEFAULTS.name)
     values.setdefault("data_dir", f"{name}.kvd")
     urls: object = _DEFAULTS.initial_advertise_peer_urls
-    # As in etcd, a custom name does not require setting initial-cluster too.
+    # As in etcd, if the member's name is set, initial-cluster defaults to that name and
+    # the advertised peer URLs.
     if name != _DEFAULTS.name:
         urls = values.get("initial_advertise_peer_urls", urls)
     sources = (*DISCOVERY_OPTIONS, "autopilot-peers")

@@ -36,7 +36,9 @@ class Option:
 
     @property
     def config_field(self) -> str:
-        """The attribute of :class:`kvd.config.Config` for this option."""
+        """
+        The name of the :class:`kvd.config.Config` attribute that holds this option.
+        """
         return self.name.replace("-", "_")
 
     @property

@@ -433,7 +433,8 @@ OPTIONS: Final = (
 BY_NAME: Final = {option.name: option for option in OPTIONS}
 # Maps option names of older etcd versions to the current names.
 OLD_NAMES: Final = {old: option.name for option in OPTIONS for old in option.old_names}
-# Deprecated names of kvd's own options -> the current name. Using one logs a warning.
+# Maps deprecated names of kvd's own options to the current names. Using a deprecated
+# name logs a warning.
 DEPRECATED_NAMES: Final = {
     old.replace("_", "-"): current.replace("_", "-")
     for old, current in DEPRECATED_FIELDS.items()

@@ -74,7 +74,7 @@ def _duration_option(name: str, why: str, default: str) -> UnsupportedOption:
 
 
 def _ignored_boolean_option(name: str, why: str) -> UnsupportedOption:
-    """Define a boolean option for which both values are accepted without a warning."""
+    """Define an etcd boolean option that kvd ignores silently, whatever its value."""
     return _boolean_option(name, f"{why}; both values are accepted", "true")
 
 
@@ -91,7 +91,7 @@ def _missing_feature_option(
 # Most of these options had the prefix ``experimental-`` before etcd 3.6.
 # ``current_option_name`` maps the old names to the ones here.
 UNSUPPORTED: Final = (
-    # pipelined-max is not an etcd option: kvd 1.0 had it.
+    # pipelined-max is not an etcd option. It existed in kvd 1.0, and is now ignored.
     UnsupportedOption(
         "pipelined-max",
         "it is deprecated, because clients now share CPU time by measurement",
@@ -112,8 +112,8 @@ UNSUPPORTED: Final = (
             )
         ),
     ),
-    # Either value is accepted. In etcd, this option speeds up the first election, but
-    # in kvd that election is over before a client can connect.
+    # In etcd, initial-election-tick-advance speeds up the first election. kvd accepts
+    # either value, because it finishes that election before it serves clients.
     _ignored_boolean_option(
         "initial-election-tick-advance",
         "the first election waits for the full election timeout, or starts "
@@ -123,7 +123,8 @@ UNSUPPORTED: Final = (
     _missing_feature_option("backend-batch-limit", _COUNT, "0"),
     _missing_feature_option("backend-bbolt-freelist-type", _ANY, "array"),
     _missing_feature_option("bootstrap-defrag-threshold-megabytes", _COUNT, "0"),
-    # etcd uses this certificate for its internal gRPC gateway connection.
+    # etcd uses client-cert-file to connect its JSON gateway to its own gRPC server.
+    # kvd's gateway needs no such connection.
     _missing_feature_option("client-cert-file", _ANY),
     _missing_feature_option("client-key-file", _ANY),
     _missing_feature_option("compaction-batch-limit", _COUNT, "1000", "0"),

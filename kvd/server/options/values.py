@@ -41,7 +41,8 @@ _VERSION = re.compile(r"[1-9][0-9]?(\.(0|[1-9][0-9]{0,3})){2}")
 _HOST = re.compile(r"[A-Za-z0-9._-]{1,253}", re.ASCII)
 _PACKAGE = re.compile(r"\*|[A-Za-z0-9_][A-Za-z0-9_./-]*", re.ASCII)
 
-# The level names of log-level, and those of etcd's older logger, capnslog.
+# The accepted log level names: those of the log-level option, and those of etcd's older
+# logger, capnslog.
 _LEVELS = {**ETCD_LEVELS, "WARN": "warn", "PANIC": "fatal", "FATAL": "fatal"}
 # The feature gates of etcd 3.6 and later.
 _GATES = frozenset(
@@ -63,9 +64,9 @@ _GATES = frozenset(
 
 class UnusableValueError(ValueError):
     """
-    A value that parses but cannot be used.
+    An option's value is well formed but not usable, such as an insecure cipher suite.
 
-    etcd rejects such values after parsing its flags, with a different exit status.
+    etcd exits with status 1 for such values, and with status 2 for malformed flags.
     """
 
 
@@ -176,7 +177,9 @@ class AutoOrInteger(ValueType):
 
 
 class Version(ValueType):
-    """Parses an etcd version, which must be three integers or Patroni would fail."""
+    """
+    Parses a ``MAJOR.MINOR.PATCH`` version. Clients such as Patroni need all three.
+    """
 
     metavar = "VERSION"
 
@@ -253,7 +256,7 @@ class Milliseconds(ValueType):
             raise ValueError(f"expected at least {self.minimum_minutes}m")
         if seconds < 0:
             raise ValueError("expected a non-negative duration")
-        # Never round a positive duration down to 0, which some options take as "never".
+        # Never round a positive duration down to 0 ms, because 0 disables some options.
         return max(round(seconds * 1000), int(seconds > 0))
 
     def format(self, value: object) -> str:
@@ -489,7 +492,8 @@ def check_peer_url(url: str, *, bind: bool) -> None:
     """Like :func:`check_url`, but also accept ``unix://host:port``."""
     if not url.startswith(PREFIX):
         check_url(url, bind=bind)
-    # The members API rejects peer URLs that contain a path.
+    # A peer URL cannot be unix:///path, because the members API rejects peer URLs with
+    # a path.
     elif socket_path(url).startswith("/"):
         raise ValueError(f"a peer's Unix socket must be named unix://host:port: {url}")
     else:

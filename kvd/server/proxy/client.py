@@ -40,7 +40,7 @@ IDLE_CONNECTIONS_MAX: Final = 128
 """Maximum number of idle connections kept for each member."""
 
 IDLE_SECONDS: Final = 30
-"""How long an idle connection is kept, since the member may disappear meanwhile."""
+"""How long an idle connection to a member stays in the connection pool."""
 
 
 SAFE_METHODS: Final = frozenset({b"GET", b"HEAD"})
@@ -161,8 +161,8 @@ class _MemberEndpoint:
             return protocol
 
         def on_failure(failure: Failure) -> Failure:
-            # Report TLS handshake errors as "not sent" too. Otherwise they would fail
-            # the request, and the next member would not be tried.
+            # Report every failure to connect, including a TLS handshake error, as "not
+            # sent", so that the proxy tries the next member.
             return Failure(RequestNotSentError(failure.getErrorMessage()))
 
         attempt: Deferred[IProtocol] = self._endpoint.connect(protocolFactory)

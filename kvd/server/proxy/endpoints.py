@@ -191,8 +191,8 @@ class EndpointRefresher:
         try:
             await self._save_peer_urls(peer_urls)
         except StorageError as problem:
-            # The saved peer URLs are needed only at the next start, so keep forwarding
-            # requests.
+            # Failing to save the peer URLs is not fatal, because they are needed only
+            # at the next start.
             self._log.error(
                 "cannot save the peer URLs in the data directory: {why}", why=problem
             )

@@ -24,8 +24,8 @@ from kvd.server.proxy.header_fields import request_fields
 from kvd.server.proxy.relay import relay_response
 
 _METHODS: Final = frozenset({"GET", "HEAD", "PUT", "POST", "DELETE"})
-# The metric label for all other HTTP methods, so that clients cannot create unlimited
-# labels.
+# The metric label for all nonstandard HTTP methods. Sharing one label keeps clients
+# from creating unlimited time series.
 _OTHER: Final = "other"
 # The bounds of the latency histogram in seconds, the same as in etcd.
 _LATENCY_BUCKETS: Final = exponential_bounds(0.0005, 13)
@@ -43,7 +43,9 @@ _TOO_LARGE: Final = common_responses.message(413, "httpproxy: request body too l
 
 
 class DropReason(Enum):
-    """Reasons for which a request, or an attempt to send it, failed."""
+    """
+    Why the proxy failed to forward a request: a label of ``etcd_proxy_dropped_total``.
+    """
 
     NO_BODY = "failed_reading_body"
     NO_ENDPOINT = "zero_endpoints"
@@ -124,8 +126,8 @@ class Forwarder:
         )
         endless = request.method == "GET" and _is_watch(request.query)
         reservation = request.client.address, len(request.body)
-        # A client that has used up its share of the memory for request bodies may still
-        # send requests without a body.
+        # Only requests with a body count against the client's memory limit. Others are
+        # forwarded even if the client has reached it.
         if request.body and not self.bodies.acquire(*reservation):
             counts.dropped[label, DropReason.NO_BODY] += 1
             return _TOO_MANY_BODIES

@@ -37,7 +37,7 @@ _CORS_FIELDS: Final = frozenset(
         b"access-control-allow-origin",
     }
 )
-_NAME_CACHE_SIZE: Final = 1024  # header names that _canonical_name caches
+_NAME_CACHE_SIZE: Final = 1024  # The size of the LRU cache of capitalized header names.
 _FORWARDED: Final = b"X-Forwarded-For"
 
 

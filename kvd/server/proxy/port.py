@@ -135,5 +135,9 @@ def _without_cors(handler: Handler) -> Handler:
 
 
 def _reject_write(request: Request) -> Response:
-    """Reject a request to a read-only proxy. As in Go, HEAD gets no Content-Length."""
+    """
+    Respond with 501 to a non-GET request, because the proxy is read-only.
+
+    As in Go, the response to a HEAD request has no Content-Length.
+    """
     return Response(501, b"", b"", framed=request.method != "HEAD", cors=False)

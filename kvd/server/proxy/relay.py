@@ -114,7 +114,8 @@ class Relay(Protocol, TimeoutMixin):
     def begin(self, response: IResponse) -> None:
         """Start reading the body of the member's response."""
         response.deliverBody(cast(IProtocol, self))
-        # deliverBody() undoes an earlier pause, so pause only after calling it.
+        # Twisted's deliverBody() resumes the transport, so apply backpressure only
+        # after calling it.
         self._started = True
         self._pause_if_blocked()
 
@@ -150,8 +151,8 @@ class Relay(Protocol, TimeoutMixin):
         )
 
     def _abort_response(self, why: str) -> None:
-        # Abort instead of finishing, so that the client sees that the body is
-        # truncated.
+        # Abort the client's connection rather than end the response normally, so that
+        # the client notices that the body is truncated.
         if not self._closed:
             self._mark_closed()
             self._log.info("a member's response was interrupted: {why}", why=why)
@@ -177,7 +178,8 @@ class Relay(Protocol, TimeoutMixin):
     @property
     def buffered_bytes(self) -> int:
         """
-        The number of buffered bytes: always 0, as the relay pauses reading instead.
+        The number of response bytes buffered here: always 0, because reading from the
+        member is paused while the client is not reading.
         """
         return 0
 

@@ -93,7 +93,8 @@ class ProxyService(PortService):
         self._client = self._make_client(
             partial(self._tls.connect_to_client_url, seconds=seconds)
         )
-        # A separate client queries etcd's peer ports, which use the peer certificates.
+        # Use a second HTTP client to fetch the member list from etcd's peer ports,
+        # because they need the peer certificates.
         self._peers = self._make_client(self._tls.connect)
         self._endpoints = Endpoints(
             clock=reactor,
