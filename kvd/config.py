@@ -38,8 +38,8 @@ def _with_deprecated_fields(cls: type[_T]) -> type[_T]:
 
     @wraps(initialize)
     def initialize_with_aliases(self: _T, **fields: object) -> None:
-        # A deprecated keyword overrides the current one, because attrs.evolve() always
-        # passes every current field as well.
+        # If a field is given under both names, the deprecated name wins, because
+        # attrs.evolve() always passes the old value under the current name.
         for name in DEPRECATED_FIELDS.keys() & fields.keys():
             fields[_current_field_name(name)] = fields.pop(name)
         initialize(self, **fields)
@@ -85,14 +85,18 @@ class Config:
     name: str = "default"
     data_dir: str = "default.kvd"
     wal_dir: str = ""  # If empty, the WAL is stored inside data_dir.
-    snapshot_count: int = 100_000  # applied entries between snapshots
-    snapshot_catchup_entries: int = 5_000  # entries kept for slow followers
-    heartbeat_interval: int = 100  # milliseconds
-    election_timeout: int = 1_000  # milliseconds
-    max_snapshots: int = 5  # the number of snapshot files to keep; 0 keeps all
-    max_wals: int = 5  # the number of WAL files to keep; 0 keeps all
+    # The number of applied Raft entries that triggers a snapshot.
+    snapshot_count: int = 100_000
+    # The number of Raft entries kept after a snapshot, for slow followers.
+    snapshot_catchup_entries: int = 5_000
+    # The time between the leader's heartbeats, in milliseconds.
+    heartbeat_interval: int = 100
+    election_timeout: int = 1_000  # The Raft election timeout, in milliseconds.
+    max_snapshots: int = 5  # The number of snapshot files to keep, or 0 to keep all.
+    max_wals: int = 5  # The number of WAL files to keep, or 0 to keep all.
     listen_client_urls: tuple[str, ...] = ("http://localhost:2379",)
-    listen_client_http_urls: tuple[str, ...] = ()  # additional client URLs
+    # More URLs to listen on for clients, in addition to listen_client_urls.
+    listen_client_http_urls: tuple[str, ...] = ()
     advertise_client_urls: tuple[str, ...] = ("http://localhost:2379",)
     listen_peer_urls: tuple[str, ...] = ("http://localhost:2380",)
     initial_advertise_peer_urls: tuple[str, ...] = ("http://localhost:2380",)
@@ -120,46 +124,63 @@ class Config:
     cors: tuple[str, ...] = ()
     host_whitelist: tuple[str, ...] = ("*",)
     log_level: str = "info"
-    debug: bool = False  # If True, this overrides log_level.
+    debug: bool = False  # If True, log at debug level regardless of log_level.
     # Pairs of package name and log level.
     log_package_levels: tuple[tuple[str, str], ...] = ()
     logger: str = "capnslog"
-    log_format: str = ""  # If set, this overrides the logger option.
+    log_format: str = ""  # "json" or "console". If set, it overrides the logger option.
     log_outputs: tuple[str, ...] = ("default",)
     force_new_cluster: bool = False
     listen_metrics_urls: tuple[str, ...] = ()
     metrics: str = "basic"
-    warning_unary_request_duration: int = 300  # milliseconds; 0 disables the warning
+    # Log a warning for requests that take at least this many milliseconds. 0 disables
+    # the warning.
+    warning_unary_request_duration: int = 300
     strict_reconfig_check: bool = True
     max_learners: int = 1
     pre_vote: bool = True
     enable_v2: bool = True
     enable_grpc_gateway: bool = True
     max_txn_ops: int = 128
-    quota_backend_bytes: int = 0  # 0 means 2 GiB, and a negative value no limit.
+    # The v3 store's size limit. 0 means 2 GiB, and a negative value means no limit.
+    quota_backend_bytes: int = 0
     auto_compaction_mode: str = "periodic"
-    # Hours or a duration in periodic mode, or a number of revisions in revision mode.
+    # How much v3 history to keep: hours or a duration in periodic compaction mode, or a
+    # number of revisions in revision mode.
     auto_compaction_retention: str = "0"
-    watch_progress_notify_interval: int = 600_000  # milliseconds, at least 100
+    # Milliseconds between progress notifications to idle v3 watchers; at least 100.
+    watch_progress_notify_interval: int = 600_000
     experimental_enable_lease_checkpoint: bool = False
-    # Pairs of gate name and value. A gate overrides the equivalent experimental option.
+    # etcd's feature gates, as (name, enabled) pairs. A gate overrides the equivalent
+    # experimental option.
     feature_gates: tuple[tuple[str, bool], ...] = ()
     # The size limit of a v3 request. request_bytes_max is the limit for v2.
     max_request_bytes: int = 1_572_864
-    max_concurrent_streams: int = 4_096  # The limit applies to each HTTP/2 connection.
-    # The idle milliseconds before a keepalive ping, or 0 to send no pings.
+    # The maximum number of concurrent streams on one HTTP/2 connection.
+    max_concurrent_streams: int = 4_096
+    # Milliseconds that an HTTP/2 connection may be idle before the server pings the
+    # client. 0 disables pings.
     grpc_keepalive_interval: int = 7_200_000
-    grpc_keepalive_timeout: int = 20_000  # ms to wait for a ping response
+    # Milliseconds to wait for the response to a keepalive ping.
+    grpc_keepalive_timeout: int = 20_000
     proxy: str = "off"
-    proxy_failure_wait: int = 5_000  # milliseconds
-    proxy_refresh_interval: int = 30_000  # milliseconds
-    proxy_dial_timeout: int = 1_000  # milliseconds
-    proxy_write_timeout: int = 5_000  # milliseconds, 0: system default
-    proxy_read_timeout: int = 0  # milliseconds, 0: no timeout
-    bcrypt_cost: int = 10  # log2 of the number of hashing rounds
+    # Milliseconds for which a proxy avoids a member after a failed request.
+    proxy_failure_wait: int = 5_000
+    # Milliseconds between a proxy's refreshes of the member list.
+    proxy_refresh_interval: int = 30_000
+    # A proxy's timeout for connecting to a member, in milliseconds.
+    proxy_dial_timeout: int = 1_000
+    # Milliseconds within which a member's host must acknowledge a proxy's TCP data. 0
+    # uses the system default.
+    proxy_write_timeout: int = 5_000
+    # Milliseconds that a proxy waits for data from a member. 0 means no timeout.
+    proxy_read_timeout: int = 0
+    # The base-2 logarithm of the number of bcrypt rounds for new passwords.
+    bcrypt_cost: int = 10
     # The JWT settings, or None to use etcd's simple tokens.
     auth_token: TokenSigning | None = None
-    auth_token_ttl: int = 300  # the lifetime of a simple auth token in seconds
+    # Seconds after its last use at which a simple auth token expires.
+    auth_token_ttl: int = 300
     cert_file: str = ""
     key_file: str = ""
     client_cert_auth: bool = False
@@ -179,29 +200,38 @@ class Config:
     peer_crl_file: str = ""
     peer_cert_allowed_cn: tuple[str, ...] = ()
     peer_cert_allowed_hostname: tuple[str, ...] = ()
-    peer_client_cert_file: str = ""  # If empty, peer_cert_file is used.
+    # The certificate for outgoing peer connections. If empty, peer_cert_file is used.
+    peer_client_cert_file: str = ""
     peer_client_key_file: str = ""
-    cipher_suites: tuple[str, ...] = ()  # TLS cipher suites, named as in Go
+    # The allowed TLS cipher suites, by their names in Go.
+    cipher_suites: tuple[str, ...] = ()
     tls_min_version: str = ""
     tls_max_version: str = ""
     # The remaining options exist only in kvd, not in etcd.
-    tls_handshake_timeout: int = 10_000  # milliseconds
-    tls_handshakes_max: int = 1_000  # concurrent TLS handshakes per port
-    tls_reload_interval: int = 10_000  # milliseconds
+    # The timeout for a TLS handshake, in milliseconds.
+    tls_handshake_timeout: int = 10_000
+    # The maximum number of concurrent TLS handshakes on one port.
+    tls_handshakes_max: int = 1_000
+    # Milliseconds between checks for changed TLS certificate files.
+    tls_reload_interval: int = 10_000
     # The IPv4 address and port of each DNS server.
     name_servers: tuple[tuple[str, int], ...] = ()
     segment_bytes: int = 64 << 20
-    segment_preallocate_bytes: int = 4 << 20  # WAL space allocated in advance
+    # The disk space to preallocate in the WAL, which makes fsync faster.
+    segment_preallocate_bytes: int = 4 << 20
     # Writes are rejected while the disk has less free space than this.
     disk_reserve_bytes: int = 64 << 20
-    disk_check_interval: int = 1_000  # milliseconds
-    state_check_interval: int = 3_600_000  # ms between corruption checks, 0: never
+    # Milliseconds between checks of the free disk space.
+    disk_check_interval: int = 1_000
+    # Milliseconds between corruption checks that compare the members' data. 0 disables
+    # them.
+    state_check_interval: int = 3_600_000
     # The size limit of a v2 request. max_request_bytes is the limit for v3.
     request_bytes_max: int = 10 << 20
     header_bytes_max: int = 1 << 20
     header_count_max: int = 500
     request_line_bytes_max: int = 1 << 20
-    path_depth_max: int = 4_096  # path components in a v2 key
+    path_depth_max: int = 4_096  # The maximum number of path components in a v2 key.
     path_bytes_max: int = 64 << 10
     # Milliseconds allowed for a request's headers, from its first byte.
     header_timeout: int = 60_000
@@ -213,28 +243,37 @@ class Config:
     connections_max: int = 10_000
     client_memory_bytes: int = 256 << 20
     watchers_max: int = 100_000
-    event_history: int = 1_000  # v2 events kept for watches
-    stream_backlog_max: int = 1000  # unsent events per streaming watch
+    # The number of past v2 events that are kept for watches with waitIndex.
+    event_history: int = 1_000
+    # The number of events that the client of a streaming v2 watch may fall behind.
+    stream_backlog_max: int = 1000
     proposals_pending_max: int = 20_000
-    # The total size of the writes that no leader has accepted yet.
+    # The maximum total size of client writes that are waiting for a leader to accept
+    # them.
     outbox_bytes_max: int = 256 << 20
     # The size of the unsent messages that may be queued for each peer.
     peer_queue_bytes_max: int = 16 << 20
     json_depth_max: int = 64
-    auth_cache_max: int = 10_000  # cached credentials, both valid and invalid
-    auth_checks_running_max: int = 2  # concurrent password checks
+    # The number of password check results to cache, for valid and for invalid
+    # credentials each.
+    auth_cache_max: int = 10_000
+    # The maximum number of password checks that run concurrently.
+    auth_checks_running_max: int = 2
     auth_checks_waiting_max: int = 256
-    ui: str = "view"  # the web UI's mode: "off", "view" or "edit"
-    ui_title: str = ""  # the cluster name shown in the web UI
+    ui: str = "view"  # The web UI's mode: "off", "view" (read-only) or "edit".
+    ui_title: str = ""  # The cluster name that the web UI shows.
     # The total size of the recent key changes that are kept for the web UI.
     ui_changes_bytes_max: int = 16 << 20
     # The number of web UI pages that can receive live updates at once.
     ui_streams_max: int = 100
-    audit_log: str = ""  # stdout, stderr or a file path; empty: disabled
+    # Where to write the audit log: stdout, stderr or a file path. Empty disables it.
+    audit_log: str = ""
     # The URL of the continuous backup's archive, or empty to disable it.
     backup_url: str = ""
-    backup_retention: int = 168 * 3_600_000  # milliseconds
-    # How force-new-cluster bumps the revision. None derives it from the wall clock.
+    # How far into the past the continuous backup can be restored, in milliseconds.
+    backup_retention: int = 168 * 3_600_000
+    # How much force-new-cluster adds to the revision. None ("auto") derives the new
+    # revision from the wall clock.
     bump_revision: int | None = None
     # The version reported to clients: the newest etcd release whose behavior kvd
     # matches. For example, like etcd from 3.5.28 on, kvd requires authentication for
@@ -247,13 +286,18 @@ class Config:
     cluster_size: int = 0
     autopilot_peers: tuple[str, ...] = ()
     autopilot_secret_file: str = ""
-    dead_member_timeout: int = 3_600_000  # milliseconds, 0: never remove dead members
-    # Milliseconds for which the reactor may be blocked, or 0 for no limit.
+    # Milliseconds after which autopilot removes an unreachable learner. 0 disables the
+    # removal.
+    dead_member_timeout: int = 3_600_000
+    # The process exits if the reactor is blocked for this many milliseconds. 0 disables
+    # the check.
     hang_timeout: int = 60_000
 
     @property
     def discovery_service(self) -> str:
-        """The v2 or v3 discovery service and token, for messages; empty if none."""
+        """
+        The configured discovery service and token as text for log messages, or "".
+        """
         if not self.discovery_endpoints:
             return self.discovery
         return f"{','.join(self.discovery_endpoints)} with token {self.discovery_token}"
@@ -266,7 +310,9 @@ class Config:
 
     @property
     def intended_voters(self) -> int:
-        """The number of voters that autopilot maintains, or 0 if it is disabled."""
+        """
+        The number of voters that autopilot maintains, or 0 if autopilot is disabled.
+        """
         return (self.cluster_size or len(self.initial_cluster)) if self.autopilot else 0
 
     @property

@@ -14,15 +14,15 @@ _log: Final = Logger(__name__)
 
 class AfterReading:
     """
-    Runs queued callbacks, in order, as soon as the current input source has been read.
+    Defers callbacks until all pending input has been read, so that work is batched.
 
-    A source is a port's connections or the Raft log. Requests that arrive together are
-    thus processed as a batch, with one WAL write and one message to each peer.
-    ``callLater(0)`` would batch across all sources, but each such call costs a
-    thirtieth of the instructions of a single write.
+    The input is a port's connections, or results from the WAL's thread. Requests that
+    arrive together are thus processed together, with one WAL write and one message to
+    each peer. ``callLater(0)`` would batch even more, but each such call adds about 3 %
+    to the CPU cost of a write.
 
-    Work that does not fit into one reactor iteration should continue with
-    ``callLater``, so that it does not starve other work.
+    Callbacks run in order. Work that does not fit into one reactor iteration should
+    continue with ``callLater``, so that it does not starve other work.
     """
 
     def __init__(self, clock: IReactorTime) -> None:
@@ -44,7 +44,9 @@ class AfterReading:
             self._clock.callLater(0, self._on_next_iteration)
 
     def read(self, read: Callable[[], None]) -> None:
-        """Run an input handler, then the callbacks that it queued with :meth:`call`."""
+        """
+        Call a function that reads input, and then the callbacks that it has queued.
+        """
         self.read_count += 1
         self._waiting.appendleft(read)
         self._run_queued_callbacks()

@@ -7,9 +7,12 @@ from typing import Any
 from twisted.internet.defer import Deferred
 
 
-def completion_of(deferred: Deferred[Any]) -> Deferred[None]:  # any result type
+# The Deferred's result is never used, so it may have any type.
+def completion_of(deferred: Deferred[Any]) -> Deferred[None]:
     """
-    Return a Deferred that fires with None after another, without taking its result.
+    Return a Deferred that fires with None once ``deferred`` has fired.
+
+    The result or failure of ``deferred`` is left for its own callbacks.
     """
     done: Deferred[None] = Deferred()
 

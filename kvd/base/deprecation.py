@@ -18,7 +18,7 @@ from typing import TypeVar, cast
 T = TypeVar("T")
 
 RENAMED: dict[str, str] = {}
-"""The new name for each qualified old name, in the modules imported so far."""
+"""Maps each deprecated qualified name to its replacement. Filled in at import time."""
 
 
 def renamed_in_module(module_name: str, **new_names: str) -> None:
@@ -35,7 +35,8 @@ def renamed_in_module(module_name: str, **new_names: str) -> None:
 
     def module_getattr(name: str) -> object:
         if name in new_names:
-            # "from package import name" looks the name up twice. Warn only once.
+            # "from package import name" looks up a deprecated name twice, once from
+            # importlib. Skip that lookup, so that the warning appears only once.
             if sys._getframe(1).f_code.co_name != "_handle_fromlist":  # noqa: SLF001
                 _warn_deprecated(module_name, name, new_names[name])
             return getattr(module, new_names[name])

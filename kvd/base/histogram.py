@@ -32,7 +32,7 @@ class Histogram:
         if not self._lower < value <= self._upper:
             self._find_bucket(value)
         counts, at = self.counts, self._at
-        # mypyc compiles += on a list item to a slower generic call.
+        # Avoid "counts[at] += 1", for which mypyc generates slower code.
         counts[at] = counts[at] + 1
         self.total += value
 

@@ -2,5 +2,6 @@
 
 from typing import Any, TypeAlias
 
-# Twisted's reactors provide many interfaces, and no single interface covers them all.
+# The alias is Any, because a reactor provides many interfaces and no one type covers
+# them all.
 Reactor: TypeAlias = Any

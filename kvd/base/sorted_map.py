@@ -7,7 +7,9 @@ from collections.abc import Generator, Iterator
 from itertools import accumulate
 from typing import Any, Generic, TypeVar
 
-K = TypeVar("K", bound=Any)  # any ordered type, for which typing has no protocol
+# Keys may be of any ordered type. The bound is Any, because typing has no protocol for
+# that.
+K = TypeVar("K", bound=Any)
 V = TypeVar("V")
 
 _RUN_MAX = 1024
@@ -42,11 +44,11 @@ class SortedMap(Generic[K, V]):
         self._values: list[list[V]] = []
         self._lasts: list[K] = []
         self._size = 0
-        # For each run (sorted sublist of keys), the number of keys in all earlier runs.
-        # None until count() needs it.
+        # For each sublist of keys, the number of keys in all earlier sublists. It is
+        # computed lazily by count(), and is None after any change.
         self._before: list[int] | None = None
-        # The position that get() last found, because the same key is often put next. It
-        # is only a hint, since the key may have moved.
+        # Caches where get() last found a key, because put() is often called with the
+        # same key next. put() checks that the key is still there.
         self._found_at = self._found_offset = 0
 
     def __len__(self) -> int:
@@ -102,8 +104,9 @@ class SortedMap(Generic[K, V]):
         self._size += 1
         self._before = None
         if len(keys) > _RUN_MAX:
-            # Split the oversized sublist. If it grew at its end, keep it full rather
-            # than split it in half, because keys often arrive in order.
+            # Split a sublist that has grown too long. If the new key is its last, move
+            # only that key to the new sublist, so that sequential inserts leave full
+            # sublists.
             cut = _RUN_MAX if keys[-1] is key else _RUN_MAX // 2
             values = self._values[at]
             self._keys.insert(at + 1, keys[cut:])
@@ -250,7 +253,12 @@ class SortedMap(Generic[K, V]):
         return left
 
     def copy(self) -> Generator[None, None, SortedMap[K, V]]:
-        """Copy the map incrementally, yielding often. It must not change meanwhile."""
+        """
+        Copy the map as a generator that yields after each sublist, to avoid long
+        pauses.
+
+        The map must not change until the generator has finished.
+        """
         copied: SortedMap[K, V] = SortedMap()
         for keys, values in zip(self._keys, self._values, strict=True):
             copied.add_run(keys.copy(), values.copy())
@@ -267,9 +275,12 @@ class SortedMap(Generic[K, V]):
 
     def _remove_from_run(self, at: int, offset: int, end: K | None) -> int:
         """
-        Remove the keys from ``offset`` up to ``end`` in a sublist that stays non-empty.
+        Remove the keys from position ``offset`` up to the key ``end`` from one sublist.
 
-        :returns: the end offset of the removed part, or -1 if keys remain after it.
+        The sublist must not become empty.
+
+        :returns: the position at which the removal ended, or -1 if the sublist has keys
+            after that position.
         """
         keys = self._keys[at]
         stop = len(keys) if end is None else bisect_left(keys, end, offset)

@@ -10,9 +10,11 @@ from twisted.internet.task import LoopingCall
 from twisted.python.failure import Failure
 
 _Work: TypeAlias = Callable[[], object]
-_ORIGIN: Final = "kvd_timers_origin"  # the attribute that align_timers sets on a clock
-# Periodic tasks are aligned to multiples of this time, which divides most of their
-# intervals.
+# The name of the clock attribute in which align_timers stores the time that periodic
+# tasks are aligned to.
+_ORIGIN: Final = "kvd_timers_origin"
+# Periodic tasks are scheduled at multiples of this time, so that they wake the process
+# together. Most of their intervals are multiples of it.
 _GRID_SECONDS: Final = 0.1
 
 
@@ -65,8 +67,8 @@ class Timers:
         loop.start(seconds, now=now).addErrback(self._failed)
         origin = getattr(self._clock, _ORIGIN, None)
         if origin is not None:
-            # Align the schedule only after the loop has started, so that its first
-            # interval is not shortened.
+            # Move the LoopingCall's start time to a multiple of _GRID_SECONDS. Do so
+            # only after it has started, so that its first interval is not shortened.
             loop.starttime = started - (started - origin) % _GRID_SECONDS
 
     def stop(self) -> None:

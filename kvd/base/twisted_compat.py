@@ -37,9 +37,10 @@ def _lookup_attributes(owner: object, *names: str) -> tuple[Any, ...] | None:
 
 def _require_twisted_internals(owner: type | None, purpose: str, *names: str) -> None:
     """
-    Check that the methods of a Twisted class still use the given names.
+    Check that a Twisted class still has the private attributes that kvd relies on.
 
-    This needs no instance, and it notices a hook that Twisted no longer calls.
+    The check looks for the names in the bytecode of the class's methods. It therefore
+    needs no instance, and also detects a method that Twisted no longer calls.
 
     :raises ConfigError: a name is missing.
     """
@@ -153,7 +154,8 @@ class TLSTransport(BufferingTLSTransport):
     :func:`openssl_bindings` for its gain.
     """
 
-    # With attrgetter, reading a property runs no Python code.
+    # These properties use attrgetter, which is implemented in C, because they are read
+    # for every TLS record.
     is_handshake_done: Any = property(attrgetter("_handshakeDone"))
     is_shut_down: Any = property(attrgetter("_lostTLSConnection"))
     is_aborted: Any = property(attrgetter("_aborted"))
@@ -235,8 +237,9 @@ def _guarded_http_client_factory(header_bytes_max: int) -> Callable[..., object]
             parser = self._parser
             super().dataReceived(data)
             self.header_bytes += len(data)
-            # This response is over if the parser has been replaced, which happens when
-            # a callback has already sent the next request.
+            # Twisted uses a new parser for each response. If the parser has changed,
+            # this response is complete and a callback has already sent the next
+            # request.
             is_over = parser is None or parser is not self._parser
             if is_over or parser.state in {"BODY", "DONE"}:
                 self.header_bytes = 0

@@ -33,8 +33,8 @@ class ValueClass:
         return f"{type(self).__name__}({shown})"
 
     def __reduce__(self) -> tuple[type[Self], tuple[object, ...]]:
-        # Copy by calling the constructor, because a native class's attributes cannot be
-        # set from outside.
+        # Make copy and pickle call the constructor, because the attributes of a class
+        # compiled by mypyc cannot be set from outside.
         return type(self), tuple([getattr(self, name) for name in self.__slots__])
 
     def _replace(self, **changed: object) -> Self:

@@ -46,7 +46,7 @@ def run(
     """
     Back up the data directory that the command's flags name.
 
-    :raises Failed: with a line for each problem.
+    :raises CommandError: with a line for each problem.
     """
     keep = context.int_flag("keep")
     directories = parse_directory_flags(context, keep=keep)
@@ -203,8 +203,8 @@ def describe_error(error: StorageError, directories: Mapping[str, str]) -> str:
     containing = [
         name for name, path in directories.items() if error.path.startswith(path)
     ]
-    # Blame the flag whose directory is the longest match for the error's path, in case
-    # one directory is inside another.
+    # Report the flag whose directory contains the error's path. If directories are
+    # nested, choose the innermost.
     option = max(containing, key=lambda name: len(directories[name]), default="")
     line = f"{option}: {error}" if option else str(error)
     data = directories["data-dir"]

@@ -33,7 +33,8 @@ def main() -> None:
         program = import_module(f".{command}", __package__)
         signal.signal(signal.SIGINT, signal.default_int_handler)
         raise SystemExit(program.main(sys.argv[2:]))
-    # Ignore SIGHUP for now. It reloads the TLS files, which are not loaded yet.
+    # Ignore SIGHUP during startup. Later it reloads the TLS files, which have not been
+    # loaded yet.
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
     # Disable garbage collection during imports, which create almost no garbage and
     # would take 10 % longer. The process sets its own GC thresholds before it starts

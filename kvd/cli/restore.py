@@ -40,7 +40,8 @@ from kvd.store.v2.auth import Auth
 from kvd.store.v2.machine import V2
 
 _CHUNK_BYTES: Final = 1 << 20
-# An etcd database's size is a multiple of this. A snapshot may append a checksum.
+# The size of an etcd database is a multiple of this. Any remainder in a snapshot file
+# is its checksum.
 _SECTOR_BYTES: Final = 512
 _COMMAND: Final = """
 restore [snapshot]            create a data directory from a backup or an etcd snapshot
@@ -102,7 +103,8 @@ def run(context: Context) -> None:
     )
     try:
         if source:
-            # Check the directory first, because replaying the backup may take minutes.
+            # Check that the data directory is empty before replaying the backup, which
+            # may take minutes.
             if os.path.exists(data_dir) and os.listdir(data_dir):
                 raise CommandError(f"kvd: {data_dir}: the directory is not empty")
             state = recover(context, source, target, context.string_flag("timeline"))
@@ -156,8 +158,8 @@ def _recovery_target(context: Context) -> RecoveryTarget:
     if not text:
         return LATEST
     try:
-        # Reject a time without a time zone, for which this subtraction raises
-        # TypeError. A guessed zone could be hours off.
+        # The subtraction raises TypeError if the time has no time zone. That is
+        # intended, because a guessed zone could be hours off.
         elapsed = datetime.fromisoformat(text) - datetime.fromtimestamp(0, UTC)
     except (ValueError, TypeError):
         raise CommandError(
@@ -185,10 +187,7 @@ def _check_single_member(initial_cluster: str) -> None:
 
 
 def _state_from_v3_store(v3: V3) -> ReplayedState:
-    """
-    Build the full replicated state for a new member from a v3 store, with no other
-    data.
-    """
+    """Wrap a v3 store in a complete member state, with empty v2 data and no members."""
     auth = Auth()
     applier = Applier([auth, V2(auth=auth), v3], _empty_cluster_state())
     applier.applied_index = 1
@@ -263,7 +262,7 @@ def _verify_checksum(data: mmap.mmap) -> None:
     checksum = hashlib.sha256()
     rest = len(data) % _SECTOR_BYTES
     if not rest:
-        return  # a database copied from etcd's data directory has no checksum
+        return  # A database file copied from etcd's data directory has no checksum.
     if rest != checksum.digest_size:
         raise StorageError("the file is truncated or is not an etcd snapshot")
     size = len(data) - rest

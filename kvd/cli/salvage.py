@@ -40,7 +40,7 @@ def run(context: Context) -> None:
     """
     Build a backup from the intact data, and report which data could not be saved.
 
-    :raises Failed: with a line for each problem.
+    :raises CommandError: with a line for each problem.
     """
     directories = backup.parse_directory_flags(context)
     read = partial(read_intact_data, skip_lost=context.is_set("skip-lost-entries"))

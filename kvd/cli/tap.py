@@ -256,7 +256,9 @@ def _is_new_member(data_dir: str) -> bool:
     try:
         reject_etcd_files(RealDisk(), os.path.abspath(data_dir))
     except StorageError:
-        return False  # the error is reported when the data directory is opened
+        # The directory has etcd's files. That error is reported later, when it is
+        # opened.
+        return False
     except OSError:
         pass
     return True
@@ -282,14 +284,15 @@ def check_data_dir_owner(
         path = os.path.dirname(path)
     found = os.stat(path)
     owner = found.st_uid
-    # Check a directory's owner only if other users cannot access it, as with
-    # /var/lib/kvd. A shared directory does not show who runs the member.
+    # Ignore the owner of a directory that other users can access, such as /tmp. Only a
+    # private directory, such as /var/lib/kvd, shows which user runs the member.
     is_shared = stat.S_ISDIR(found.st_mode) and found.st_mode & 0o077
     if not owner or is_shared:
         return
     try:
         change = f"runuser -u {getpwuid(owner).pw_name} --"
-    except KeyError:  # runuser does not accept numeric user IDs
+    # The owner has no user name, and runuser does not accept numeric user IDs.
+    except KeyError:
         change = f"setpriv --reuid={owner} --clear-groups"
     raise ConfigError(
         f"data-dir: {data_dir} belongs to another user, who could not read files that "

@@ -17,8 +17,8 @@ _STRING = re.compile(rb'"[^"\\]*+(?:\\.?+[^"\\]*+)*+"?', re.DOTALL)
 _BRACKETS = re.compile(rb"[\[\]{}]")
 _SURROGATE = re.compile("[\ud800-\udfff]")
 _BLANKS = " \t\r\n"
-# JSON parsing time depends on the number of values, names and escapes. Each contains at
-# least one of these characters, so limiting their count limits the parsing time.
+# Every JSON value, name or escape involves at least one of these characters. Limiting
+# how many of them a document has therefore limits its parsing time.
 _MARKS = (b'"', b",", b":", b"[", b"{", b"\\")
 _MARKS_MAX = 32_000
 
@@ -96,7 +96,8 @@ def _reject_constant(name: str) -> None:
 
 _READER = json.JSONDecoder(
     object_pairs_hook=JsonObject,
-    # No struct has numeric fields, and long numbers are slow to parse.
+    # Replace every number with 0. None of the decoded structs has a numeric field, and
+    # long numbers are slow to parse.
     parse_int=lambda _: 0,
     parse_float=lambda _: 0,
     parse_constant=_reject_constant,
@@ -143,8 +144,8 @@ def _decode_string_list(value: object, before: list[str], path: str) -> list[str
     """
     Decode a JSON list of strings into a struct field.
 
-    As in Go, a ``null`` item keeps the field's previous item at that position. There is
-    one only if the field name appears twice in the document.
+    As in Go, if the field appears twice in the document, a ``null`` item in the second
+    list keeps the first list's item at that position. Otherwise it becomes "".
     """
     if not isinstance(value, list) or isinstance(value, JsonObject):
         raise BadDocumentError(f"{path}: expected a list of strings")

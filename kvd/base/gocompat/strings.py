@@ -50,7 +50,9 @@ class _PercentEncoder(NamedTuple):
         return cls(as_is, signs, high, low)
 
     def escape(self, data: bytes) -> str:
-        """Percent-encode bytes, in a time that depends only on their length."""
+        """
+        Percent-encode bytes with table lookups, so that no input is especially slow.
+        """
         if not data.translate(None, self.as_is):
             return data.decode("ascii")
         escaped = bytearray(3 * len(data))
@@ -67,7 +69,7 @@ _IN_QUERY: Final = _PercentEncoder.from_safe_bytes(
     bytes(set(range(0x21, 0x7F)) - set(b"#"))
 )
 _UNCLEAN = (b"//", b"/./", b"/../")
-# Maps each character that has a short backslash escape to its escape letter.
+# Maps characters to the letter of their backslash escape, such as newline to "n".
 _LETTERS: Final = dict(zip('\a\b\f\n\r\t\v\\"', 'abfnrtv\\"', strict=True))
 
 
@@ -89,9 +91,9 @@ def unescape(data: bytes, original: bytes = b"") -> bytes:
     """
     if _PERCENT not in data:
         return data
-    # Use the fast quoted-printable decoder, which reads "=41" where URLs have "%41". It
-    # leaves a bad escape unchanged, which the output length reveals. The exception is a
-    # percent sign before a line ending, which it treats as a soft line break.
+    # Replace "%" with "=" and use the quoted-printable decoder, which is written in C.
+    # It leaves a malformed escape unchanged, so the output's length reveals one. It
+    # also drops a "%" before a line ending, so check for that separately.
     escaped = data.replace(b"=", b"%3D")
     decoded = a2b_qp(escaped.translate(_QUOTED_PRINTABLE))
     if (

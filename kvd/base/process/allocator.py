@@ -16,13 +16,17 @@ KEPT_BYTES: Final = 8 << 20
 """Maximum amount of free memory that malloc keeps at the top of the heap."""
 
 TRIM_SECONDS_MAX: Final = 0.025
-"""If ``malloc_trim`` takes longer than this, a large process skips the next calls."""
+"""
+A ``malloc_trim`` call that takes longer than this counts as slow.
+
+After a slow call, a process with a large heap skips the next calls.
+"""
 
 SKIPPED_TRIMS: Final = 100
 """
 How many ``malloc_trim`` calls to skip after a slow one.
 
-By then, new log entries may have reused the free pages.
+In the meantime, new Raft log entries may reuse the free memory.
 """
 
 SMALL_BYTES: Final = 256 << 20
@@ -90,5 +94,6 @@ def resident_bytes() -> int:
     try:
         with open("/proc/self/statm", encoding="ascii") as statm:
             return int(statm.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
-    except OSError:  # not Linux: fall back to the peak resident size
+    # Only Linux has /proc/self/statm. Elsewhere, fall back to the peak resident size.
+    except OSError:
         return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024

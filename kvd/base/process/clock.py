@@ -10,8 +10,8 @@ from kvd.base.reactor import Reactor
 
 # Unlike time.monotonic, Linux's CLOCK_BOOTTIME keeps counting during a suspend.
 _CLOCK: int = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
-# The clock is read about twenty times per write, and a partial is faster than a Python
-# function.
+# Use functools.partial, which is faster than a Python function, because the clock is
+# read about twenty times per write request.
 _SINCE_BOOT: Callable[[], float] = partial(time.clock_gettime, _CLOCK)
 
 
@@ -40,7 +40,7 @@ def use_monotonic_clock(
     reactor.seconds = monotonic
     for call, remaining in waiting:
         call.seconds = monotonic
-        # Set the timer's deadline to infinity first, so that reset() always moves it
-        # earlier. Only that makes the reactor reorder its timer queue.
+        # The reactor reorders its timer queue only when reset() moves a timer earlier,
+        # so set the timer's deadline to infinity first.
         call.time, call.delayed_time = float("inf"), 0.0
         call.reset(max(remaining, 0.0))

@@ -55,7 +55,8 @@ def raise_descriptor_limit(wanted: int, limits: ResourceLimits) -> int:
     if raised > soft:
         try:
             limits.set(resource.RLIMIT_NOFILE, (raised, hard))
-        except (OSError, ValueError):  # a container or sandbox may deny this
+        # A container or sandbox may forbid raising the file descriptor limit.
+        except (OSError, ValueError):
             return soft
     return raised
 
@@ -64,10 +65,11 @@ def divide_descriptors(
     available: int, *, clients: int, handshakes: int, sockets_per_client: int
 ) -> ConnectionLimits:
     """
-    Divide an insufficient number of descriptors between clients and handshakes.
+    Split the file descriptors between clients and TLS handshakes when there are too
+    few.
 
-    Half of them, but at most ``RESERVED_DESCRIPTORS``, are reserved for the member
-    itself.
+    Half of the descriptors, but at most ``RESERVED_DESCRIPTORS``, are set aside first
+    for the member's own files and peer connections.
 
     :param sockets_per_client: the number of sockets that each client needs.
     """

@@ -12,15 +12,15 @@ from kvd.base.histogram import Histogram, exponential_bounds
 PAUSE_SECONDS = exponential_bounds(0.0005, 13)
 _GENERATIONS = 3
 LONG_SECONDS: Final = 0.008
-"""After a longer garbage collection pause, the collection threshold is lowered."""
+"""If a garbage collection takes longer than this, later ones are made more frequent."""
 
 YOUNG_MAX: Final = 5_000
-"""Upper bound for the collector's generation 0 threshold, in new containers."""
+"""Upper bound for the GC's generation 0 threshold (allocations between collections)."""
 
 _YOUNG_MIN: Final = 300
 
 WORK_SECONDS: Final = 0.15
-"""Force a collection after this much CPU time without one."""
+"""Force a garbage collection after this many seconds of CPU time without one."""
 
 
 class GcPauseMonitor:
@@ -45,8 +45,8 @@ class GcPauseMonitor:
     ) -> None:
         self._clock = seconds
         self._work_seconds = work_seconds
-        # The CPU time from which collect_if_overdue measures the time without a garbage
-        # collection. A collection sets it to None, which restarts the measurement.
+        # The thread's CPU time at the last garbage collection. None means that one has
+        # just run, and that the next periodic check records the time.
         self._collected_at: float | None = None
         self._started_at = 0.0
         self.seconds = tuple(Histogram(PAUSE_SECONDS) for _ in range(_GENERATIONS))
@@ -57,18 +57,19 @@ class GcPauseMonitor:
 
     def collect_if_overdue(self) -> None:
         """
-        Run a collection if much CPU time has passed without one.
+        Run a garbage collection if none has run for ``WORK_SECONDS`` of CPU time.
 
-        Call this a few times per second. Scanning a container takes a fraction of the
-        time that filling it did, so this bounds the pause. Under a load of small
+        Call this a few times per second. Scanning new objects takes a fraction of the
+        CPU time that creating them did, so this bounds the pause. With many small
         requests, the collector runs this often anyway.
         """
         now = self._work_seconds()
         if self._collected_at is None:
             self._collected_at = now
         elif now - self._collected_at >= WORK_SECONDS:
-            # Python starts full garbage collections only from automatic ones, which may
-            # not be happening, so check here whether a full collection is due.
+            # Python escalates to a full collection only during automatic collections,
+            # which these forced ones may preempt. So run a full one here when it is
+            # due.
             is_oldest_due = gc.get_count()[2] > gc.get_threshold()[2]
             gc.collect(2 if is_oldest_due else 1)
             self._collected_at = now

@@ -43,12 +43,13 @@ from kvd.base.timers import Timers, align_timers
 from kvd.errors import ConfigError
 
 _SWITCH_SECONDS: Final = 0.0005
-# The generation 1 threshold: every second collection includes the middle generation.
+# The GC threshold for generation 1, which makes every second collection include it.
 _GC_MIDDLE: Final = 1
-# The generation 2 threshold: the number of generation 1 collections per full
-# collection. A busy member runs five per second.
+# The GC threshold for generation 2: how many generation 1 collections run between two
+# full ones. A busy member runs five generation 1 collections per second.
 _GC_OLD: Final = 30_000
-_GC_CHECK_SECONDS: Final = 0.2  # the interval of GcPauseMonitor.collect_if_overdue
+# How often to check whether a garbage collection is overdue.
+_GC_CHECK_SECONDS: Final = 0.2
 _LAG_SECONDS: Final = exponential_bounds(0.001, 12)
 
 
@@ -70,7 +71,10 @@ class Process(Protocol):
         """Register a callback for SIGHUP, which operators send to reload files."""
 
     def on_recovered(self) -> None:
-        """Report that the member has loaded its data from disk, which is long-lived."""
+        """
+        Report that the member has loaded its data, so the garbage collector can skip
+        it.
+        """
 
     def on_memory_freed(self) -> None:
         """Report that a large amount of memory has just been freed."""
@@ -129,7 +133,9 @@ class Embedded:
 
     def set_log_level(self, level: str) -> bool:
         """
-        Pass the level to the application. Return False if it is not supported.
+        Pass a new log level to the embedding application's callback.
+
+        Return False if the application supplied no callback.
 
         :meta private:
         """
@@ -170,16 +176,16 @@ class Embedded:
 
     def waiting(self, what: str) -> None:
         """
-        Ignore the "waiting" status report when embedded; it is logged anyway.
+        Do nothing, because an embedded member sends no status to systemd.
 
         :meta private:
         """
 
     def serving(self) -> None:
         """
-        Ignore the "now serving" status report when embedded.
+        Do nothing, because an embedded member does not report readiness to systemd.
 
-        The application can wait for the service's ``serving`` instead.
+        The application can wait for the service's ``serving`` Deferred instead.
 
         :meta private:
         """
@@ -219,7 +225,8 @@ class Standalone:
         self.iteration_times: Histogram | None = None
 
     def prepare(self, *, sockets_each: int = 1) -> ConnectionLimits | None:
-        # This is called a second time if the member switches to proxy mode.
+        # prepare() is called a second time if a member falls back to proxy mode. Only
+        # the file descriptor limit changes then.
         if self._prepared:
             return self._reserve_descriptors(sockets_each)
         self._prepared = True
@@ -310,7 +317,8 @@ class Standalone:
         self._reactor.callWhenRunning(self._stop_reactor)
 
     def _stop_reactor(self) -> None:
-        with suppress(ReactorNotRunning):  # the reactor is already stopping
+        # ReactorNotRunning means that the reactor is already stopping.
+        with suppress(ReactorNotRunning):
             self._reactor.stop()
 
     def _install_signal_handlers(self) -> None:
@@ -398,12 +406,12 @@ class StallWatchdog:
         self.longest_lag = Peak()
 
     def start(self) -> None:
-        """Start the periodic stall check."""
+        """Start checking periodically whether the reactor was blocked."""
         self._last = self._clock.seconds()
         self._timers.every(self._interval_seconds, self._measure_reactor_lag)
 
     def stop(self) -> None:
-        """Stop the periodic stall check."""
+        """Stop checking whether the reactor was blocked."""
         self._timers.stop()
 
     def _measure_reactor_lag(self) -> None:

@@ -15,7 +15,8 @@ LATE_MODULES: Final = (
     "twisted.web.template",
     "twisted.web.static",
     "klein",
-    "encodings.idna",  # for werkzeug, which would import it during the first request
+    # Otherwise werkzeug would import this codec during the first HTTP request.
+    "encodings.idna",
     "kvd.net.http.bridge",
     "kvd.net.http.websocket",
     "kvd.server.http_api",
@@ -25,7 +26,7 @@ LATE_MODULES: Final = (
     "kvd.frontend.ui.site",
 )
 RELEASED_MAX: Final = 32
-"""The most requests resumed per reactor iteration once the imports have finished."""
+"""How many waiting requests resume per reactor iteration once the imports finish."""
 
 
 def _run_in_thread(function: Callable[[], None]) -> None:
@@ -67,8 +68,8 @@ class LateImports:
             try:
                 self._run(self._import_all_modules)
             except RuntimeError:
-                # The thread could not be started, so each request imports what it
-                # needs.
+                # If the import thread cannot be started, resume the waiting requests.
+                # Each then imports what it needs on the reactor thread.
                 self._release_waiters()
 
     def wait(self) -> Deferred[None]:
@@ -93,7 +94,9 @@ class LateImports:
             for module in self._modules:
                 if self._waiting or not self._is_stopped:
                     self._load(module)
-        finally:  # a request that needs a missing module fails on its own import
+        # Resume the waiting requests even if an import failed. A request that needs
+        # that module then gets the error itself.
+        finally:
             self._call_from_thread(self._release_waiters)
 
     def _release_waiters(self) -> None:

@@ -58,15 +58,15 @@ ETCD_LEVELS: Final = {
         (("CRITICAL", "C"), "fatal"),
         (("ERROR", "0", "E"), "error"),
         (("WARNING", "1", "W"), "warn"),
-        (("NOTICE", "2", "N"), "info"),  # kvd has no notice level
+        (("NOTICE", "2", "N"), "info"),  # kvd has no NOTICE log level, so use info.
         (("INFO", "3", "I"), "info"),
         (("DEBUG", "4", "D"), "debug"),
         (("TRACE", "5", "T"), "debug"),
     )
     for word in words
 }
-# The component name of each package. Operators see these names in the server log and
-# use them in log-package-levels, so a name stays the same when its package moves.
+# Maps Python packages to the component names that operators see in the server log and
+# use in log-package-levels. A name must stay the same when its package moves.
 COMPONENTS: Final = {
     "kvd.frontend.v2": "api_v2",
     "kvd.frontend.v3": "api_v3",
@@ -104,12 +104,15 @@ _EVERY_PACKAGE: Final = "*"
 _DEFAULT: Final = "default"
 _STRUCTURED: Final = "zap"
 
-_Level = Any  # log levels come from constantly, which has no type annotations
+# Twisted's log levels come from the constantly library, which has no type annotations.
+_Level = Any
 
 
 @cache
 def _logger_name(namespace: str) -> str:
-    """Replace the package in a logger's namespace with ``kvd.<component>``."""
+    """
+    Convert a logger's module path to the name shown in logs, such as ``kvd.peer``.
+    """
     for package, component in COMPONENTS.items():
         if f"{namespace}.".startswith(f"{package}."):
             return f"kvd.{component}{namespace.removeprefix(package)}"
@@ -148,7 +151,8 @@ class Outputs:
         factory=lambda: {
             "stdout": sys.__stdout__,
             "stderr": sys.__stderr__,
-            "systemd/journal": sys.__stderr__,  # systemd forwards stderr to the journal
+            # systemd forwards a service's standard error to the journal.
+            "systemd/journal": sys.__stderr__,
         }
     )
     open: Callable[[str], IO[str]] = _open_to_append
@@ -247,7 +251,7 @@ class Logs:
         self._outputs = tuple(outputs) or (_DEFAULT,)
         self._available = available if available is not None else Outputs()
         self._publisher = publisher
-        self._files: dict[str, IO[str]] = {}  # open log files, keyed by path
+        self._files: dict[str, IO[str]] = {}  # The open log files, keyed by path.
         self._levels = _ComponentLevels()
         self.set_level(level)
         for package, word in package_levels:
@@ -384,7 +388,7 @@ def version_string() -> str:
 
 
 EMBEDDING: Final = "the embedding application"
-"""How the log describes a configuration that an embedding application supplied."""
+"""The configuration source to log at startup when kvd is embedded in an application."""
 
 
 def log_startup_banner(log: Logger, source: str, warnings: Sequence[str]) -> None:

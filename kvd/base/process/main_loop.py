@@ -14,7 +14,8 @@ from kvd.base.reactor import Reactor
 from kvd.base.twisted_compat import epoll_internals
 
 _log: Final = Logger(__name__)
-_READABLE: Final = 1  # EPOLLIN with no other flags, the most common event
+# The epoll event mask for "readable and nothing else" (EPOLLIN), the most common event.
+_READABLE: Final = 1
 # Histogram bounds for the CPU time per reactor iteration, chosen so that one of them is
 # exactly 0.1 s.
 ITERATION_SECONDS: Final = exponential_bounds(0.0015625, 10)

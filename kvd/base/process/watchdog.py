@@ -30,7 +30,11 @@ from kvd.base.reactor import Reactor
 from kvd.base.timers import Timers
 
 STATUS: Final = int(signal.SIGABRT)
-"""The exit status after a hang. With glibc 2.41+, the process dies of SIGABRT."""
+"""
+The exit status when the watchdog ends a hung process.
+
+With glibc 2.41 or later, the process is killed by SIGABRT instead.
+"""
 
 _RESETS_PER_TIMEOUT: Final = 10
 # Linux's clock ID for the calling thread's user CPU time (CPUCLOCK_PERTHREAD_MASK and
@@ -86,7 +90,8 @@ class Watchdog:
     def __init__(self, clock: Reactor, *, seconds: float) -> None:
         self._seconds = seconds
         self._timer = ctypes.c_void_p()
-        # The timer can fire at any time, so this buffer must stay allocated.
+        # The kernel timer passes this buffer to Py_FatalError when it fires, so keep a
+        # reference to it.
         self._message = ctypes.create_string_buffer(
             f"kvd: the event loop has been blocked for {seconds:g} s of CPU time "
             "(hang-timeout); exiting with the following stack trace".encode()
@@ -102,15 +107,18 @@ class Watchdog:
         """Arm the watchdog for the rest of the process's life."""
         try:
             self._make_timer()
-        except (AttributeError, OSError) as error:  # not running on Linux
+        # The CPU-time timer is available only on Linux.
+        except (AttributeError, OSError) as error:
             self._log.warn(
                 "hang-timeout is disabled because its watchdog could not start: {why}",
                 why=error,
             )
             return
-        exit_on_signal(signal.SIGABRT)  # Py_FatalError ends by raising SIGABRT
-        # Disarm the timer at exit. Interpreter shutdown is not a reactor iteration, and
-        # it frees the message buffer.
+        # The watchdog calls Py_FatalError, which raises SIGABRT. Exit instead of
+        # dumping core.
+        exit_on_signal(signal.SIGABRT)
+        # Disarm the timer at exit, because nothing resets it during interpreter
+        # shutdown, which also frees its message buffer.
         atexit.register(self._set_timer, 0)
         self._timers.every(
             self._seconds / _RESETS_PER_TIMEOUT, self._reset_timer, now=True
@@ -118,7 +126,8 @@ class Watchdog:
 
     def _make_timer(self) -> None:
         libc = ctypes.CDLL(None, use_errno=True)
-        self._set: Any = libc.timer_settime  # ctypes functions are untyped
+        # Typed as Any, because ctypes functions have no type annotations.
+        self._set: Any = libc.timer_settime
         event = _SigEvent(
             argument=ctypes.addressof(self._message),
             how=_SIGEV_THREAD,

@@ -63,7 +63,8 @@ def _connect(context: Context) -> Cluster:
     :raises CommandError: if the cluster is unreachable.
     """
     cluster = context.cluster
-    # Like etcdctl, print the cluster's endpoints a second time for account commands.
+    # With --debug, etcdctl prints the endpoints twice for user, role and auth commands.
+    # Do the same.
     if context.is_set("debug"):
         context.warn(f"Cluster-Endpoints: {', '.join(cluster.endpoints)}")
     return cluster
@@ -172,7 +173,8 @@ def _check_user_exists(user: Account) -> None:
     response = user.send("GET", accepted=(200, 404))
     if response.status == 404:
         message = documents.text_field(documents.parse_object(response.body), "message")
-        # "auth: Role ..." means that the user exists, but one of its roles does not.
+        # A 404 whose message starts with "auth: Role" means that the user exists, but
+        # has a role that does not.
         if not message.startswith("auth: Role "):
             documents.check_status_with_message(response, (200,))
 
@@ -212,8 +214,8 @@ def _add_role(context: Context) -> None:
     try:
         _parse_role(role.send("GET", deadline=deadline))
     except ClusterError:
-        # If the role cannot be read, assume that it is new. Any other cause also fails
-        # the PUT request below.
+        # If the role cannot be read, assume that it does not exist yet. If the error
+        # has another cause, the PUT request below reports it.
         pass
     else:
         raise CommandError(f"Role {role.name} already exists")
@@ -223,7 +225,8 @@ def _add_role(context: Context) -> None:
 
 
 def _change_permissions(context: Context) -> None:
-    verb = context.path[-1].name  # "grant" or "revoke", also the JSON field name
+    # The subcommand name (grant or revoke) is also the JSON field name.
+    verb = context.path[-1].name
     path = validate_permission_path(context.string_flag("path"))
     kinds = [kind for kind in ("read", "write", "readwrite") if context.is_set(kind)]
     if len(kinds) != 1:

@@ -134,8 +134,7 @@ def _verify_chunks(chunks: Iterator[bytes]) -> Iterator[bytes]:
 
 def list_timelines(context: Context) -> None:
     """
-    List an archive's timelines (snapshot plus log) and the range of history that each
-    can restore.
+    Print the range of history that can be restored from each backup in an archive.
     """
     (url,) = context.require_arguments(1, "Error: expected the URL of one archive")
     with _as_command_error():
@@ -153,7 +152,8 @@ def list_timelines(context: Context) -> None:
 
 def _read_timelines(store: ObjectStore, name: str = "") -> list[BackupTimeline]:
     """
-    Read all timelines (snapshot plus log) of a backup archive, or only the named one.
+    Read an archive's timelines (a snapshot and the log after it), or only the named
+    one.
 
     :raises ArchiveError: there is no such timeline.
     """
@@ -181,9 +181,9 @@ def verify(context: Context) -> int:
         timelines = _read_timelines(store)
         newest = max(timelines, key=lambda it: (it.end[:2], it.is_intact))
         for timeline in timelines:
-            # Do not report an older timeline (log sequence in the archive) that lacks
-            # its base snapshot. That is normal if a leader change interrupted the
-            # snapshot's upload.
+            # A backup without its base snapshot is an error only if it is the newest.
+            # An older one remains when a leader change interrupts the snapshot's
+            # upload.
             if not timeline.chain and timeline is not newest:
                 context.print_lines(f"timeline {timeline.name} has no base snapshot")
                 continue
@@ -239,7 +239,7 @@ def recover(
     context: Context, source: str, target: RecoveryTarget, timeline: str
 ) -> ReplayedState:
     """
-    Load the state that ``kvd restore --from`` asks for.
+    Load the cluster state from a backup, for ``kvd restore --from``.
 
     :param source: the URL of an archive, or a file from ``kvctl backup save``.
     :param timeline: the name of the timeline to use, or empty to choose one.

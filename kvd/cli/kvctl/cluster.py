@@ -72,7 +72,7 @@ class Cluster:
 
     def deadline(self) -> float:
         """
-        Return the deadline of a command that starts now, to be passed to :meth:`send`.
+        Return the time at which a command that starts now exceeds ``--total-timeout``.
         """
         return self._clock() + self._total_seconds
 
@@ -174,7 +174,8 @@ def _check_server_error(
         raise EndpointFailed(endpoint.url, _LEARNER_ERROR, sent=False, responded=True)
     if response.status < 500:
         return response
-    if b'"code":' in response.body:  # v3 error responses include a message
+    # A v3 error response is JSON with a code and a message.
+    if b'"code":' in response.body:
         message = documents.text_field(documents.parse_object(response.body), "message")
     elif response.status in {500, 503}:
         message = f"client: etcd member {endpoint.url} has no leader"

@@ -138,7 +138,7 @@ def configured_endpoints(context: Context) -> list[Endpoint]:
         texts = (_endpoints_setting(context) or DEFAULT_ENDPOINTS).split(",")
     if (
         context.string_flag("api") == "3"
-    ):  # etcdctl 3 also accepts endpoints without a scheme
+    ):  # With the v3 API, etcdctl also accepts endpoints without a scheme.
         files = tls_files(context)
         scheme = "https" if files.ca or files.certificate else "http"
         texts = [text if "://" in text else f"{scheme}://{text}" for text in texts]

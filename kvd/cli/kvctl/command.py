@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 
 CommandHandler = Callable[["Context"], int | None]
-"""Runs a command and returns its exit status, or None for 0."""
+"""The function that implements a command. It returns the exit status, or None for 0."""
 T = TypeVar("T")
 
 

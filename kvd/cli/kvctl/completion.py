@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 _COMPLETE_FILES: Final = ":file"
 _FILE_PLACEHOLDERS: Final = ("file", "directory", "<file>", "[directory]")
-"""Help placeholders that denote a file or directory name."""
+"""The argument names in help text for which the shell should complete file names."""
 SHELLS: Final = {
     # Key names offered as completions are untrusted, so the completion scripts must
     # quote them before the shell evaluates them.
@@ -106,9 +106,12 @@ def candidates(context: Context, words: Sequence[str]) -> Iterator[str]:
     for flag, word in pairwise(before):
         api = word if flag == "--api" else api
     top = command = root_command(api)
-    # The global flags, which are reused to query the cluster for keys.
+    # The global flags typed so far, such as --endpoints. They are needed to fetch key
+    # names from the cluster.
     global_flags: list[str] = []
-    placeholder = ""  # the value's name in help, if the next word is a flag's value
+    # If the next word is a flag's value, this is the value's name in the help text,
+    # such as "file".
+    placeholder = ""
     has_argument = False
     for word in before:
         if (below := command.find(word)) and not placeholder:

@@ -23,7 +23,7 @@ _NAMES: Final[dict[type, str]] = {str: "string", list: "list", dict: "object"}
 
 def parse_object(
     body: bytes, pairs_hook: ObjectPairsHook | None = None
-) -> dict[str, Any]:  # Any: arbitrary JSON values
+) -> dict[str, Any]:  # The values are typed as Any, because they can be any JSON value.
     """
     Parse a response body as a JSON object. ``null`` becomes an empty object.
 

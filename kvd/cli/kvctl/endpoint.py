@@ -40,7 +40,10 @@ class Endpoint(NamedTuple):
 
     @property
     def server_name(self) -> str:
-        """The host without an IPv6 zone, which has meaning only on this machine."""
+        """
+        The host name for TLS and the Host header, without an IPv6 zone such as
+        ``%eth0``.
+        """
         return self.host.partition("%")[0]
 
     @property
@@ -75,7 +78,8 @@ def parse_endpoint(text: str) -> Endpoint:
             match = _URL_PATTERN.fullmatch(text)
         elif _SCHEME.fullmatch(scheme) and scheme.lower() not in _PORTS:
             return Endpoint(text, scheme.lower(), "", 0)
-    if match is None and "@" in text:  # do not print a password in the error message
+    # The URL may contain a password, so leave it out of the error message.
+    if match is None and "@" in text:
         raise ValueError("an endpoint URL must not contain credentials; use --username")
     if match is None:
         raise ValueError(f"endpoint {text}: expected scheme://host:port")

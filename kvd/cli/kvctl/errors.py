@@ -91,8 +91,9 @@ class EndpointFailed(ClusterError):
     @property
     def message_with_endpoint(self) -> str:
         """
-        The error message, prefixed with the endpoint's URL unless the message must
-        match etcdctl's exactly.
+        The error message, with the endpoint's URL prepended.
+
+        Messages copied from etcdctl, which start with ``client:``, are left unchanged.
         """
         text = str(self)
         return text if text.startswith("client: ") else f"{self.endpoint}: {text}"
@@ -175,7 +176,8 @@ def etcdctl_error(error: KvdError, status: int = SERVER_ERROR) -> CommandError:
 def format_failure_hints(failures: Sequence[EndpointFailed]) -> str:
     """Format the endpoints that were tried, their errors, and troubleshooting hints."""
     lines = ["kvctl tried these endpoints:"]
-    hints: dict[str, None] = {}  # a dict used as an ordered set
+    # A dict serves as an ordered set, so that each hint appears once.
+    hints: dict[str, None] = {}
     for failure in failures:
         words = str(failure).removeprefix("client: ")
         lines.append(f"  {failure.endpoint}: {words}")

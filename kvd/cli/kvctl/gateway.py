@@ -128,8 +128,9 @@ class Gateway:
 
         :param log_in_first: False to log in only if the cluster requires it.
         """
-        # A write is never retried on another endpoint, so its one attempt may use the
-        # whole command timeout.
+        # A write cannot fail over to another endpoint, so send it as a long poll. That
+        # lets it wait for the whole command timeout rather than the shorter per-request
+        # timeout.
         send = partial(
             self._post, method, message, long_poll=not reads, streamed=streamed
         )
@@ -167,8 +168,8 @@ class Gateway:
             cluster rejected the call.
         """
         request = self.encode(method, message, **options)
-        # A request with ``long_poll`` set is a write, which must not be retried on
-        # another endpoint.
+        # Writes are sent with ``long_poll`` set. They must not be retried on another
+        # endpoint.
         once, deadline = request.long_poll, self._deadline or self.cluster.deadline()
         response = self.cluster.send(request, once=once, deadline=deadline)
         if request.streamed and response.status == 200:
@@ -267,8 +268,9 @@ def connect_gateway(context: Context, *formats: str) -> Gateway:
     if context.output not in (formats or ("simple", "json")):
         raise CommandError("Error: unsupported output format", BAD_FEATURE)
     settings = build_settings(context)
-    # Limit the time to connect to each endpoint, even though a write may wait the whole
-    # command timeout for its response.
+    # Apply the per-request timeout to connecting, so that a write fails over from an
+    # unreachable endpoint. Only waiting for its response may take the whole command
+    # timeout.
     dial_seconds = min(settings.dial_seconds, settings.request_seconds or inf)
     settings = settings._replace(dial_seconds=dial_seconds)
     cluster = connect(context, sync=False, request_settings=settings)

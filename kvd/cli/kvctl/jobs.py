@@ -36,8 +36,9 @@ class JobPool:
         pending = self._threads.apply_async(job, args)
 
         def result() -> Out:
-            # Wait in short intervals. A signal that arrives just as a wait starts does
-            # not interrupt it, and Python runs the handler only after the wait returns.
+            # Poll with a short timeout, so that Ctrl-C is handled promptly. Python can
+            # miss a signal that arrives just as a blocking wait starts, until that wait
+            # returns.
             while not pending.ready():
                 pending.wait(_WAKE_SECONDS)
             return pending.get()

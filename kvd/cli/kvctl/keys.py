@@ -21,7 +21,10 @@ from kvd.cli.kvctl.transport import FORM, Request
 
 def key_argument(context: Context) -> str:
     """
-    Return the key argument, after connecting to the cluster as etcdctl does.
+    Return the command's key argument.
+
+    Like etcdctl, connect first, so that a connection error is reported before a missing
+    key.
 
     :raises CommandError: if the key is missing or the cluster is unreachable.
     """
@@ -167,9 +170,12 @@ def _ttl_field(context: Context) -> dict[str, str]:
 
 def _compare_and_swap_params(context: Context, flags: str) -> dict[str, str]:
     """
-    Build ``prevValue`` and ``prevIndex`` from the ``-value`` and ``-index`` flags.
+    Build the ``prevValue`` and ``prevIndex`` parameters of a conditional write.
 
     As in etcdctl, a negative index wraps around to an unsigned 64-bit integer.
+
+    :param flags: the common prefix of the two flags, such as ``swap-with`` for
+        ``--swap-with-value`` and ``--swap-with-index``.
     """
     value, index = (
         context.string_flag(f"{flags}-value"),

@@ -130,7 +130,7 @@ class MemberStatusCollector:
     # -- Queries to a single endpoint, which may raise ClusterError --------------------
 
     def _fetch_members(self, url: str) -> list[Member]:
-        # Reuse one client per URL, so that it logs in only once.
+        # Keep one membership client per URL, so that kvctl logs in there only once.
         if url not in self._memberships:
             self._memberships[url] = Membership(self._cluster.restricted_to(url))
         try:
@@ -166,7 +166,8 @@ class MemberStatusCollector:
                 seen.update(part(url))
             except ClusterError as error:
                 errors.append(str(error))
-        if len(errors) == 4:  # all four status queries to this member have failed
+        # If all four status queries failed, report the member as unreachable.
+        if len(errors) == 4:
             seen = {}
         problem = errors[0] if errors else ""
         at = self._clock()
@@ -225,7 +226,9 @@ class MemberStatusCollector:
         return {"version": version, "cluster_id": self._fetch_cluster_id(url)}
 
     def _fetch_cluster_id(self, url: str) -> str:
-        """Return the hexadecimal cluster ID, or "" if guests may not read it."""
+        """
+        Return the hexadecimal cluster ID, or "" if reading it requires authentication.
+        """
         response = self._cluster.query_endpoint(url, "/v3/maintenance/status", b"{}")
         if response.status == 200:
             header = documents.typed_field(

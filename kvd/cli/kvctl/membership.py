@@ -181,7 +181,7 @@ def _may_work_through_v2(error: ClusterError) -> bool:
     """
     Return whether a failed v3 request is worth retrying through the v2 API.
 
-    It is not if no endpoint responded, or if the request itself is invalid.
+    A retry is pointless if no endpoint responded, or if the request itself is invalid.
     """
     if isinstance(error, AllEndpointsFailed):
         return any(failure.responded for failure in error.failures)

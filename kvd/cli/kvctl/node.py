@@ -1,4 +1,6 @@
-"""The v2 keys API: request targets, responses, and etcdctl's three output formats."""
+"""
+The v2 keys API: builds request paths, parses responses and prints them like etcdctl.
+"""
 
 from __future__ import annotations
 
@@ -99,7 +101,7 @@ def print_response(context: Context, response: KeysResponse) -> None:
 
 def response_json(response: KeysResponse) -> str:
     """
-    Encode a response with the Go client's field order, which differs from the server's.
+    Encode a v2 response as JSON, with its fields in the order that etcdctl prints them.
     """
     previous = response.previous
     document = {
@@ -170,7 +172,9 @@ def _require_str(value: object) -> str:
 
 def _parse_node(document: dict[str, Any]) -> Node:
     """
-    Parse a node and its descendants. The JSON parser has already limited the depth.
+    Parse a v2 node and its descendants.
+
+    The recursion is safe, because the JSON parser has already limited the depth.
     """
     children = document.get("nodes")
     return Node(

@@ -1,5 +1,7 @@
 """
-Hints about keys in the other API version, since v2 and v3 have separate keyspaces.
+Hints for a user who looks for a v3 key through the v2 API, or the reverse.
+
+The two APIs have separate keyspaces.
 """
 
 from __future__ import annotations
@@ -16,7 +18,8 @@ from kvd.cli.kvctl.transport import Request
 
 def missing_key_hint(context: Context, cluster: Cluster, key: str) -> str:
     """
-    Suggest a command if a missing key exists in the other API version.
+    If a key was not found but exists in the other API (v2 or v3), suggest how to read
+    it.
 
     Return an empty string if it does not, or if standard error is not a terminal.
     """
@@ -29,7 +32,7 @@ def missing_key_hint(context: Context, cluster: Cluster, key: str) -> str:
 
 
 def warn_about_unexported_keys(context: Context, cluster: Cluster, prefix: str) -> None:
-    """Warn if the other API version has keys that the export does not include."""
+    """Warn that an export of v2 keys omits existing v3 keys, or the reverse."""
     if count := _count_keys(context, cluster, prefix.rstrip("/"), below=True):
         api = _other_api_version(context)
         context.warn(
@@ -46,7 +49,7 @@ def _count_keys(
     context: Context, cluster: Cluster, key: str, *, below: bool = False
 ) -> int:
     """
-    Count matching keys in the other API version, or return 0 on error.
+    Count matching keys in the API (v2 or v3) that is not selected. Return 0 on error.
 
     :param below: True to also count the keys under ``key``.
     """

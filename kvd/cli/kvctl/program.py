@@ -178,8 +178,11 @@ def _parse_flags(
     before: Mapping[str, FlagValue],
 ) -> tuple[dict[str, FlagValue], list[str]]:
     """
-    Parse the flags of the last command in ``path``, and with v3 also the global flags.
+    Parse the flags that follow a command's name.
 
+    With the v3 API, global flags may appear there too.
+
+    :param path: the commands from the root command to this one.
     :param before: values of the flags that preceded the command.
     :raises CommandError: after printing the error and the help to standard output.
     """
@@ -200,8 +203,9 @@ def _parse_flags(
 
 def _print_help(path: Sequence[Command], words: Sequence[str], streams: Streams) -> int:
     """
-    Print help for the command named by ``words``, or else for the last one in ``path``.
+    Print the help of the subcommand named by the first word, or of the current command.
 
+    :param path: the commands from the root command to the current one.
     :raises CommandError: if there is no command with that name.
     """
     named = path[-1].find(words[0]) if words else None

@@ -62,7 +62,8 @@ def process_streams() -> Streams:
         if isinstance(stream, io.TextIOWrapper):
             stream.reconfigure(encoding="utf-8", errors=ERROR_HANDLER, newline="\n")
     return Streams(
-        # A closed stream is None, although typeshed does not declare that.
+        # sys.stdin, sys.stdout and sys.stderr are None if the process was started with
+        # them closed, although their types do not say so.
         getattr(sys.stdin, "buffer", None) or io.BytesIO(),
         sys.stdout or _NullStream(),
         sys.stderr or _NullStream(),

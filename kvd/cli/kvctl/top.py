@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 MIN_REFRESH_SECONDS: Final = 0.1
 # Columns to drop on a narrow terminal, starting from the end of this tuple.
 _OPTIONAL_COLUMNS: Final = ("MEMORY", "TERM", "WATCHES", "APPLIED", "INDEX", "SNAPSHOT")
-# The HTTP methods of the v2 API, and the gRPC methods of the v3 API.
+# The v2 HTTP methods and v3 gRPC methods that count as reads and as writes.
 _REQUEST_METHODS: Final = {
     "reads": (("GET", "QGET", "HEAD"), ("Range", "RangeStream")),
     "writes": (("PUT", "POST", "DELETE"), ("Put", "DeleteRange", "Txn")),
@@ -142,8 +142,8 @@ def _number_cell(value: int | None) -> str:
     return NOTHING if value is None else str(value)
 
 
-# Maps each column heading to a function that formats its cell. The function takes this
-# member's current status, the status of all members, and this member's previous status.
+# Maps each column heading to a function that formats one member's cell. Its arguments
+# are that member's status, all members' statuses, and that member's previous status.
 _COLUMNS: Final[dict[str, Callable[..., str]]] = {
     "MEMBER": lambda observed, *_: observed.member.display_name,
     "STATE": lambda observed, *_: _state_cell(observed),
@@ -168,7 +168,9 @@ NOTE: Final = len(HEADINGS) - 1
 
 def columns_that_fit(found: Sequence[MemberRow], width: int) -> list[int]:
     """
-    Return the indexes of the columns that fit the terminal, excluding the note column.
+    Return the indexes of the table columns that fit into the terminal's width.
+
+    The NOTE column is never included, because notes are printed below the table.
 
     :param width: the terminal's width. Columns are separated by one space.
     """

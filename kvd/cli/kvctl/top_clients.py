@@ -57,8 +57,9 @@ class ClientUsageCollector:
 
     def table_lines(self, found: DiscoveredCluster) -> list[str]:
         """
-        Return the client table's lines, and a note on each member that failed to list
-        them.
+        Query all members, and return the lines of the table of their heaviest clients.
+
+        A line is added for each member that failed to list its clients.
         """
         members = [one for one in found.members if one.member_id in found.endpoints]
         reports = self._jobs.map(
@@ -85,7 +86,7 @@ class ClientUsageCollector:
             response = cluster.transport.send(endpoint, request, cluster.deadline())
         except ClusterError as error:
             return f"{name} did not list its clients: {printable(str(error))}"
-        if response.status == 404:  # etcd and kvd 1.0 do not serve this path
+        if response.status == 404:  # etcd and kvd 1.0 have no /debug/clients endpoint.
             return []
         if response.status == 401 and given is None and cluster.transport.auth:
             return f"To list the clients of {name}, add its URL to --endpoints."
@@ -110,7 +111,7 @@ def parse_clients(body: bytes, member: str) -> list[ClientRow]:
 
 
 def format_clients(rows: Sequence[ClientRow], sort: str) -> list[str]:
-    """Format the clients that use the most of the resource ``sort``."""
+    """Format a table of the top clients, ranked by the resource that ``sort`` names."""
     column = SORT_KEYS.index(sort)
     ranked = sorted(
         rows, key=lambda row: (row.values[column], row.values), reverse=True

@@ -324,10 +324,12 @@ class HttpTransport:
                 connections.pop().close()
 
     def _get_connection(self, endpoint: Endpoint) -> Connection:
-        # LookupError means that there is no idle connection.
+        # The lookup raises LookupError if the pool has no idle connection to this
+        # endpoint.
         with suppress(LookupError):
             idle = self._idle[endpoint.url].pop()
-            # A readable idle socket has been closed or has received unexpected data.
+            # Reuse an idle socket only if it is not readable. Otherwise the server has
+            # closed it or sent unexpected data.
             if not select.select([idle.sock], [], [], 0)[0]:
                 return idle
             idle.close()
@@ -335,7 +337,7 @@ class HttpTransport:
 
     def new_connection(self, endpoint: Endpoint) -> Connection:
         """
-        Create an unconnected connection that belongs to the caller rather than the
+        Create a connection object that is not yet connected and is not part of the
         pool.
         """
         if endpoint.secure and self._tls is None:
@@ -392,7 +394,9 @@ class HttpTransport:
             raise HTTPException(
                 "the connection closed before the response was complete"
             )
-        response.read()  # marks the response complete, so the connection is reusable
+        # This empty read makes http.client mark the response as complete, so that the
+        # connection can be reused.
+        response.read()
         return bytes(body)
 
 

@@ -12,7 +12,11 @@ _VALUE_CHARACTERS_MAX: Final = 60
 
 
 class TreeStyle(NamedTuple):
-    """The strings used to draw a tree's branches. The first four have equal widths."""
+    """
+    The characters that draw a tree's branches, and the ellipsis for truncated values.
+
+    The four branch strings have the same width.
+    """
 
     branch: str
     last: str
@@ -56,7 +60,7 @@ def draw_tree(node: Node, style: TreeStyle, *, values: bool = False) -> Iterator
 
 def _children_reversed(node: Node) -> list[tuple[Node, bool]]:
     """
-    Return a node's children in reverse order, each with a flag that marks the last.
+    Return (child, is the last child) pairs for a node, in reverse order for a stack.
     """
     nodes = node.nodes or ()
     return [(child, position == 0) for position, child in enumerate(reversed(nodes))]

@@ -51,7 +51,8 @@ def watch_changes(context: Context, key: str) -> Iterator[KeysResponse]:
             response = parse_response(context.cluster.send(request))
         except InvalidResponse as error:
             if str(error) == EMPTY_BODY:
-                continue  # the member closed the long poll without an event
+                # The member closed the long poll without an event, so poll again.
+                continue
             raise etcdctl_error(error) from None
         except (ClusterError, KeysApiError) as error:
             raise etcdctl_error(error) from None
@@ -61,7 +62,8 @@ def watch_changes(context: Context, key: str) -> Iterator[KeysResponse]:
 
 def _watch(context: Context) -> None:
     key = key_argument(context)
-    with suppress(KeyboardInterrupt):  # Ctrl-C is the normal way to stop
+    # Ctrl-C is the normal way to stop a watch, so it is not an error.
+    with suppress(KeyboardInterrupt):
         for response in watch_changes(context, key):
             if response.node.is_dir:
                 continue
@@ -80,7 +82,8 @@ def _exec_watch(context: Context) -> None:
         del words[1]
     if len(words) < 2:
         raise CommandError("Error:  key and command to exec required")
-    with suppress(KeyboardInterrupt):  # Ctrl-C is the normal way to stop
+    # Ctrl-C is the normal way to stop exec-watch, so it is not an error.
+    with suppress(KeyboardInterrupt):
         run_on_each_change(context, words[0], words[1:])
 
 

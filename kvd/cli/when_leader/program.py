@@ -56,7 +56,8 @@ def load_program(
         raise usage.UsageError(
             f"unknown twistd plugin {name}; available plugins: {known}"
         )
-    options: Any = maker.options()  # each plugin has its own Options class
+    # Typed as Any, because each twistd plugin has its own Options class.
+    options: Any = maker.options()
     options.parent = parent
     try:
         options.parseOptions(arguments)

@@ -31,8 +31,8 @@ TOKEN_VARIABLE: Final = "KVD_LEADER_TOKEN"  # noqa: S105 -- not a secret
 RETRY_SECONDS: Final = 5.0
 """Delay before campaigning again after an election error or a failed service start."""
 
-# How many times leadership is checked within one timeout of the watchdog that kills the
-# process.
+# While this process is the leader, it resets the timer that would kill it this many
+# times per timeout.
 _CHECKS_PER_TIMEOUT: Final = 8
 
 
@@ -91,7 +91,9 @@ class KillTimer:
             # an ignored or blocked SIGALRM from its parent.
             self._is_signal_configured = True
             signal.signal(signal.SIGALRM, signal.SIG_DFL)
-            if os.getpid() == 1:  # the kernel applies no default signal action to PID 1
+            # The kernel ignores a signal's default action for PID 1, so install a
+            # handler that exits.
+            if os.getpid() == 1:
                 exit_on_signal(signal.SIGALRM)
             signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGALRM])
         signal.setitimer(signal.ITIMER_REAL, seconds)
@@ -190,8 +192,9 @@ class WhenLeaderService(MultiService):
         """
         while not self._stopping:
             try:
-                # Query the current leader first, so that an unreachable cluster is
-                # logged. Campaigning would retry instead of failing.
+                # Query the current leader first, because that call fails if the cluster
+                # is unreachable, and the failure is logged. campaign() would retry
+                # silently.
                 leader = await self._await_unless_stopped(self._election.leader())
                 self._problem = ""
                 self._log.info(
@@ -222,9 +225,9 @@ class WhenLeaderService(MultiService):
             return
         lost = held.when_lost()
         checks = self._start_leadership_checks(held)
-        # The cleanup below is not in a ``finally`` block, which would also run if the
-        # coroutine were garbage-collected. None is needed, because the only possible
-        # exception is CancelledError, which is suppressed.
+        # The cleanup below is deliberately not in a ``finally`` block, which would also
+        # run if the coroutine were garbage-collected. It is still always reached,
+        # because the only possible exception is CancelledError, which is suppressed.
         started = self._start_child(held.token)
         if started:
             with suppress(CancelledError):
@@ -241,7 +244,8 @@ class WhenLeaderService(MultiService):
 
     def _start_leadership_checks(self, held: Held) -> Timers:
         """
-        Keep postponing the watchdog's kill timer while this process is the leader.
+        Periodically reset the timer that kills the process, as long as it is the
+        leader.
         """
         seconds = self._settings.margin_seconds * 3 / 4
 

@@ -21,7 +21,7 @@ from kvd.cli.kvctl.endpoint import Endpoint
 from kvd.cli.kvctl.transport import FORM, HttpTransport, Request, error_text
 
 ERRORS_MAX: Final = 100
-PAUSE_SECONDS: Final = 0.1  # how long a client pauses after a failed request
+PAUSE_SECONDS: Final = 0.1  # How long a benchmark client pauses after a failed request.
 _PROGRESS_INTERVAL_SECONDS: Final = 0.2
 _DRAIN_SECONDS: Final = 5.0
 _READ_BYTES: Final = 1 << 16
@@ -171,7 +171,12 @@ def encode_common_headers(endpoint: Endpoint, credentials: Mapping[str, str]) ->
 
 
 def encode_request(request: Request, headers: bytes) -> bytes:
-    """Encode an HTTP/1.1 request. The v3 gateway ignores the content type."""
+    """
+    Encode an HTTP/1.1 request.
+
+    Every body is labeled as a form, even JSON, because the v3 gateway ignores the
+    content type.
+    """
     first = f"{request.method} {request.target} HTTP/1.1\r\n".encode("ascii")
     body = request.body or b""
     if body:

@@ -26,14 +26,16 @@ def build_report(setting: Mapping[str, object], result: LoadResult) -> dict[str,
     return {
         **setting,
         "completed": count,
-        "answered": count,  # deprecated name of "completed"
+        # "answered" is a deprecated alias of "completed" in the JSON report.
+        "answered": count,
         "seconds": seconds,
         "rate": count / seconds if seconds else 0.0,
         "latencySeconds": {
             "average": sum_seconds / max(1, count),
             **{f"{p:g}%": percentile(latencies, p) for p in PERCENTILES},
             "max": slowest,
-            "longest": slowest,  # deprecated name of "max"
+            # "longest" is a deprecated alias of "max" in the JSON report.
+            "longest": slowest,
         },
         "errors": dict(result.errors.most_common()),
     }

@@ -1,5 +1,5 @@
 """
-``kvctl check``: diagnoses a cluster and its surroundings, with advice for each problem.
+``kvctl check``: diagnoses the cluster, disks, clocks, DNS and TLS, and suggests fixes.
 
 This package may import the layers below ``cli``, and siblings that do not import it.
 """

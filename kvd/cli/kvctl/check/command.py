@@ -31,8 +31,8 @@ if TYPE_CHECKING:
     from kvd.cli.kvctl.tls import TlsFiles
 
 CLOCK_SAMPLES: Final = 5
-# The pause between requests that read a member's clock from its Date header. It spreads
-# the requests evenly over one second.
+# The pause between the requests that sample a member's clock. The Date header has a
+# resolution of one second, so the samples are spread evenly over a second.
 CLOCK_SAMPLE_INTERVAL_SECONDS: Final = 0.21
 MOUNTS: Final = "/proc/self/mounts"
 
@@ -199,7 +199,7 @@ def _resolve_host(host: str) -> list[str]:
 
 
 def exit_status(findings: Iterable[Finding]) -> int:
-    """Return 1 if any finding is a problem, or else 0. Warnings do not count."""
+    """Return exit status 1 if any check found a problem, or 0 for at most warnings."""
     return int(any(finding.level is Level.PROBLEM for finding in findings))
 
 
@@ -235,7 +235,8 @@ def format_json(findings: Sequence[Finding]) -> str:
             "check": finding.about,
             "message": finding.message,
             "advice": finding.advice,
-            # "about" and "seen" are the deprecated names of "check" and "message".
+            # "about" and "seen" are deprecated aliases of the JSON fields "check" and
+            # "message".
             "about": finding.about,
             "seen": finding.message,
         }

@@ -102,8 +102,8 @@ class BacklogReader:
         self._watch = watch
         self._waiting: DeferredQueue[Backlog | BaseException] = DeferredQueue()
         self._slots = DeferredSemaphore(2)
-        # The newest queued batch of source changes, or None if that batch accepts no
-        # more changes.
+        # The queued batch to which new changes are added, or None if the next change
+        # must start a new batch.
         self._open: Backlog | None = None
 
     def start(self) -> None:
@@ -131,7 +131,8 @@ class BacklogReader:
             # The event's type depends on whether the source is a v2 or a v3 store.
             change: Any = await self._watch.next()
             position, changes = self._source.decode_event(change)
-            # A change of a v2 directory affects other keys, so it cannot be reordered.
+            # Changing or deleting a v2 directory affects the keys in it, so put such a
+            # change in a batch of its own, where it cannot be reordered.
             is_barrier = any(map(self._source.is_directory, changes))
             if self._open is not None and not self._open.is_full and not is_barrier:
                 self._open.add(position, changes)

@@ -47,7 +47,9 @@ if TYPE_CHECKING:
 
 EXIT_DIFFERENT: Final = 1
 _REACH_TIMEOUT_SECONDS: Final = 5.0
-"""How long to wait for a cluster's first response before assuming wrong URLs."""
+"""
+How long to wait for a cluster's first response before reporting it as unreachable.
+"""
 LIMITS: Final = Limits(
     request_seconds=30.0, body_bytes_max=32 << 20, changes_max=500, idle_max=16
 )
@@ -205,7 +207,7 @@ async def check_reachable(flag: str, clients: ClusterClients) -> None:
         # Show only the first line: a wrong URL may return a whole HTML page.
         line, _, _ = str(problem).partition("\n")
         raise CommandError(f"move: --{flag}: {line}", SERVER_ERROR) from None
-    except ClientError:  # a rejection proves that the cluster is reachable
+    except ClientError:  # Any error response shows that the cluster is reachable.
         return
 
 
@@ -249,9 +251,7 @@ async def select_stores(
 
 
 async def _reason_to_skip_v2(source: ClusterClients, target: ClusterClients) -> str:
-    """
-    Return the reason why it is safe not to migrate v2 keys, or "" if it is not safe.
-    """
+    """Return why the v2 keys need no migration, or "" if they must be migrated."""
     if not await _is_api_served(V2Store(source)):
         return "the source does not serve the v2 API"
     if await _is_api_served(V2Store(target)):
@@ -287,7 +287,10 @@ def _call_on_enter_key(
 
 
 def _print_report(context: Context, move: Migration, target: ClusterClients) -> int:
-    """Print the result of the final comparison, and return the exit status."""
+    """
+    Print whether the source and target match after the migration; return the exit
+    status.
+    """
     for mover in move.migrators:
         found, complete = mover.comparison, mover.full_comparison
         title = mover.source.display_name

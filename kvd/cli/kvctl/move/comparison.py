@@ -9,10 +9,13 @@ from typing import Final
 from kvd.cli.kvctl.transfer.records import Record
 
 SUBTREES_MAX: Final = 50
-"""Maximum number of key prefixes that the comparison's summary lists separately."""
+"""
+Maximum number of key prefixes for which ``kvctl move`` reports separate checksums.
+"""
 NAMES_MAX: Final = 20
-"""Maximum number of problem keys that the comparison's summary lists by name."""
-_OPERATIONS_MAX: Final = 128  # operations per transaction (etcd's max-txn-ops)
+"""Maximum number of differing or rejected keys that ``kvctl move`` reports by name."""
+# Maximum number of operations per transaction: etcd's default for max-txn-ops.
+_OPERATIONS_MAX: Final = 128
 # The size limit of one write request, 0.5 MiB below the default max-request-bytes.
 _BATCH_BYTES: Final = 1 << 20
 
@@ -90,7 +93,7 @@ class KeyValueDigest:
 
 class ProblemKeys:
     """
-    A count of keys that need an operator's attention, and messages for the first few.
+    Counts keys that were not migrated correctly, and keeps messages for the first few.
     """
 
     def __init__(self) -> None:
@@ -144,8 +147,8 @@ class Comparison:
             one = source or target
             if one is None or one.is_about_to_expire:
                 return None
-            # A leased key that only the target has is not a difference: its lease
-            # expired on the source during the comparison.
+            # A key with a lease that exists only on the target has just expired on the
+            # source. Delete it, but do not report it as a difference.
             if source or not one.lease:
                 side = "target" if target else "source"
                 self.different.add(key, f"only in the {side}")

@@ -52,8 +52,10 @@ class Migration:
 
     async def claim_target(self, *, delete_others: bool) -> None:
         """
-        Check that no target data would be lost, and write the migration's marker key to
-        the target.
+        Check that the target cluster may be overwritten, and mark it as being migrated
+        to.
+
+        The mark is a special key, which lets an interrupted migration resume.
 
         :param delete_others: True if the target's existing keys may be deleted or
             overwritten.
@@ -127,8 +129,9 @@ class Migration:
         """
         moving = self.migrators
         hidden = [migrator for migrator in moving[1:] if migrator.source.is_subtree]
-        # Do not check hidden v2 subtrees (names starting with "_") for new writes
-        # separately, because those writes also advance the index seen at the v2 root.
+        # Hidden v2 subtrees (names that start with "_") need no check for new writes,
+        # because any write to them also advances the index that is checked at the v2
+        # root.
         watched = [migrator for migrator in moving if migrator not in hidden]
         while moving:
             # Migrate the hidden v2 keys again, because they are deleted from the target
@@ -143,17 +146,18 @@ class Migration:
             await deferLater(self._clock, max(0.0, left))
             await self._copy_leases()
             if self.is_equal:
-                # The target's revision must stay above the source's. Each later expiry
-                # of a key or lease advances the source's revision, so add one to the
-                # margin for each.
+                # The target's revision must end up above the source's. Every key or
+                # lease that expires later advances the source's revision by one, so add
+                # their number to the safety margin.
                 expiring = sum(it.full_comparison.expiring for it in self.migrators)
                 for migrator in watched:
                     margin = REVISION_MARGIN + self._leases.count + expiring
                     await migrator.raise_revision_above_source(margin)
             await self._leases.renew()
             has_lost, self._leases.has_lost = self._leases.has_lost, False
-            # Migrate the v2 or v3 store again if clients wrote to it on the source
-            # while the other stores' migrations were finishing.
+            # Repeat the migration of any store that was written to on the source while
+            # the other stores were finishing, or of all stores if a lease expired only
+            # on the target.
             moving = [
                 e for e in watched if has_lost or not await e.is_source_unchanged()
             ]

@@ -45,9 +45,11 @@ SMALL_STORE_KEYS: Final = 10_000
 TRACKED_BYTES_MAX: Final = 16 << 20
 _ATTEMPTS_MAX: Final = 3
 _EXPIRY_GRACE_SECONDS: Final = 1.0
-"""Time that a cluster may take to delete a lease's keys after reporting it expired."""
+"""How long to wait for a cluster to delete the keys of a lease that has expired."""
 _READ_AHEAD: Final = 100
-"""Number of source keys to read at a time when rewriting keys in revision order."""
+"""
+How many keys to fetch from the source at once while replaying writes on the target.
+"""
 _RESTORE_JUMP: Final = 10**8
 """
 If the source's revision jumps by this much, assume that the source was restored from a
@@ -130,17 +132,17 @@ class StoreMigrator:
     # Keys written since the last full comparison started, or None if too many to track.
     _written: set[bytes] | None = attrs.field(default=None, init=False)
     _written_bytes: int = attrs.field(default=0, init=False)
-    # True if the final comparison of source and target must read all keys, not only
-    # those that the watch reported as written.
+    # True if the final comparison of source and target reads all keys. False if it
+    # reads only the keys written since the last full comparison.
     _always_compares_all: bool = attrs.field(default=False, init=False)
     _preparations: int = attrs.field(default=0, init=False)
-    # How often a write to the source has postponed the final comparison of source and
-    # target.
+    # How many times the final comparison had to be postponed, because clients were
+    # still writing to the source.
     _stale_comparisons: int = attrs.field(default=0, init=False)
     _is_following: bool = attrs.field(default=False, init=False)
     _is_idle: bool = attrs.field(default=False, init=False)
-    # True once the number of changes waiting to be written has stopped shrinking. With
-    # a busy source, that number never reaches zero.
+    # True once the backlog of changes to copy to the target has stopped shrinking. If
+    # the source is busy, the backlog never becomes empty.
     _is_steady: bool = attrs.field(default=False, init=False)
     # True if a source key was put (not just deleted) since the source was last polled.
     _has_put: bool = attrs.field(default=False, init=False)
@@ -149,16 +151,17 @@ class StoreMigrator:
     _applied: int = attrs.field(default=0, init=False)
     # The highest revision or index seen on the source so far.
     _newest: int = attrs.field(default=0, init=False)
-    # The target's largest lag since it was last in sync, for the progress bar.
+    # The most revisions by which the target has lagged since it last caught up. This is
+    # the total of the progress bar.
     _backlog: int = attrs.field(default=1, init=False)
-    # The source's revision and the last revision copied to the target, as of the
-    # previous poll of the source.
+    # The source's revision and the last source revision copied to the target, both as
+    # recorded at the previous poll.
     _last_poll: tuple[int, int] = attrs.field(default=_NOT_POLLED, init=False)
-    # The target's revision at the last time when all of its keys were known to be in
-    # the same revision order as on the source.
+    # The target's revision after the last full comparison. Keys written to the target
+    # up to this revision are in the same order as on the source.
     _ordered_until: int = attrs.field(default=0, init=False)
-    # The long-running migration step to show as progress: (name, writes done, total
-    # writes).
+    # The slow step that the progress bar currently shows, if any, as (description,
+    # writes done, total writes).
     _task: tuple[str, int, int] | None = attrs.field(default=None, init=False)
 
     def __str__(self) -> str:
@@ -195,15 +198,16 @@ class StoreMigrator:
         return (
             self._always_compares_all
             or (self._has_caught_up and self._written is not None)
-            # Stop waiting for the target to catch up, because clients write to the
-            # source too fast.
+            # If clients write too fast for the target to catch up, give up after a few
+            # attempts and ask them to stop anyway.
             or self._preparations >= _ATTEMPTS_MAX
         )
 
     @property
     def _has_caught_up(self) -> bool:
         """
-        True if copying more changes would not reduce the target's lag any further.
+        True if the target has all of the source's changes, or its lag has stopped
+        shrinking.
         """
         return self.is_in_sync or self._is_steady
 
@@ -231,9 +235,9 @@ class StoreMigrator:
 
         :param margin: number of revisions that the source may still use up.
         """
-        # A watcher from the source resumes at its last revision plus 1. Add 2, so that
-        # the target has compacted that revision and the watcher gets a "compacted"
-        # error.
+        # A client that moves to the target resumes its watch at its last source
+        # revision plus 1. Adding 2 ensures that this revision is compacted on the
+        # target, so the client gets an error instead of missing events.
         goal = await self._read_source_revision() + margin + 2
         await self._raise_revision(goal)
         if not self.imports and not self.is_within_one_cluster:
@@ -241,8 +245,10 @@ class StoreMigrator:
 
     async def _raise_revision(self, goal: int) -> None:
         """
-        Raise the target's revision so that its history before revision ``goal`` can be
-        compacted.
+        Raise the target cluster's revision to at least ``goal``.
+
+        Use kvd's import API if the target has it. Otherwise make dummy writes, enough
+        of them to also push older events out of the v2 event history.
         """
         mark = await self.source.cluster_id()
         if self.imports:
@@ -255,8 +261,9 @@ class StoreMigrator:
         )
         self._task = None
         if self.is_within_one_cluster and not self.is_ahead:
-            # Raise the revision through the import API only as a last resort, because
-            # an import cancels all watchers of this running cluster.
+            # In a v2-to-v3 migration within one cluster, use kvd's import API only if
+            # dummy writes would take too long, because an import cancels all of the
+            # cluster's watchers.
             self.is_ahead = await self.target.import_marker(mark, goal)
 
     def _set_progress_step(self, name: str, done: int, total: int) -> None:
@@ -298,7 +305,8 @@ class StoreMigrator:
 
     async def _apply_expirations(self, until: int) -> None:
         """
-        Apply the source's expirations since the last comparison to the target.
+        Delete from the target the keys that have expired on the source since the last
+        comparison.
 
         Stop at revision ``until``, or at the first change that is not an expiration.
         """
@@ -314,9 +322,9 @@ class StoreMigrator:
                     found.position = until if self.source.is_subtree else found.position
                     break
                 position, changes = self.source.decode_event(change)
-                # A gap in the event indexes of a whole-store watch means that the
-                # source had a change that watches do not report, such as a write to a
-                # hidden v2 key.
+                # Unless only a subtree is watched, event indexes must be consecutive. A
+                # gap means that the watch did not report some change, such as a write
+                # to a hidden v2 key.
                 is_next = self.source.is_subtree or position == found.position + 1
                 if not is_next or not await self.source.is_expiry(change):
                     break
@@ -352,8 +360,10 @@ class StoreMigrator:
 
     async def _compare(self) -> None:
         """
-        Compare all or only recently written keys, and fix those that differ on the
+        Compare the source's keys with the target's, and write the differences to the
         target.
+
+        During the switchover, only recently written keys may be compared.
         """
         position = await self._read_source_revision()
         if position != self.comparison.position:
@@ -398,9 +408,9 @@ class StoreMigrator:
         if self.comparison is self.full_comparison:
             self._ordered_until, _ = await self.target.read_marker()
             return
-        # This comparison read only recently written keys. If it rewrote an older change
-        # on the target, that change now has a higher revision than keys that were not
-        # read. Compare all keys again to restore the source's revision order.
+        # Only recently written keys were compared. If an older write had to be
+        # replayed, it now has a higher revision on the target than keys that followed
+        # it on the source. In that case, force a full comparison to restore the order.
         old = self.full_comparison.position
         key = timeline.find_reordered_key(old, self._ordered_until)
         if key is not None:
@@ -431,8 +441,8 @@ class StoreMigrator:
             for step in chunk:
                 record = records.get(step.key)
                 if record is None or record.revisions.created != step.created:
-                    # The key was deleted from the source meanwhile, which the watch
-                    # will report.
+                    # The key has been deleted on the source since the comparison. The
+                    # watch will deliver that deletion.
                     continue
                 if step.revision != revision:
                     await self._write(batch)
@@ -446,8 +456,8 @@ class StoreMigrator:
 
     async def _keys_to_recheck(self) -> Sequence[bytes] | None:
         """
-        Return the keys to compare one last time before the migration ends, or None for
-        all.
+        Return the keys that the migration's final comparison must read, or None for all
+        keys.
         """
         if (
             self._always_compares_all
@@ -457,8 +467,8 @@ class StoreMigrator:
             return None
         if self._applied < self.comparison.position:
             self.comparison.position = self._applied
-            # Clients wrote to the source after its watch was closed. Return no keys to
-            # compare, so that the caller first copies those writes to the target.
+            # The source has new writes that have not been copied. Compare nothing this
+            # time, so that the migration goes back to copying changes.
             if not await self.is_source_unchanged():
                 self._stale_comparisons += 1
                 return ()
@@ -497,9 +507,10 @@ class StoreMigrator:
                 backlog = await reader.next()
                 self._is_idle = False
                 self._has_put |= backlog.has_put
-                # A shrinking batch of changes shows that the target is catching up.
-                # Measure that only on batches that reach the source's last polled
-                # revision, since older batches do not show the remaining lag.
+                # The target is catching up as long as each batch of changes is smaller
+                # than the previous one. Compare only batches that reach the source's
+                # latest known revision, because the size of older batches says nothing
+                # about the remaining lag.
                 is_recent = backlog.position >= self._last_poll[0]
                 self._is_steady |= is_recent and backlog.size >= previous_size
                 previous_size = backlog.size if is_recent else inf
@@ -524,22 +535,26 @@ class StoreMigrator:
         Write a batch of changes to the target, preserving their revisions or order.
         """
         if not self.imports and self.is_ahead and backlog.revisions > 1:
-            # Superseded source changes were skipped, so the target's revision lags.
-            # Raise it first, or keys would get lower revisions than on the source.
+            # This batch omits writes that were later overwritten, so the target's
+            # revision grows more slowly than the source's. Raise it first, or keys
+            # would get lower revisions than on the source.
             await self._raise_revision(backlog.position)
         batch = WriteBatch()
         for group in backlog.ordered_groups():
             for record in group:
                 await self._add_to_batch(batch, (record,))
-            # Write each source revision separately, to preserve their order.
+            # Without kvd's import API, write the changes of each source revision in a
+            # separate request, so that they keep their order on the target.
             if not self.imports:
                 await self._write(batch)
         await self._write(batch)
 
     async def _poll_source(self, watch: Watch | V3Watch) -> None:
         """
-        Measure the target's lag, and close the source watch when both clusters' keys
-        should be compared again.
+        Read the source's revision, and update how far the target lags behind it.
+
+        Close ``watch`` when it is time to stop following changes and compare keys
+        again.
         """
         position = await self._read_source_revision()
         seen_position, seen_applied = self._last_poll
@@ -579,8 +594,9 @@ class StoreMigrator:
         for records in batch.take():
             is_removed = any(record.value is None for record in records)
             if is_removed and not self._is_following:
-                # Before deleting keys that the source lacks, check that the source has
-                # not lost data. This call raises an error if it has.
+                # Before deleting keys from the target, check that the source's revision
+                # has not gone backward. If it has, the target may have the only copy,
+                # and this call raises.
                 await self._read_source_revision()
             await self._write_records(records)
 
@@ -605,11 +621,14 @@ async def advance_revision_with_writes(
     target: Store, goal: int, mark: str, progress: Callable[[int, int], object]
 ) -> bool:
     """
-    Overwrite the target's marker key until its revision is at least ``goal``.
+    Raise the target's revision to ``goal`` by repeatedly overwriting one key.
 
-    :param mark: the marker's value.
+    That key is the one that marks the target as being migrated to.
+
+    :param mark: the value to write.
     :param progress: called with the number of writes done, and their total.
-    :returns: False, without writing, if the gap exceeds :data:`PADDING_MAX`.
+    :returns: False, without writing, if more than :data:`PADDING_MAX` writes are
+        needed.
     """
     position, _ = await target.read_marker()
     total = goal - position

@@ -33,7 +33,7 @@ class ReplayedWrite(NamedTuple):
 
 class WriteOrder:
     """
-    The revisions at which keys were created and last modified, on source and target.
+    Records the revisions of keys on the source and target, to find out-of-order writes.
 
     It holds no values.
 
@@ -76,11 +76,10 @@ class WriteOrder:
 
     def find_reordered_key(self, source: int, target: int) -> bytes | None:
         """
-        Return a key that was written early on the source but late on the target, or
-        None.
+        Return a key whose write is old on the source but recent on the target, or None.
 
-        :param source: a write is early if its source revision is at most this.
-        :param target: a write is late if its target revision is greater than this.
+        :param source: the highest source revision that counts as old.
+        :param target: the highest target revision that counts as old.
         """
         for step in self._steps:
             if step.revision <= source and step.target_revision > target:

@@ -34,7 +34,8 @@ from kvd.cli.kvctl.transport import Request
 from kvd.client.v3 import Client as V3Client
 
 T = TypeVar("T")
-# A placeholder URL for the clients. ``Cluster`` chooses the real endpoint.
+# The placeholder URL given to kvd's client library. kvctl's ``Cluster`` replaces it
+# with a real endpoint for each request.
 _URL: Final = "http://cluster:80"
 
 

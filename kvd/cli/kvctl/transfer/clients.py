@@ -29,8 +29,8 @@ resume, and its absence protects a live cluster from being overwritten.
 Reporter = Callable[[str], object]
 _REQUESTS_MAX: Final = 16
 _REPORT_INTERVAL_SECONDS: Final = 10.0
-# The error text from a cluster that has not enabled kvd's key import API, because its
-# cluster-wide feature level is too low.
+# The error text with which kvd rejects an import request until all members have been
+# upgraded to support imports.
 _TOO_OLD: Final = "not capable"
 _TRANSIENT_ERRORS: Final = ("database space exceeded", "too many requests")
 """
@@ -86,10 +86,10 @@ class ClusterClients:
 
 async def create_if_absent(request: Awaitable[object]) -> bool:
     """
-    Await a create request, and return False if the object already exists.
+    Await a request that creates a user, role or lease. Return False if it already
+    exists.
 
-    The object also exists if the request succeeded, but was retried after a lost
-    response.
+    That also happens if the request succeeded, but was retried after a lost response.
     """
     try:
         await request

@@ -112,7 +112,8 @@ def with_lease_ttls(
     clients: ClusterClients, records: Iterator[Record]
 ) -> Iterator[Record]:
     """
-    Set each leased record's TTL from its lease, and drop those whose lease has expired.
+    Add the lease's remaining TTL to each key that has one, and skip keys whose lease
+    has expired.
     """
 
     @lru_cache(LEASES_MAX)

@@ -129,7 +129,7 @@ def _print_report(
     context: Context, import_run: ImportRun, count: int, stopped: BaseException | None
 ) -> int:
     """
-    Print the outcome counts and how far the import got, and return the exit status.
+    Print how many keys were created, replaced or skipped, and return the exit status.
 
     :raises CommandError: if an error or conflict stopped the import.
     :raises KeyboardInterrupt: if the import was interrupted.

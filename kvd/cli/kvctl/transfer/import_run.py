@@ -16,7 +16,8 @@ from kvd.cli.kvctl.transfer.records import Record
 from kvd.client import ClientError
 
 NOTES_MAX: Final = 20
-_QUEUED_PER_JOB: Final = 4  # records submitted at once per import thread
+# The number of records per thread that are submitted to the thread pool at once.
+_QUEUED_PER_JOB: Final = 4
 
 
 class ImportStopped(Exception):

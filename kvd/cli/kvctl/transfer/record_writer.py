@@ -91,8 +91,8 @@ class RecordWriter:
                 if not self._dry:
                     await store.replace(record, existing)
                 return ImportOutcome.REPLACED
-        # A conflict: a directory was just created at this key, or a parent is not a
-        # directory.
+        # These errors count as conflicts: a directory was just created at this key, or
+        # a parent of the key is not a directory.
         except (NotAFile, NotADirectory):
             pass
         is_skipped = self._otherwise is ImportOutcome.SKIPPED
@@ -111,7 +111,8 @@ class RecordWriter:
             != existing.value
         ):
             return False
-        # The v2 API cannot return invalid UTF-8, so let the server compare the value.
+        # The v2 API replaces invalid UTF-8 in its responses, so the value that was read
+        # may be inexact. Let the server compare the stored bytes instead.
         return self._dry or not value or await store.has_value(record)
 
     def _target_lease_id(self, record: Record) -> int:

@@ -65,7 +65,11 @@ class Header:
 
 
 class Revisions(NamedTuple):
-    """The revisions (v3) or indexes (v2) of a key; 0 if unknown. v2 has no version."""
+    """
+    A key's create revision, modification revision and version; 0 if unknown.
+
+    For a v2 key, these are the created and modified indexes, and there is no version.
+    """
 
     created: int = 0
     modified: int = 0

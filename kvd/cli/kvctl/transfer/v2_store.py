@@ -33,7 +33,8 @@ from kvd.client import (
 )
 from kvd.client.keys import Text
 
-# The leading underscore hides the migration's marker key from v2 listings.
+# The v2 key that marks a cluster as a migration's target. The leading underscore hides
+# it from listings.
 _MARKER = f"/_{MARKER}"
 _REPLACED: Final = REPLACEMENT.encode()
 _Write: TypeAlias = Callable[..., Awaitable[Response]]
@@ -104,9 +105,9 @@ class V2Store:
 
     async def import_marker(self, cluster_id: str, index: int) -> bool:
         """
-        Write the migration's marker key at a given index, through kvd's import API.
+        Write the key that marks a migration's target, with the given etcd index.
 
-        Return False if the cluster does not support imports.
+        This uses kvd's import API. Return False if the cluster does not support it.
         """
         revisions = Revisions(index, index)
         marker = Record(_MARKER.encode(), cluster_id.encode(), revisions=revisions)
@@ -146,8 +147,9 @@ class V2Store:
                 if found is not None:
                     node, is_recursive = found
                     self.size += sum(1 for _ in node.walk())
-                # A directory whose name had invalid UTF-8 cannot be looked up by the
-                # name that the server returned, so it may still exist.
+                # If the directory's name has invalid UTF-8, the server returned an
+                # altered name that cannot be looked up. Keep such a directory, since it
+                # may still exist.
                 elif REPLACEMENT not in node.key:
                     continue
             ttl = (node.ttl or 0) - int(now() - read) if node.expiration else None
@@ -173,7 +175,8 @@ class V2Store:
             )
         except KeyNotFound:
             return None
-        except BadResponse:  # the response exceeds the client's size limit
+        # The response is too large for the client, so read one level at a time.
+        except BadResponse:
             if not is_recursive:
                 raise
             return await self._read(key, is_recursive=False)
@@ -249,7 +252,8 @@ class V2Store:
             return
         created, modified, _ = record.revisions
         if modified > created and not self.is_directory(record):
-            with suppress(KeyNotFound):  # unlike a set, an update keeps createdIndex
+            # Try an update first, because unlike a set it keeps the key's createdIndex.
+            with suppress(KeyNotFound):
                 await self._send_record(
                     record, self._clients.v2.update, self._clients.v2.set_dir
                 )
@@ -311,8 +315,10 @@ class V2Store:
 
     async def has_value(self, record: Record) -> bool:
         """
-        Check a key's exact value with a compare-and-swap, which works for invalid
-        UTF-8.
+        Return whether a key has exactly this value, by compare-and-swap to the same
+        value.
+
+        Unlike a read, this works for values that are not valid UTF-8.
         """
         swap = partial(self._clients.v2.compare_and_swap, prev_value=record.value)
         try:
@@ -343,8 +349,8 @@ class V2AsV3Store(V2Store):
 
     def decode_event(self, event: Event) -> tuple[int, tuple[Record, ...]]:
         if event.removed and event.node.dir:
-            # Make the migration compare all keys again, because a directory's deletion
-            # event does not list the keys in it.
+            # The deletion event of a directory does not list the keys in it. Report the
+            # history as lost, which makes the migration compare all keys again.
             raise EventIndexCleared(
                 EventIndexCleared.CODE, "a directory was removed", event.node.key, 0
             )

@@ -39,7 +39,9 @@ T = TypeVar("T")
 _PAGE_MAX: Final = 2000
 _PAGE_BYTES: Final = 1 << 20
 _KEYS_PER_TXN: Final = 20
-"""Number of individual keys to read per request. Each value may exceed a megabyte."""
+"""
+How many keys to read in one transaction. It is small, because values can be large.
+"""
 _ATTEMPTS_MAX: Final = 3
 
 
@@ -91,12 +93,14 @@ class LeaseMirror:
         is_new = await create_if_absent(
             self._target.call("lease/grant", ID=lease_id, TTL=ttl)
         )
-        # An existing lease may be about to expire, so renew it immediately.
+        # If the lease already existed on the target, it may be about to expire, so
+        # renew it immediately.
         self._schedule_renewal(lease_id, ttl if is_new else 0)
 
     def is_mirrored(self, lease_id: int) -> bool:
         """
-        Return whether the target has this lease. ID 0, for no lease, is always valid.
+        Return whether a lease has been granted on the target. Always true for ID 0 (no
+        lease).
         """
         return not lease_id or lease_id in self._due
 
@@ -184,9 +188,9 @@ class V3Store:
 
     async def import_marker(self, cluster_id: str, revision: int) -> bool:
         """
-        Write the migration's marker key at a given revision, through kvd's import API.
+        Write the key that marks a migration's target, with the given revision.
 
-        Return False if the cluster does not support imports.
+        This uses kvd's import API. Return False if the cluster does not support it.
         """
         revisions = Revisions(revision, revision, 1)
         marker = Record(self._marker_key, cluster_id.encode(), revisions=revisions)
@@ -209,10 +213,10 @@ class V3Store:
 
     async def records(self, only: KeyFilter = None) -> AsyncIterator[Record]:
         """
-        Yield all records page by page, or only those for the keys in ``only``.
+        Yield all keys under the prefix, page by page, or only the keys in ``only``.
 
-        Pages may have different revisions, so a migration's watch starts from a
-        revision read before the first page.
+        Pages may be read at different revisions. A caller that needs every change must
+        therefore watch from a revision that it read before the first page.
         """
         self.size = len(only or ())
         if only is not None:
@@ -227,7 +231,7 @@ class V3Store:
         while True:
             page = await reading
             self.size = self.size or page.count
-            if page.more:  # prefetch the next page while this one is processed
+            if page.more:  # Prefetch the next page of keys while this one is processed.
                 keys = Interval(page.kvs[-1].key + b"\0", keys.end)
                 size = sum(len(kv.key) + len(kv.value) for kv in page.kvs)
                 limit = max(1, min(_PAGE_MAX, len(page.kvs) * _PAGE_BYTES // size))
@@ -262,7 +266,10 @@ class V3Store:
         return self._clients.v3.watch(prefix(self._first), after=after, relist=False)
 
     def watch_expiries(self, after: int) -> Watch:
-        """Watch with previous key-values included, which :meth:`is_expiry` needs."""
+        """
+        Watch the keys, with previous values included so that lease expiry can be
+        recognized.
+        """
         keys = prefix(self._first)
         return self._clients.v3.watch(keys, after=after, previous=True, relist=False)
 

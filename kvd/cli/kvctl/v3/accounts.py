@@ -45,7 +45,9 @@ def _send_auth_change(
 
 def _make_auth_command(method: str, fields: str, done: str) -> CommandHandler:
     """
-    Return a command handler that copies its arguments into a v3 request's fields.
+    Return the handler of a simple user or role command, such as ``user delete``.
+
+    The handler sends the command's arguments as the fields of one v3 request.
 
     :param fields: the request field of each argument, separated by spaces.
     :param done: format string for the output, which is given the arguments.
@@ -71,7 +73,7 @@ def _list_accounts(context: Context) -> None:
 
 
 def _prompt_new_password(context: Context, name: str) -> str:
-    """Prompt for a password, twice on a terminal."""
+    """Prompt for a new password. On a terminal, ask for it again as confirmation."""
     password = prompt_password(context.streams, f"Password of {name}: ")
     is_typed = context.streams.stdin.isatty()
     if is_typed and password != prompt_password(context.streams, "Type it again: "):
@@ -168,8 +170,8 @@ def _enable_auth(context: Context) -> None:
         ("auth/role/add", {"name": _ROOT}),
         ("auth/user/grant", {"user": _ROOT, "role": _ROOT}),
     ):
-        # Ignore errors. If root still lacks its role, enabling authentication fails
-        # below.
+        # Ignore errors such as "role already exists". If the root user still lacks the
+        # root role, the request to enable authentication fails.
         with suppress(ClusterError):
             gateway.request(method, message, reads=True)
     print_response(context, gateway.call("auth/enable", {}), ["Authentication Enabled"])

@@ -22,7 +22,8 @@ from kvd.cli.kvctl.v3.keys import decode_base64_text
 DEPTH_MAX: Final = 100
 """Maximum directory depth of a tree. Deeper slashes are treated as part of the name."""
 _KEYS_PER_PAGE: Final = 1000
-# Pages with values are smaller, because each value may exceed a megabyte.
+# Request fewer keys per page when values are included, because each value may exceed a
+# megabyte.
 _VALUES_PER_PAGE: Final = 100
 
 
@@ -86,7 +87,7 @@ def run(context: Context) -> None:
 
 def _direct_child(key: str, directory: str) -> str:
     """Return the direct child of ``directory`` that is, or contains, ``key``."""
-    # a key's leading slash is not a directory separator
+    # Search from index 1 at least, because a key's leading slash is not a separator.
     slash = key.find("/", max(len(directory), 1))
     return key if slash < 0 else key[: slash + 1]
 
@@ -100,7 +101,8 @@ def build_tree(directory: str, kvs: Iterable[Message], bytes_max: int) -> Node:
     :raises CommandError: if ``bytes_max`` is exceeded.
     """
     top: list[Node] = []
-    path = [(directory, top)]  # stack of (directory, children)
+    # A stack of (directory name, its children), from the root to the current directory.
+    path = [(directory, top)]
     for kv in kvs:
         value = kv.get("value", "")
         bytes_max -= len(kv["key"]) + len(value)
