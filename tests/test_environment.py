@@ -38,14 +38,14 @@ def installed(tmp_path, monkeypatch):
     return tmp_path
 
 
-def test_an_optimized_interpreter_is_preferred(installed):
+def test_optimized_python_build_is_preferred_for_the_virtualenv(installed):
     interpreter(installed, "first", "3.12")
     best = interpreter(installed, "second", "3.11", optimized=True)
     interpreter(installed, "third", "3.10", optimized=True)
     assert environment.choose_interpreter("") == best
 
 
-def test_first_of_equally_good_interpreters_is_chosen(installed):
+def test_first_python_interpreter_is_chosen_among_equally_suitable_ones(installed):
     first = interpreter(installed, "first", "3.11")
     interpreter(installed, "second", "3.13")
     assert environment.choose_interpreter("") == first

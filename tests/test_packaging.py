@@ -168,7 +168,7 @@ def test_every_module_listed_for_compilation_exists():
     assert [name for name, files in listed.items() if not files] == []
 
 
-def test_slice_bound_expressions_in_compiled_modules_have_no_side_effects():
+def test_compiled_modules_have_no_slice_bounds_with_side_effects():
     """mypyc may evaluate slice bounds twice (see ``docs/design/compiled.rst``)."""
     harmless = r"len|min|max|bisect_(left|right)|count_names_that_fit|\w+\.(start|end)"
     found = [

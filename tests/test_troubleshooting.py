@@ -50,7 +50,7 @@ def templates():
 TEMPLATES = templates()
 
 
-def test_troubleshooting_page_quotes_log_messages():
+def test_troubleshooting_page_has_quoted_log_messages_to_check():
     assert len(quotes()) > 25
 
 

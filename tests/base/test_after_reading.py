@@ -23,7 +23,7 @@ def test_queued_callbacks_run_after_all_socket_reads_of_a_reactor_iteration():
     assert not clock.getDelayedCalls()
 
 
-def test_nested_callbacks_run_in_the_same_reactor_iteration():
+def test_callback_queued_by_another_callback_runs_in_the_same_reactor_iteration():
     after, seen = AfterReading(Clock()), []
 
     def save():
@@ -48,7 +48,7 @@ def test_callback_queued_outside_a_socket_read_runs_in_the_next_reactor_iteratio
     assert seen == [1, 2, 3]
 
 
-def test_socket_read_also_runs_callbacks_that_were_queued_before_it():
+def test_callback_queued_earlier_runs_right_after_the_next_socket_read():
     clock = Clock()
     after, seen = AfterReading(clock), []
     after.call(partial(seen.append, 1))
@@ -76,7 +76,7 @@ def test_failing_callback_does_not_prevent_the_others(logged_failures):
     logged_failures.clear()
 
 
-def test_nested_read_does_not_lose_queued_callbacks():
+def test_queued_callbacks_all_run_in_order_when_read_calls_are_nested():
     after, seen = AfterReading(Clock()), []
 
     def read():

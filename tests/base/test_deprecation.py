@@ -77,7 +77,7 @@ def test_deprecated_method_names_and_keyword_arguments_still_work():
             member.slow_disk(sync_seconds=-1)
 
 
-def test_deprecated_retry_method_accepts_its_deprecated_keyword_arguments():
+def test_deprecated_until_answered_method_works_with_its_deprecated_keywords():
     with InMemoryMember() as member:
         client = member.client()
         with pytest.deprecated_call() as warnings:
@@ -95,7 +95,7 @@ def test_embedded_member_accepts_the_deprecated_name_of_its_exit_callback():
     assert statuses == [78]
 
 
-def test_compatibility_doc_lists_exactly_the_renamed_python_names():
+def test_compatibility_page_lists_exactly_the_deprecated_python_names():
     import_module("kvd.testing.process")
     page = (Path(__file__).parents[2] / "docs/promises.rst").read_text()
     section = page.partition(".. _renamed-python-names:")[2].partition(".. _")[0]

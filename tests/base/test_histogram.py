@@ -27,7 +27,7 @@ def test_histogram_bucket_does_not_depend_on_the_previous_value():
         assert histogram.counts == [expected.count(at) for at in range(3)]
 
 
-def test_histogram_peak_value_resets_when_it_is_read():
+def test_peak_tracker_resets_its_maximum_when_it_is_read():
     peak = Peak()
     for value in (1.0, 3.0, 2.0):
         peak.observe(value)

@@ -91,7 +91,7 @@ def compare(changes, least, end, most):
 
 
 @pytest.mark.parametrize("gone", [range(0), range(1), range(4), range(9), range(4, 9)])
-def test_put_after_get_updates_the_right_key_when_deletions_have_shifted_it(gone):
+def test_put_updates_the_right_key_if_deletions_moved_it_since_the_last_get(gone):
     keys = SortedMap()
     for key in range(9):
         keys.put(key, "old")

@@ -32,7 +32,7 @@ def test_failing_task_is_reported_and_only_that_task_stops():
     timers.stop()
 
 
-def test_task_can_stop_the_timers_on_its_first_call():
+def test_periodic_task_can_stop_all_timers_during_its_first_call():
     clock = Clock()
     timers = Timers(clock, print)
     timers.every(1, timers.stop, now=True)
@@ -54,7 +54,7 @@ def test_periodic_task_does_not_make_up_for_missed_intervals():
     timers.stop()
 
 
-def test_float_rounding_never_runs_a_task_twice_at_once():
+def test_float_rounding_never_makes_a_periodic_task_run_twice_at_the_same_instant():
     clock, times = Clock(), []
     clock.advance(1e6 + 0.3)
     timers = Timers(clock, times.append)
@@ -85,7 +85,7 @@ def test_task_is_not_repeated_until_its_deferred_fires(end):
 
 
 @pytest.mark.parametrize(("is_aligned", "iterations"), [(False, 3), (True, 1)])
-def test_timers_aligned_to_their_interval_fire_together_regardless_of_start_time(
+def test_aligned_periodic_tasks_fire_together_even_if_started_at_different_times(
     is_aligned, iterations
 ):
     clock, times = Clock(), []

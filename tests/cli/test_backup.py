@@ -117,7 +117,9 @@ def test_backup_accepts_etcdctl_flags(shell, running_member):
     assert "v3" not in shell.err
 
 
-def test_separate_wal_dir_must_be_passed_with_wal_dir_flag(shell, tmp_path):
+def test_backup_of_a_member_with_a_separate_wal_dir_needs_the_wal_dir_flag(
+    shell, tmp_path
+):
     persistence, _, worker = opened(tmp_path, wal_dir=shell.path("w"))
     worker.finish(persistence.save(state(), entries(1, 2), None))
     assert shell.backup() == 1
@@ -184,7 +186,9 @@ def test_nonempty_backup_dir_is_left_unchanged(shell, running_member):
     assert shell.backup() == 0
 
 
-def test_backup_dir_inside_data_dir_or_symlink_is_rejected(shell, running_member):
+def test_backup_dir_is_rejected_if_it_is_a_symlink_or_inside_the_data_dir(
+    shell, running_member
+):
     for place in ("d", "d/member/wal/b", "d/x"):
         assert shell.backup(to=place) == 1
         assert "is inside data-dir; choose a directory outside it" in shell.err
@@ -200,7 +204,7 @@ def test_backup_dir_inside_data_dir_or_symlink_is_rejected(shell, running_member
     assert sorted(os.listdir(shell.path("d/member/wal"))) == [f"{0:016x}-{1:016x}.wal"]
 
 
-def test_symlink_in_data_dir_is_not_followed(shell, running_member):
+def test_backup_fails_if_a_wal_file_is_a_symbolic_link(shell, running_member):
     (name,) = os.listdir(shell.path("d/member/wal"))
     path = shell.path(f"d/member/wal/{name}")
     os.rename(path, shell.path("moved"))
@@ -269,7 +273,7 @@ def test_sigterm_removes_partial_backup(shell, running_member):
     assert signal.getsignal(signal.SIGTERM) is before
 
 
-def test_error_about_an_unrelated_path_is_not_attributed_to_a_directory_flag():
+def test_backup_error_names_no_flag_if_its_path_is_outside_all_given_directories():
     folders = {"data-dir": "/d", "backup-dir": "/b"}
     error = backup.StorageError("odd", path="/elsewhere")
     assert backup.describe_error(error, folders) == "/elsewhere: odd"
@@ -310,7 +314,7 @@ def test_keep_flag_limits_the_number_of_timestamped_backups(shell, running_membe
     assert len(os.listdir(shell.path("b"))) == 3
 
 
-def test_pruning_deletes_backups_dated_in_the_future_first(shell, running_member):
+def test_keep_flag_deletes_backups_with_future_timestamps_first(shell, running_member):
     for day in (365, 366, 1, 2, 3):
         assert shell.backup("--keep=2", now=lambda day=day: 86_400.0 * day) == 0
     assert sorted(os.listdir(shell.path("b"))) == [

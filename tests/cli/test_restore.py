@@ -102,7 +102,7 @@ def test_empty_store_can_be_restored():
     other.put(b"a")
 
 
-def test_revisions_skipped_by_a_revision_bump_count_as_compacted():
+def test_restore_with_bump_revision_compacts_all_earlier_revisions():
     subject = populated_store()
     other = restore_store(database(subject), bump=1000)
     revision = subject.v3.revision + 1000
@@ -111,7 +111,7 @@ def test_revisions_skipped_by_a_revision_bump_count_as_compacted():
     assert other.put(b"new").revision == revision + 1
 
 
-def test_restore_rejects_revision_near_the_maximum():
+def test_restore_rejects_a_revision_too_close_to_the_maximum_integer():
     """Otherwise a later write would crash the member, and so would every restart."""
     data = database(populated_store())
     last = REVISION_MAX - populated_store().v3.revision
@@ -152,7 +152,7 @@ def compaction(revision):
     return {b"scheduledCompactRev": revision.to_bytes(8, "big") + b"_" + bytes(8)}
 
 
-def test_revision_gap_is_accepted_only_if_compacted():
+def test_missing_revisions_in_a_snapshot_are_corruption_unless_they_were_compacted():
     """Any other gap means that part of the file is corrupt."""
     items = puts(2, 3, 700, 701)
     other = restore_store(bolt_database(key=items, meta=compaction(699)))
@@ -163,7 +163,7 @@ def test_revision_gap_is_accepted_only_if_compacted():
             restore_store(bolt_database(key=items, meta=compaction(compacted)))
 
 
-def test_bump_revision_marker_is_not_restored_as_a_key():
+def test_placeholder_written_by_etcdutl_bump_revision_is_not_restored_as_a_key():
     """
     ``etcdutl snapshot restore --bump-revision`` writes such an entry, with no value.
     """
@@ -473,7 +473,9 @@ def test_restore_with_several_initial_members_fails_and_explains_what_to_do_inst
 
 
 @pytest.mark.parametrize("is_collected", [False, True])
-def test_snapshot_keeps_only_the_tombstones_of_the_compacted_revision(is_collected):
+def test_exported_database_omits_tombstones_older_than_the_compacted_revision(
+    is_collected,
+):
     subject = Subject()
     for key in (b"a", b"b", b"c", b"d"):
         subject.put(key, b"")

@@ -104,7 +104,7 @@ def test_no_options_give_default_member_config(monkeypatch):
     assert options.loaded.config.name == "default"
 
 
-def test_force_new_cluster_accepts_an_etcd_data_dir_but_not_an_empty_one(
+def test_force_new_cluster_option_is_valid_with_etcd_files_but_not_without_any_data(
     capsys, tmp_path
 ):
     _, _, message = parse_and_exit(capsys, "--force-new-cluster", "--data-dir", "old")
@@ -129,7 +129,9 @@ def test_options_come_from_file_environment_and_flags(monkeypatch, tmp_path):
     assert loaded.file == str(file)
 
 
-def test_invalid_flags_print_one_line_each_and_exit_2(capsys, tmp_path):
+def test_malformed_flags_print_one_error_line_each_and_exit_with_status_2(
+    capsys, tmp_path
+):
     status, out, err = parse_and_exit(
         capsys, "--snapshot-count", "x", "--pre-vote=maybe", "--config", "none.yml"
     )
@@ -172,13 +174,15 @@ def test_warnings_are_printed_along_with_errors(capsys, monkeypatch):
         ("--auto-compaction-mode", "never"),
     ],
 )
-def test_semantic_option_errors_exit_1_like_etcd(capsys, arguments):
+def test_well_formed_but_invalid_option_exits_with_status_1_like_etcd(
+    capsys, arguments
+):
     status, _, err = parse_and_exit(capsys, *arguments)
     assert status == 1
     assert len(err.splitlines()) == 1
 
 
-def test_invalid_value_exits_2_from_flag_and_1_from_file_or_environment(
+def test_invalid_value_exits_2_if_given_as_a_flag_and_1_if_from_a_file_or_variable(
     capsys, monkeypatch, tmp_path
 ):
     assert parse_and_exit(capsys, "--quota-backend-bytes", "x")[0] == 2
@@ -195,7 +199,7 @@ def test_invalid_value_exits_2_from_flag_and_1_from_file_or_environment(
     assert parse_and_exit(capsys)[0] == 78
 
 
-def test_errors_caused_by_an_unmounted_disk_exit_with_a_status_that_systemd_retries(
+def test_errors_that_a_missing_mount_could_cause_exit_1_so_that_systemd_retries(
     capsys, monkeypatch
 ):
     """
@@ -324,7 +328,9 @@ def test_member_listening_on_all_interfaces_advertises_its_default_route_address
     assert loaded.config.initial_cluster == (("default", ("http://192.0.2.7:3380",)),)
 
 
-def test_default_host_is_an_ip_address_or_empty(monkeypatch):
+def test_default_route_address_is_an_ip_address_or_empty_if_there_is_no_route(
+    monkeypatch,
+):
     assert normalize_ip(tap._default_route_address() or "127.0.0.1")
     monkeypatch.setattr(tap, "_ROUTE_PROBE_ADDRESS", ("256.0.0.1", 9))
     assert tap._default_route_address() == ""

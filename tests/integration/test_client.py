@@ -189,7 +189,7 @@ async def users_that_exist_already(reactor, url):
     await client.close()
 
 
-def test_client_never_overwrites_or_creates_a_user_by_accident(alone):
+def test_creating_an_existing_user_or_updating_a_missing_user_fails(alone):
     react(users_that_exist_already, alone.url)
 
 
@@ -255,7 +255,7 @@ def test_client_fails_over_when_its_member_is_killed(three):
     react(work)
 
 
-def test_watch_resumes_after_a_restart_and_relists_when_event_history_is_lost(
+def test_watch_resumes_after_a_restart_and_rereads_keys_if_event_history_is_lost(
     make, tmp_path
 ):
     server = single_member(make, tmp_path / "again")

@@ -196,7 +196,7 @@ def test_all_key_value_operations_work(alone):
     react(every_operation, alone.url)
 
 
-def test_watch_relists_after_compaction(alone):
+def test_watch_rereads_all_keys_after_its_revision_is_compacted(alone):
     react(watch_after_compaction, alone.url)
 
 
@@ -223,7 +223,7 @@ async def write_with_retries(reactor, client, number):
             return
 
 
-def test_a_lease_and_a_watch_outlive_the_member_that_serves_them(three):
+def test_lease_and_watch_survive_the_failure_of_the_member_they_are_connected_to(three):
     by_url = {item.url: item for item in three}
 
     async def work(reactor):

@@ -142,7 +142,7 @@ def test_async_with_on_a_blocking_lock_fails_and_releases_the_lock(client):
     client.lock("misused", timeout=WAIT).release()
 
 
-def test_credentials_given_as_one_string_are_rejected_with_a_hint_at_the_right_form(
+def test_credentials_given_as_one_string_are_rejected_with_a_usage_hint(
     settings,
 ):
     with pytest.raises(TypeError, match=r"\(user, password\) tuple"):
@@ -167,7 +167,7 @@ def test_blocking_client_offers_keys_transactions_leases_and_watches(client):
     assert list(watch) == []
 
 
-def test_blocking_client_offers_every_recipe(client):
+def test_blocking_client_supports_every_coordination_recipe(client):
     assert (client.counter("n").add(5), client.counter("n").value()) == (5, 5)
     queue = client.queue("queue", ttl=FOREVER)
     queue.put("sweep")
@@ -208,7 +208,9 @@ def test_blocking_client_offers_every_recipe(client):
 
 
 @pytest.mark.parametrize("runner", [asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
-def test_asyncio_client_offers_keys_watches_and_every_recipe(run, runner):
+def test_asyncio_client_supports_keys_watches_and_every_coordination_recipe(
+    run, runner
+):
     async def main(client):
         async with client.watch(prefix("k")) as watch, client.lease(FOREVER) as lease:
             await asyncio.gather(
@@ -294,7 +296,7 @@ def test_invalid_arguments_raise_in_the_calling_thread(client):
     assert "must not use the client" in config.rejected["a"]
 
 
-def test_certificate_or_password_identifies_the_user_without_a_global_reactor(
+def test_blocking_client_authenticates_by_certificate_or_password(
     member, certificates, script
 ):
     process = script(f"""
@@ -362,7 +364,7 @@ def test_lock_object_cannot_be_entered_again_while_it_is_held(client, run):
     run(main)
 
 
-def test_asyncio_timeout_cancels_a_pending_lock_acquire_before_the_client_closes(
+def test_asyncio_timeout_removes_a_pending_lock_acquire_from_the_lock_queue(
     client, run
 ):
     async def main(other):
@@ -398,7 +400,9 @@ def test_lock_is_released_if_its_task_is_canceled_at_any_moment(client, run):
     assert contenders(client) == 0
 
 
-def test_results_that_arrive_as_their_task_is_canceled_are_not_lost(client, run):
+def test_task_canceled_as_its_result_arrives_leaks_no_lock_and_loses_no_event(
+    client, run
+):
     async def cancel_after(other, waiting, trigger):
         task = asyncio.create_task(waiting)
         await asyncio.sleep(0)
@@ -513,7 +517,7 @@ def test_interpreter_exits_quietly_with_an_open_client(client, script):
     assert contenders(client) == 1  # A daemon thread may still have been using it.
 
 
-def test_garbage_collecting_a_watch_or_a_live_view_closes_its_connection(client):
+def test_garbage_collecting_a_watch_or_a_watched_key_view_closes_its_connection(client):
     for _ in client.watch("k", after=client.put("k", "v") - 1):
         assert open_watches(client) == 1
         break
@@ -524,7 +528,9 @@ def test_garbage_collecting_a_watch_or_a_live_view_closes_its_connection(client)
 # -- Renewal and loss ------------------------------------------------------------------
 
 
-def test_leases_are_renewed_while_the_thread_and_its_event_loop_block(client, run):
+def test_leases_are_renewed_while_the_calling_thread_or_its_event_loop_is_blocked(
+    client, run
+):
     async def main(other):
         with client.lease(4) as lease:
             client.put("k", "v", lease=lease)
@@ -543,7 +549,9 @@ def test_blocking_client_notifies_the_holder_when_its_lock_is_lost(client):
         assert not held.is_held
 
 
-def test_paused_holder_sees_that_its_lock_is_lost_before_any_timer_has_run(client):
+def test_lock_is_reported_as_lost_after_its_ttl_even_if_the_client_thread_is_stalled(
+    client,
+):
     with (
         pytest.raises(LockLost, match="could not be renewed"),
         client.lock("lock", ttl=2, margin_seconds=1) as held,
@@ -553,7 +561,9 @@ def test_paused_holder_sees_that_its_lock_is_lost_before_any_timer_has_run(clien
         assert not held.is_held
 
 
-def test_losing_a_lock_cancels_only_the_body_of_its_async_with_block(client, run):
+def test_losing_a_lock_interrupts_the_async_with_block_but_not_the_whole_task(
+    client, run
+):
     async def main(other):
         with pytest.raises(LockLost):
             async with other.lock("lock", ttl=2) as held:

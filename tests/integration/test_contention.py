@@ -181,13 +181,15 @@ def checked_run(members, tmp_path_factory):
 
 
 @pytest.mark.parametrize("checker", CHECKERS)
-def test_recipes_keep_their_guarantees_under_faults(checked_run, checker):
+def test_locks_queues_and_other_recipes_keep_their_guarantees_under_faults(
+    checked_run, checker
+):
     """Each checker verifies one recipe, for example that a lock has a single holder."""
     problems = checked_run.problems[checker]
     assert not problems, "\n".join([*problems[:10], REPRODUCE])
 
 
-def test_counter_additions_with_an_id_are_acknowledged_unless_process_is_killed(
+def test_idempotent_counter_add_has_a_known_outcome_unless_its_process_is_killed(
     checked_run,
 ):
     record = checked_run.record
@@ -196,7 +198,7 @@ def test_counter_additions_with_an_id_are_acknowledged_unless_process_is_killed(
     assert unsure <= record.count("begun"), REPRODUCE
 
 
-def test_poison_queue_items_are_dead_lettered(checked_run):
+def test_queue_item_that_always_fails_is_moved_to_the_dead_letter_queue(checked_run):
     put = {note["text"] for note in checked_run.record.of("put")}
     poison = {text for text in put if text.endswith(POISON)}
     assert poison <= set(checked_run.failed()), REPRODUCE

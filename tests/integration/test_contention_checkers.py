@@ -81,7 +81,7 @@ def test_overlapping_lock_holders_are_detected(builder):
     assert "held it while" in lock_violations(builder)[0]
 
 
-def test_killed_process_counts_as_holder_until_its_death(builder):
+def test_checker_detects_a_lock_acquired_before_its_previous_holder_was_killed(builder):
     builder.hold("a", 5, 1.0, None)
     builder.kill("a", 2.0)
     builder.hold("b", 7, 1.9, 3.0)
@@ -100,7 +100,9 @@ def test_duplicate_fencing_token_is_detected(builder):
     assert "one token" in lock_violations(builder)[0]
 
 
-def test_checker_accepts_a_lock_overlap_if_one_holder_was_suspended(builder):
+def test_checker_accepts_a_lock_overlap_if_the_first_holder_was_paused_past_its_ttl(
+    builder,
+):
     builder.hold("a", 5, 1.0, 9.0, why="the TTL could not be renewed in time")
     builder.stall("a", 2.0, 9.0)
     builder.hold("b", 7, 6.0, 8.0)
@@ -108,7 +110,9 @@ def test_checker_accepts_a_lock_overlap_if_one_holder_was_suspended(builder):
     assert lock_violations(builder) == []
 
 
-def test_checker_accepts_a_lock_overlap_if_the_holder_was_killed_on_resuming(builder):
+def test_checker_accepts_a_lock_overlap_with_a_paused_holder_that_is_then_killed(
+    builder,
+):
     builder.hold("a", 5, 1.0, None)
     builder.note("a", 5.0, "stalled", since=2.0)
     builder.kill("a", 5.1)
@@ -148,12 +152,14 @@ HISTORY = [
 ]
 
 
-def test_leader_sequence_is_derived_from_event_history():
+def test_checker_derives_the_sequence_of_leaders_from_the_election_key_history():
     assert leaders(HISTORY, "/e") == [0, 3, 4, 0, 8]
 
 
 @pytest.mark.parametrize("seen", [[], [0], [0, 3, 4, 0, 8], [4, 0], [8]])
-def test_election_observer_may_see_any_consecutive_run_of_leaders(builder, seen):
+def test_checker_accepts_an_election_observer_that_sees_consecutive_leaders(
+    builder, seen
+):
     for at, token in enumerate(seen):
         builder.note("a", at, "saw", token=token, name="b")
     assert check_observers(builder.record, HISTORY, "/e") == []
@@ -182,7 +188,9 @@ def add(builder, who, started, over=None, number=None, what="added"):
 
 
 @pytest.mark.parametrize("final", [2, 3])
-def test_counter_increment_with_unknown_outcome_may_or_may_not_count(builder, final):
+def test_checker_accepts_either_result_for_an_increment_with_unknown_outcome(
+    builder, final
+):
     add(builder, "a", 1, 2, 1)
     add(builder, "b", 1, 3, 2)
     add(builder, "c", 1, 2, what="who knows")
@@ -226,7 +234,7 @@ def pass_gates(builder, *notes):
         ["g blocked", "a waiting", "g releasing", "g blocked", "a passed"],
     ],
 )
-def test_passing_a_released_barrier_is_accepted(builder, notes):
+def test_checker_accepts_passing_a_barrier_after_it_was_released(builder, notes):
     pass_gates(builder, *(note.split() for note in notes))
     assert check_barriers(builder.record) == []
 
@@ -238,7 +246,7 @@ def test_passing_a_released_barrier_is_accepted(builder, notes):
         ["g releasing", "g blocked", "a waiting", "a passed", "g releasing"],
     ],
 )
-def test_passing_a_blocked_barrier_is_detected(builder, notes):
+def test_checker_detects_passing_a_barrier_before_it_was_released(builder, notes):
     pass_gates(builder, *(note.split() for note in notes))
     assert "it is blocked" in check_barriers(builder.record)[0]
 
@@ -297,7 +305,7 @@ def test_checker_accepts_a_queue_whose_items_were_all_completed():
     assert QueueLogBuilder().judged() == []
 
 
-def test_dead_lettered_item_need_not_be_completed():
+def test_checker_accepts_an_uncompleted_queue_item_that_was_dead_lettered():
     builder = QueueLogBuilder()
     builder.forget("worked", "b")
     builder.failed["b"] = 3
@@ -363,7 +371,9 @@ def double_barrier_violations(builder):
     return check_double_barrier(builder.record, 2)
 
 
-def test_processes_enter_and_leave_a_double_barrier_together(builder):
+def test_checker_accepts_processes_that_enter_and_leave_a_double_barrier_together(
+    builder,
+):
     add_valid_round(builder)
     meet(builder, "a", 7.0, 8.0, 9.0, 12.0, number=10)
     meet(builder, "c", 6.0, 8.0, None, number=10)

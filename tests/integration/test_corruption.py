@@ -80,7 +80,9 @@ def test_bit_flip_in_the_last_wal_record_fails_startup_and_salvage_repairs_it(
     assert stored(server) == [0, 1, 2, 3, 4]
 
 
-def test_zeroed_last_wal_record_fails_startup_once_it_was_marked_durable(make_cluster):
+def test_startup_fails_if_acknowledged_records_at_the_end_of_the_wal_are_zeroed(
+    make_cluster,
+):
     (server,) = make_cluster(1)
     put(server, [0])
     (path,) = member_directory(server).glob("wal/*.wal")
@@ -120,7 +122,9 @@ def test_only_wal_corruption_after_the_latest_snapshot_prevents_startup(
     assert stored(server) == [*range(37), 38, 39]
 
 
-def test_member_restored_from_stale_copy_is_quarantined(make_cluster, tmp_path):
+def test_member_started_from_an_old_copy_of_its_data_exits_and_refuses_to_restart(
+    make_cluster, tmp_path
+):
     servers = make_cluster(3)
     leader = next(server for server in servers if server.leader_name() == server.name)
     stale, other = (server for server in servers if server is not leader)

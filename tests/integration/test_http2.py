@@ -106,7 +106,7 @@ def test_grpcio_receives_error_codes_and_deadlines(channel):
     assert code == grpc.StatusCode.DEADLINE_EXCEEDED
 
 
-def test_half_closed_stream_still_receives_responses(channel):
+def test_watch_stream_keeps_receiving_events_after_the_client_half_closes_it(channel):
     events = watch(channel, iter([pb.WatchRequest()]))
     times = [next(events).header.revision for _ in range(5)]
     assert times == sorted(times)
@@ -210,7 +210,9 @@ def messages(body: bytes, kind: object) -> tuple[list, bytes]:
     return found, body
 
 
-def test_watch_event_overtakes_ten_large_responses_over_tls(secure_member):  # T17
+def test_watch_events_are_not_queued_behind_large_responses_on_a_tls_connection(
+    secure_member,
+):  # T17
     # etcd #15402, #17529
     member, files = secure_member
     port = secure_port(member)
@@ -289,7 +291,7 @@ def curl(curl_installed, secure_member):
     return command
 
 
-def test_curl_speaks_http2_over_tls_without_a_flag(curl):
+def test_curl_negotiates_http2_over_tls_by_default(curl):
     def send_request(path, *options, **others):
         done = run(*curl(path, *options, **others))
         body, _, last = done.stdout.rpartition("\n")

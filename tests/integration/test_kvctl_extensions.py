@@ -147,7 +147,7 @@ def test_top_lists_kvctl_itself_as_a_client_of_every_member(three):
     assert {row[2] for row in rows} == {"m1", "m2", "m3"}
 
 
-def test_top_shows_metrics_that_etcd_provides(etcd):
+def test_top_works_against_etcd_with_the_metrics_that_etcd_provides(etcd):
     row = cells(etcd)["alone"]
     assert (row["STATE"], row["LAG"], row["WATCHES"]) == ("leader", "0", "0")
     assert row["INDEX"] == row["SNAPSHOT"] == "-"
@@ -352,7 +352,7 @@ def test_import_keeps_existing_keys_unless_overwrite_is_given(servers, tmp_path)
     remove(servers, "/tree")
 
 
-def test_non_utf8_values_are_marked_lossy_on_export_and_not_overwritten_on_import(
+def test_non_utf8_values_are_marked_on_export_and_not_corrupted_by_an_import(
     servers,
 ):
     server = servers[0]

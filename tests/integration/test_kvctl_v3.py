@@ -290,7 +290,7 @@ class Terminal(io.StringIO):
         return True
 
 
-def test_missing_key_error_on_a_terminal_suggests_the_other_api_version(member):
+def test_missing_key_hint_suggests_the_api_version_in_which_the_key_exists(member):
     assert kvctl(member, "put", "/hint/three", "3")[0] == 0
     assert member.fetch("/v2/keys/hint/two", "PUT", "value=2")[0] == 201
     for api, key, other in (("2", "/hint/three", "3"), ("3", "/hint/two", "2")):
@@ -391,7 +391,7 @@ def test_authentication_matches_etcdctl(member):
         assert etcdctl(member, "--user", "root:pw", "auth", "disable")[0] == 0
 
 
-def test_an_import_creates_keys_in_the_order_of_the_exported_cluster(member):
+def test_import_creates_keys_in_the_order_in_which_they_were_originally_created(member):
     names = [f"/order/{number * 7 % 12:02}" for number in range(12)]
     for name in names:
         assert kvctl(member, "put", name, "1")[0] == 0

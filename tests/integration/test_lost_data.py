@@ -50,7 +50,7 @@ def test_member_that_lost_its_data_cannot_rejoin(make_cluster):
     assert all(b'"value":"2"' in output for output in values([second, third], "/kept"))
 
 
-def test_cluster_without_any_data_bootstraps_again(make_cluster):
+def test_cluster_bootstraps_again_if_all_members_have_lost_their_data(make_cluster):
     servers = make_cluster(3)
     assert servers[0].fetch("/v2/keys/gone", "PUT", "value=1")[0] == 201
     for server in servers:

@@ -118,7 +118,7 @@ def test_a_dead_member_is_replaced(three) -> None:
 
 
 @pytest.mark.parametrize("milliseconds", [1, 5, 12])
-def test_cluster_survives_leader_stopping_during_its_own_removal(
+def test_two_member_cluster_stays_available_if_the_leader_stops_during_its_removal(
     grow, milliseconds
 ) -> None:
     growing = grow(2)

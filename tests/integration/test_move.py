@@ -102,7 +102,7 @@ def check_revisions(source, target):
 
 
 @pytest.mark.parametrize("release", KEYS)
-def test_live_cluster_migrates_both_ways_while_leaders_are_killed(
+def test_move_between_etcd_and_kvd_works_under_writes_while_leaders_are_killed(
     etcdctl_installed, request, tmp_path, release
 ):
     """
@@ -169,7 +169,7 @@ def with_tls(server, directory):
     return url, files.file("ca.pem")
 
 
-def test_migration_after_restore_keeps_passwords_with_tls_and_auth(
+def test_move_between_tls_clusters_with_auth_keeps_the_passwords_of_restored_users(
     etcdctl_installed, newer_etcd, tmp_path
 ):
     """

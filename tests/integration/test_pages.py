@@ -88,7 +88,9 @@ def test_backslash_continues_a_command_line_in_a_documented_shell_session():
         ('{"ttl":30,"a":1}', '{"ttl":30,"a":2}', False),
     ],
 )
-def test_documented_output_wildcards_match_actual_output(shown, said, same):
+def test_wildcards_in_documented_command_output_match_the_actual_output(
+    shown, said, same
+):
     found = Line("", f"{shown}\n").pattern().fullmatch(f"{said}\n")
     assert (found is not None) == same
 
@@ -103,7 +105,7 @@ def test_documented_output_wildcards_match_actual_output(shown, said, same):
         [Line("false")],
     ],
 )
-def test_unexpected_output_or_exit_status_is_detected(reader, lines):
+def test_doc_test_runner_detects_unexpected_output_or_exit_status(reader, lines):
     with pytest.raises(AssertionError):
         reader.type(lines)
 
@@ -129,7 +131,7 @@ def test_every_documented_command_is_run_by_a_test(document):
     ] == []
 
 
-def test_every_command_exempt_from_doc_testing_still_appears_in_its_page():
+def test_list_of_untested_doc_commands_has_no_stale_entries():
     for document, command in NOT_TYPED:
         lines = [each for _, each in commands(document)] + stray_commands(document)
         assert command in lines
@@ -181,7 +183,7 @@ def test_authentication_guide_works_with_etcdctl_instead_of_kvctl(reader):
     assert replaced > 2
 
 
-def test_single_member_example_starts_twice_with_pid_file(reader):
+def test_single_member_example_can_be_restarted_and_removes_its_pid_file(reader):
     """``twistd -n kvd --config conf/single.yml``, with a PID file."""
     for _ in range(2):
         running = reader.start("twistd -n kvd --config conf/single.yml")

@@ -307,7 +307,9 @@ def test_garbage_on_peer_port_closes_only_that_connection(started, tmp_path):
     assert "Traceback" not in log_of(server)
 
 
-def test_cluster_survives_one_member_failure_and_recovers_from_two(started, tmp_path):
+def test_cluster_tolerates_one_failed_member_and_resumes_after_losing_two(
+    started, tmp_path
+):
     servers = cluster(Implementation.KVD, tmp_path, 3, **{"election-timeout": 1000})
     started.extend(servers)
     start_all(servers)

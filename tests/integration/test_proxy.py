@@ -349,7 +349,7 @@ def test_second_process_on_proxy_data_dir_exits_with_error(started, tmp_path):
     assert "Traceback" not in log_of(second)
 
 
-def test_proxy_option_is_ignored_for_member_data_and_rejected_if_both_kinds_exist(
+def test_proxy_option_is_ignored_on_member_data_and_mixed_data_dir_is_rejected(
     started, tmp_path
 ):
     member = single_member(Implementation.KVD, tmp_path)

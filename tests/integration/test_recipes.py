@@ -191,7 +191,7 @@ def test_counter_and_barriers_work_with_two_clients(server):
     react(work)
 
 
-def test_leaders_are_observed_in_order(server):
+def test_election_observer_sees_each_leader_in_order(server):
     async def work(reactor):
         first, second = (Client(reactor, [server.url]) for _ in range(2))
         elections = [Election(item, "/election", ttl=TTL) for item in (first, second)]

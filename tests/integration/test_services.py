@@ -59,7 +59,7 @@ def ids(instances):
     return [item.id for item in instances.now]
 
 
-def test_instance_list_survives_server_restart_and_reports_its_age(server):
+def test_service_discovery_list_survives_a_server_restart_and_reports_staleness(server):
     notified = []
 
     async def work(reactor):
@@ -115,7 +115,7 @@ class Named(Resource):
         return f"{self._name} {request.method.decode()} {body}".encode()
 
 
-def test_requests_go_to_running_instances(server):
+def test_load_balancing_agent_skips_a_registered_instance_that_is_down(server):
     async def work(reactor):
         client = Client(reactor, [server.url], limits=LIMITS)
         registry = ServiceRegistry(client, "/agents", ttl=60)
@@ -147,7 +147,7 @@ def test_requests_go_to_running_instances(server):
     react(work)
 
 
-def test_topic_retains_recent_messages_and_reports_missed_ones(server):
+def test_topic_keeps_recent_messages_and_tells_a_slow_subscriber_what_it_missed(server):
     async def work(reactor):
         client = Client(reactor, [server.url], limits=LIMITS)
         topic = Topic(client, "/topic", retain_seconds=None, retain_max=20)

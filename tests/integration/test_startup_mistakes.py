@@ -203,7 +203,9 @@ def startup_results(tmp_path_factory):
 
 
 @pytest.mark.parametrize("row", ROWS, ids=lambda row: row.name)
-def test_startup_mistake_prints_one_actionable_line(startup_results, row):
+def test_common_startup_mistake_prints_one_line_that_says_how_to_fix_it(
+    startup_results, row
+):
     places, results = startup_results
     status, text = results[row.name, False]
     assert status == row.status, text

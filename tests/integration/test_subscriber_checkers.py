@@ -78,7 +78,9 @@ def builder():
 # Lists
 
 
-def test_instance_may_be_unlisted_if_it_knows_that_its_registration_was_lost(builder):
+def test_checker_accepts_an_unlisted_service_instance_whose_registration_was_lost(
+    builder,
+):
     builder.found("a")
     builder.list("a", "a")
     builder.found("b")
@@ -100,7 +102,9 @@ def test_registered_instance_missing_from_list_is_detected(builder):
     assert "does not know it" in builder.lists()[0]
 
 
-def test_service_list_may_omit_suspended_deregistering_and_dead_instances(builder):
+def test_checker_accepts_a_service_list_without_paused_leaving_or_dead_instances(
+    builder,
+):
     builder.found("a")
     builder.found("b")
     builder.list("a", "a", "b", "c", "d")
@@ -129,7 +133,7 @@ def test_dead_instance_that_stays_in_list_is_detected(builder):
     assert "c is dead, and a saw it" in builder.lists()[0]
 
 
-def test_duplicate_instance_list_or_wrong_final_instance_list_is_detected(builder):
+def test_checker_detects_a_repeated_or_incorrect_list_of_service_instances(builder):
     builder.list("a", "a", "b")
     assert not converged(builder.record, "each")
     builder.list("b", "a", "b")
@@ -147,7 +151,7 @@ def test_duplicate_instance_list_or_wrong_final_instance_list_is_detected(builde
 # Messages
 
 
-def test_subscription_may_start_at_any_offset(builder):
+def test_checker_accepts_a_subscription_that_starts_at_any_offset(builder):
     for item in (5, 7, 9):
         builder.say(item)
     builder.tell("s", "saying", of="t", text="who knows")
@@ -169,7 +173,7 @@ def test_skipped_or_repeated_messages_are_detected(builder, after, offsets):
     assert "hear" in builder.messages()[0]
 
 
-def test_unpublished_messages_are_detected(builder):
+def test_checker_detects_a_received_message_that_was_never_published(builder):
     builder.say(5)
     builder.listen("a", 4)
     builder.hear("a", 5, "m6")
@@ -186,7 +190,7 @@ def test_message_skipped_without_being_reported_as_missed_is_detected(builder):
     assert "did not hear [5]" in builder.messages()[0]
 
 
-def test_gap_reported_in_a_topic_that_retains_all_messages_is_detected(builder):
+def test_checker_detects_missed_messages_in_a_topic_with_unlimited_retention(builder):
     builder.miss("a", 3, 5)
     builder.say(5)
     assert check_no_gaps(builder.record, "t") == []
@@ -194,7 +198,7 @@ def test_gap_reported_in_a_topic_that_retains_all_messages_is_detected(builder):
     assert len(check_no_gaps(builder.record, "t")) == 1
 
 
-def test_topic_converges_when_all_subscribers_reach_last_message(builder):
+def test_subscribers_count_as_caught_up_once_all_have_reached_the_last_message(builder):
     builder.say(5)
     builder.say(7)
     builder.listen("a", 4, 5, 7)
@@ -219,7 +223,9 @@ def durable_violations(builder, resumed, *, received=(9,)):
     return check_durable_subscription(builder.record, "t", "n")
 
 
-def test_durable_subscription_may_resume_from_a_saved_or_in_flight_position(builder):
+def test_checker_accepts_a_subscription_that_resumes_at_its_last_or_pending_ack(
+    builder,
+):
     assert durable_violations(builder, 7) == []
     assert durable_violations(SubscriberLogBuilder(), 5, received=(7, 9)) == []
 
@@ -243,7 +249,7 @@ def test_message_missed_by_durable_subscription_is_detected(builder):
 # Configurations
 
 
-def test_checker_accepts_config_values_that_match_the_store_at_their_reported_index(
+def test_checker_accepts_config_snapshots_that_match_the_store_at_their_index(
     builder,
 ):
     builder.set("k", "1", 5)
@@ -261,7 +267,7 @@ def test_checker_accepts_config_values_that_match_the_store_at_their_reported_in
 @pytest.mark.parametrize(
     ("index", "values"), [(4, {"k": "1"}), (5, {}), (8, {"k": "1"}), (9, {"x": "1"})]
 )
-def test_checker_detects_config_values_that_belong_to_another_store_index(
+def test_checker_detects_a_config_snapshot_that_differs_from_the_store_at_its_index(
     builder, index, values
 ):
     builder.set("k", "1", 5)

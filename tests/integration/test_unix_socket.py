@@ -108,7 +108,7 @@ def test_grpc_works_over_unix_socket(server, monkeypatch):
     assert pb.PutResponse.FromString(answer).header.revision == 2
 
 
-def test_peers_replicate_over_unix_sockets_and_log_json(tmp_path):
+def test_members_replicate_over_unix_sockets_with_json_logging_enabled(tmp_path):
     members = cluster(Implementation.KVD, tmp_path, 2, **{"log-format": "json"})
     for own, other in ((0, 1), (1, 0)):
         members[own].options |= {

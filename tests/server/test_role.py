@@ -64,7 +64,7 @@ KEPT = "/data/proxy/"
         ),
     ],
 )
-def test_data_directory_contents_override_the_proxy_option_in_choosing_the_role(
+def test_existing_data_decides_between_member_and_proxy_regardless_of_the_option(
     paths, config, role, note
 ):
     found, output = determine_role(disk_with(*paths), config)
@@ -126,7 +126,9 @@ def daemon(config, disk, *, member=FakeMemberService, proxy=FakeProxyService):
 @pytest.mark.parametrize(
     ("config", "kind"), [(CONFIG, FakeMemberService), (PROXY, FakeProxyService)]
 )
-def test_member_or_proxy_role_is_not_chosen_before_startup(config, kind):
+def test_choice_between_member_and_proxy_is_made_only_when_the_service_starts(
+    config, kind
+):
     instance, process = daemon(config, disk_with())
     assert instance.inner is None
     assert process.output == []

@@ -300,7 +300,7 @@ PUT = (
 GET = b"GET /v2/keys/a HTTP/1.1\r\nHost: x\r\n\r\n"
 
 
-def test_process_hook_is_called_when_a_snapshot_compacts_the_raft_log(harness):
+def test_raft_log_compaction_notifies_the_process_that_memory_was_freed(harness):
     harness.start(attrs.evolve(CONFIG, snapshot_count=20))
     harness.run()
     assert "freed" not in harness.process.output
@@ -333,7 +333,7 @@ def test_stop_interrupts_wal_recovery(harness, monkeypatch):
     assert harness.disk.locked == set()
 
 
-def test_unset_system_clock_causes_a_warning(harness, monkeypatch):
+def test_system_clock_set_to_1970_causes_a_warning_at_startup(harness, monkeypatch):
     monkeypatch.setattr("time.time_ns", lambda: 5 * 10**9)
     harness.start()
     harness.line(level="warn", text="the system clock is set to 1970-01-01; keys")
@@ -446,7 +446,7 @@ def test_restart_recovers_from_the_snapshot(harness):
     harness.stop()
 
 
-def test_restart_applies_the_log_in_small_batches(harness):
+def test_restart_replays_the_raft_log_in_small_batches(harness):
     harness.start()
     harness.run()
     head, _ = PUT.split(b"\r\n\r\n")
@@ -467,7 +467,7 @@ def test_restart_applies_the_log_in_small_batches(harness):
     harness.stop()
 
 
-def test_corrupt_newest_snapshot_loses_no_data(harness):
+def test_member_recovers_all_data_if_its_newest_snapshot_is_corrupt(harness):
     """The WAL is always kept back to the second-newest snapshot, across restarts."""
     config = attrs.evolve(
         CONFIG,
@@ -523,7 +523,7 @@ def test_request_ids_are_unique_across_restarts(harness, monkeypatch):
     assert len(set(ids)) == len(ids)
 
 
-def test_largest_request_fits_into_a_peer_message():
+def test_largest_allowed_client_request_fits_into_one_peer_message():
     """A larger entry could never be replicated, and would block the Raft log."""
     longest = BY_NAME["request-bytes-max"].kind.maximum
     settings = node_settings(
@@ -631,7 +631,7 @@ def test_member_waiting_for_its_peers_to_bootstrap_is_live_but_not_ready(harness
     harness.stop()
 
 
-def test_health_probe_connection_opened_during_wal_recovery_is_closed_afterward(
+def test_probe_connection_opened_during_wal_recovery_is_closed_when_recovery_ends(
     harness,
 ):
     harness.start(attrs.evolve(CONFIG, listen_metrics_urls=("http://127.0.0.1:9379",)))
@@ -909,7 +909,7 @@ def test_empty_data_directory_gets_a_new_random_id_at_each_start(harness):
     assert ids[0] != ids[1]
 
 
-def test_data_directory_keeps_its_random_id_once_peers_may_have_recorded_it(harness):
+def test_data_directory_id_survives_a_restart_once_it_was_sent_to_peers(harness):
     own = initial_member_records(THREE)[0].member_id
     known = DirectoryIdentity(
         0xF1, InitialMembers({own: 0xF1, 2: 0xF2, 3: 0xF3}, NEWEST)
@@ -947,7 +947,7 @@ def test_stopping_the_member_cancels_bootstrap_and_stores_no_member_identity(har
     assert not harness.disk.exists("/data/member/identity")
 
 
-def test_interrupted_bootstrap_is_repeated(harness):
+def test_bootstrap_is_repeated_after_a_crash_before_the_first_log_entries(harness):
     harness.start()
     harness.worker.hold_when = lambda: harness.disk.exists("/data/member/identity")
     harness.run(0.1)
@@ -963,7 +963,7 @@ def test_interrupted_bootstrap_is_repeated(harness):
     harness.stop()
 
 
-def test_interrupted_bootstrap_rejects_a_changed_cluster_token(harness):
+def test_restart_during_bootstrap_fails_if_the_cluster_token_has_changed(harness):
     harness.start()
     harness.worker.hold_when = lambda: harness.disk.exists("/data/member/identity")
     harness.run(0.1)
@@ -976,7 +976,7 @@ def test_interrupted_bootstrap_rejects_a_changed_cluster_token(harness):
     harness.stop()
 
 
-def test_the_event_history_survives_restarts_from_a_snapshot(harness):
+def test_v2_event_history_survives_a_restart_from_a_snapshot(harness):
     """The history has 5,000 events, and its limit changes between restarts."""
     larger = attrs.evolve(
         CONFIG, event_history=5000, snapshot_count=1500, snapshot_catchup_entries=0
@@ -1188,7 +1188,7 @@ def test_data_lost_error_is_logged_with_recovery_advice(harness):
     harness.stop()
 
 
-def test_diverged_member_is_quarantined_with_recovery_advice(harness):
+def test_member_whose_state_diverged_exits_with_advice_and_refuses_to_restart(harness):
     harness.start()
     harness.run()
     harness.service._components.node._on_corrupt_state(
@@ -1211,7 +1211,7 @@ def test_diverged_member_is_quarantined_with_recovery_advice(harness):
     harness.stop()
 
 
-def test_member_with_lost_entries_is_quarantined(harness):
+def test_member_that_lost_committed_entries_exits_and_refuses_to_restart(harness):
     harness.start()
     harness.run()
     harness.service._components.node.driver.fail(
@@ -1394,7 +1394,7 @@ class Recorder:
 
 
 @pytest.mark.parametrize("handed", [True, False])
-def test_leader_transfers_leadership_before_closing_anything(harness, handed):
+def test_stopping_leader_transfers_leadership_before_closing_its_ports(harness, handed):
     """Checks the shutdown order of T04. tests/integration tests the real transfer."""
     service = harness.start()
     harness.run()

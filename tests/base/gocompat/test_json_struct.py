@@ -77,7 +77,7 @@ MISTAKES = [
 
 
 @pytest.mark.parametrize("data", MISTAKES, ids=repr)
-def test_json_that_go_rejects_is_rejected(data):
+def test_json_that_go_would_reject_is_also_rejected_by_kvd(data):
     with pytest.raises(BadDocumentError, match=r"^invalid JSON: "):
         json_struct.parse_json(data, depth_max=9)
 
@@ -189,7 +189,7 @@ def test_reading_only_the_first_json_document_ignores_trailing_data():
         json_struct.parse_first_document(b"", depth_max=9)
 
 
-def test_huge_number_is_accepted_without_being_converted():
+def test_huge_json_number_is_accepted_without_the_cost_of_parsing_it():
     # Python's int() rejects this many digits, and would be slow to parse them.
     assert json_struct.parse_json(b"9" * 100_000, depth_max=9) == 0
 

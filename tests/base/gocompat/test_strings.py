@@ -87,7 +87,7 @@ def reference_escape(data: bytes, as_is: Collection[int]) -> str:
 
 @settings(max_examples=100, deadline=None)
 @given(st.binary() | st.text(alphabet="\n\r\t =#%.3D2Eä", max_size=200).map(str.encode))
-def test_escaping_matches_bytewise_reference_implementation(data):
+def test_percent_encoding_matches_a_byte_by_byte_reference_implementation(data):
     assert strings.escape_path(data) == reference_escape(data, PATH_AS_IS)
     assert strings.escape_query(data) == reference_escape(data, VISIBLE)
 
@@ -129,7 +129,7 @@ def test_unescape_matches_go_reference_implementation(text):
     assert meant == reference_unescape(data)
 
 
-def test_chunk_size_lines_and_trailers_have_size_limits():
+def test_chunked_body_rejects_an_overlong_chunk_size_line_or_trailer_section():
     body = ChunkedBody()
     assert body.feed(b"1;" + b"x" * 5_000, limit=9) == b""
     assert body.problem == "header line too long"
@@ -141,7 +141,7 @@ def test_chunk_size_lines_and_trailers_have_size_limits():
     assert body.complete
 
 
-def test_header_cache_is_bounded_and_skips_unusual_blocks():
+def test_http_header_cache_is_bounded_and_skips_large_or_irregular_header_blocks():
     blocks = HeaderBlockCache(count_max=500)
     first = blocks.parse(b"Host: a", False)
     assert blocks.known == {b"Host: a": first}
@@ -172,7 +172,7 @@ def test_content_length_beyond_63_bits_is_rejected(digits):
         )
 
 
-def test_already_received_http_chunks_count_toward_the_body_size_limit():
+def test_chunked_body_size_limit_applies_to_the_total_of_all_chunks():
     body = ChunkedBody()
     for _ in range(4):
         assert body.feed(b"1\r\na\r\n2\r\nbc\r\n", limit=9) == b""
@@ -222,7 +222,7 @@ def quoted_end(text: bytes) -> int | None:
 
 @settings(max_examples=200, deadline=None)
 @given(st.text(alphabet='\\\\\\""(x\n', max_size=12))
-def test_quoted_media_type_parameter_is_parsed_to_the_same_end_position_as_in_go(text):
+def test_quoted_content_type_parameter_is_valid_exactly_when_it_is_valid_in_go(text):
     value = f'"{text}'.encode()
     _, problem = strings.parse_media_type(b"a/b; a=" + value)
     end = quoted_end(value)

@@ -199,7 +199,7 @@ def test_peer_url_normalization_is_idempotent(text):
         ("http://[fe80::5%25lo]:1", "http://[fe80::5%25eth0]:1", False),
     ],
 )
-def test_equivalent_urls_have_equal_addresses(one, other, same):
+def test_equivalent_urls_parse_to_the_same_scheme_host_and_port(one, other, same):
     assert (parse_address(one) == parse_address(other)) is same
 
 
@@ -207,7 +207,7 @@ def test_equivalent_urls_have_equal_addresses(one, other, same):
     ("host", "address"),
     [("localhost", "127.0.0.1"), ("fd:0::1", "fd::1"), ("a.example", ""), ("", "")],
 )
-def test_normalizing_an_ip_address_resolves_no_host_name_except_localhost(
+def test_normalize_ip_maps_localhost_to_loopback_and_other_host_names_to_empty(
     host, address
 ):
     assert normalize_ip(host) == address

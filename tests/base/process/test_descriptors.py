@@ -63,7 +63,7 @@ def test_limit_is_unchanged_if_setrlimit_fails(rejection):
     assert descriptors.now == (1024, 4096)
 
 
-def test_limits_default_to_the_real_rlimit_functions():
+def test_resource_limits_use_getrlimit_and_setrlimit_by_default():
     assert ResourceLimits().get(resource.RLIMIT_NOFILE) == resource.getrlimit(
         resource.RLIMIT_NOFILE
     )

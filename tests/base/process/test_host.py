@@ -44,7 +44,7 @@ def test_watchdog_measures_reactor_stalls():
     assert clock.getDelayedCalls() == []
 
 
-def test_process_supervisor_is_notified_when_startup_is_waiting_and_when_ready():
+def test_systemd_is_notified_of_what_startup_is_waiting_for_and_of_readiness():
     output = []
     process = Standalone(FakeReactor(), notify=output.append)
     process.waiting("kvd2")
@@ -140,7 +140,7 @@ def test_sigterm_stops_the_reactor_with_exit_status_0():
 
 
 @pytest.mark.usefixtures("restore_process")
-def test_signal_before_reactor_start_stops_it_once_running():
+def test_signal_received_before_the_reactor_starts_stops_it_once_it_is_running():
     reactor = FakeReactor(running=False)
     process = Standalone(reactor)
     process.prepare()
@@ -168,7 +168,7 @@ def test_sighup_reopens_logs_and_runs_registered_callbacks():
 
 
 @pytest.mark.usefixtures("restore_process")
-def test_second_process_setup_for_proxy_mode_only_raises_the_descriptor_limit():
+def test_preparing_the_process_again_for_proxy_mode_only_raises_the_descriptor_limit():
     reactor = FakeReactor()
     soft = []
     limits = ResourceLimits(
@@ -186,7 +186,7 @@ def test_second_process_setup_for_proxy_mode_only_raises_the_descriptor_limit():
 
 
 @pytest.mark.usefixtures("restore_process")
-def test_unwritable_log_file_is_reported_only_after_the_rest_of_process_setup():
+def test_process_setup_completes_before_an_unwritable_log_file_is_reported():
     def refuse(path):
         raise PermissionError(13, "Permission denied", path)
 
@@ -221,7 +221,7 @@ def test_exit_requested_before_the_reactor_starts_stops_it_once_it_is_running(
 
 
 @pytest.mark.parametrize(("supervisor", "status"), [(None, 1), (print, 78)])
-def test_exit_status_that_prevents_a_restart_is_used_only_under_a_supervisor(
+def test_no_restart_exit_status_78_is_replaced_by_1_without_systemd(
     monkeypatch, supervisor, status
 ):
     left = []
@@ -232,7 +232,7 @@ def test_exit_status_that_prevents_a_restart_is_used_only_under_a_supervisor(
     assert left == [status]
 
 
-def test_exit_with_status_zero_does_not_call_os_exit(monkeypatch):
+def test_clean_exit_does_not_bypass_interpreter_shutdown_with_os_exit(monkeypatch):
     process = Standalone(FakeReactor())
     monkeypatch.setattr(os, "_exit", pytest.fail)
     process.end(0)
@@ -315,7 +315,7 @@ def test_embedded_member_changes_log_level_only_through_the_application_callback
 
 
 @pytest.mark.usefixtures("restore_process")
-def test_young_generation_gc_scans_a_bounded_number_of_objects():
+def test_each_young_generation_collection_scans_only_part_of_a_large_heap():
     Standalone(FakeReactor()).prepare()
     gc.freeze()
     looked_at = []

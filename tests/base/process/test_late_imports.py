@@ -131,7 +131,7 @@ def test_waiting_callers_resume_on_the_reactor_thread_after_an_import_error():
     assert waiting.called
 
 
-def test_one_wait_for_imports_can_be_canceled_while_other_callers_are_resuming():
+def test_request_waiting_for_imports_can_be_canceled_while_others_are_being_resumed():
     imports = FakeImports()
     gone, first, second, last = (imports.late_imports.wait() for _ in range(4))
     notified = []
@@ -157,7 +157,7 @@ def test_one_wait_for_imports_can_be_canceled_while_other_callers_are_resuming()
         ("/", 404),
     ],
 )
-def test_klein_routes_wait_for_deferred_imports_but_v2_key_requests_do_not(
+def test_klein_routes_wait_for_background_imports_but_v2_key_requests_do_not(
     target, status
 ):
     imports = FakeImports()

@@ -45,7 +45,7 @@ def test_each_log_component_name_maps_to_an_existing_package(package):
 
 @each_name
 @pytest.mark.parametrize("spelling", ["{}", "kvd.{}", "kvd.{}.module"])
-def test_component_name_from_release_1_0_enables_debug_logs_for_only_that_component(
+def test_package_name_from_release_1_0_still_sets_the_log_level_of_that_package(
     name, spelling
 ):
     (line,) = debug_lines(spelling.format(name))

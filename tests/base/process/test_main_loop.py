@@ -59,7 +59,7 @@ def test_every_readable_descriptor_is_read(reactor):
     assert (first.reads, second.reads) == (1, 1)
 
 
-def test_reader_removed_by_another_reader_is_not_read(reactor):
+def test_descriptor_removed_by_an_earlier_handler_in_the_same_poll_is_not_read(reactor):
     readers = []
 
     def remove_all():
@@ -77,7 +77,9 @@ def fail():
     raise ZeroDivisionError
 
 
-def test_failing_reader_is_dropped_without_affecting_others(reactor, logged_failures):
+def test_descriptor_whose_read_raises_is_disconnected_without_affecting_others(
+    reactor, logged_failures
+):
     broken, other = Reader(reactor, fail), Reader(reactor)
     reactor.doIteration(0)
     assert isinstance(broken.lost, ZeroDivisionError)
@@ -86,7 +88,7 @@ def test_failing_reader_is_dropped_without_affecting_others(reactor, logged_fail
     os.close(broken.descriptor)
 
 
-def test_reader_that_reports_connection_done_is_dropped(reactor):
+def test_descriptor_whose_read_reports_connection_done_is_disconnected(reactor):
     reader = Reader(reactor)
     reader.doRead = ConnectionDone
     reactor.doIteration(0)

@@ -89,7 +89,7 @@ def test_hung_process_exits_even_as_pid_1():
 
 
 @pytest.mark.parametrize("does", ["wait", "work_in_turns", "end_slowly"])
-def test_waiting_or_busy_process_is_not_terminated(does):
+def test_watchdog_spares_a_process_that_is_sleeping_or_busy_but_responsive(does):
     ended = run(does)
     assert (ended.returncode, ended.stderr) == (0, "")
 

@@ -113,7 +113,7 @@ def test_non_idempotent_request_is_not_retried_on_next_endpoint(transport):
     assert client.send(Request("PUT", "/x"), once=True).endpoint == B
 
 
-def test_unsent_non_idempotent_request_fails_over(transport):
+def test_non_idempotent_request_fails_over_if_it_was_never_sent(transport):
     transport.responses = {A: EndpointFailed(A, "refused", sent=False)}
     assert cluster(transport, A, B).send(Request("PUT", "/x"), once=True).endpoint == B
     transport.responses[B] = EndpointFailed(B, "refused, too", sent=False)
@@ -129,14 +129,14 @@ def test_v3_error_message_is_passed_through(transport):
         cluster(transport, A).send(Request("POST", "/v3/kv/range"))
 
 
-def test_deadline_stops_endpoint_failover(transport):
+def test_failover_to_the_next_endpoint_stops_when_the_deadline_has_passed(transport):
     transport.responses = {A: DeadlineExceeded()}
     with pytest.raises(DeadlineExceeded):
         cluster(transport, A, B).send(Request("GET", "/x"))
     assert transport.sent == [A]
 
 
-def test_request_gets_the_default_deadline_unless_it_long_polls_or_sets_its_own(
+def test_command_timeout_applies_except_to_long_polls_and_explicit_deadlines(
     transport,
 ):
     client = cluster(transport, A)
@@ -159,7 +159,7 @@ def test_endpoint_sync_replaces_endpoints_with_the_members_client_urls(transport
     assert client.endpoints == (B, C)
 
 
-def test_endpoint_sync_with_the_same_urls_keeps_their_order_and_the_preferred_one(
+def test_syncing_an_unchanged_endpoint_list_keeps_the_last_working_endpoint_first(
     transport,
 ):
     transport.responses = {A: connection_error(A), B: members(B, A)}
@@ -178,7 +178,7 @@ def test_endpoint_sync_with_the_same_urls_keeps_their_order_and_the_preferred_on
         (["http://a:1"], ["http://b:1", "https://b:2"], ["http://b:1", "https://b:2"]),
     ],
 )
-def test_endpoint_sync_from_https_endpoints_prefers_https_urls(
+def test_endpoint_sync_drops_http_urls_if_all_given_endpoints_use_https(
     transport, given, listed, taken
 ):
     transport.responses = {given[0]: members(*listed)}

@@ -53,7 +53,7 @@ def test_malformed_health_response_is_an_error(body):
         parse_health(body)
 
 
-def test_all_members_healthy_exits_zero():
+def test_cluster_health_exits_zero_if_all_members_are_healthy():
     result = run("cluster-health", TWO, HEALTHY, HEALTHY)
     assert result.status == 0
     assert result.out == (
@@ -68,7 +68,7 @@ def test_all_members_healthy_exits_zero():
     ]
 
 
-def test_first_responding_url_determines_member_health():
+def test_member_health_is_taken_from_its_first_client_url_that_responds():
     context = make_context("cluster-health", TWO, REFUSED, HEALTHY, UNHEALTHY)
     result = run_command(context)
     assert result.status == 5

@@ -144,7 +144,7 @@ def test_watch_resumes_after_last_index_and_skips_directories():
     ]
 
 
-def test_watch_restarts_after_empty_response():
+def test_watch_polls_again_after_an_empty_response():
     done = run("watch /a", b"", FILE)
     assert (done.status, done.out) == (0, "1\n")
 
@@ -154,7 +154,7 @@ def test_ctrl_c_during_watch_exits_zero():
     assert (done.status, done.out, done.err) == (0, "1\n", "")
 
 
-def test_watch_fails_when_event_history_is_cleared():
+def test_watch_fails_if_its_start_index_is_no_longer_in_the_event_history():
     outdated = {
         "errorCode": 401,
         "message": "The event in requested index is outdated and cleared",

@@ -65,20 +65,20 @@ def test_member_list_comes_from_first_responding_endpoint():
     assert seen[0].problem == f"{M1}/debug/vars: connection refused"
 
 
-def test_endpoint_that_no_member_advertises_is_still_used_to_reach_its_member():
+def test_member_is_queried_at_the_given_endpoint_if_its_advertised_url_is_down():
     inside = "http://192.168.0.1:2379"
     seen = observe(member_responses(inside, "a1"), inside)
     assert [item.endpoint for item in seen] == [inside, "", ""]
 
 
-def test_advertised_url_is_preferred_over_proxy_endpoint():
+def test_member_is_queried_at_its_advertised_url_rather_than_through_a_proxy():
     found = make_survey(
         member_responses(PROXY, "a1") | member_responses(M1, "a1"), PROXY
     ).discover_members()
     assert found.endpoints == {"a1": M1}
 
 
-def test_member_list_source_that_identifies_learners_is_preferred():
+def test_v3_member_list_is_preferred_over_v2_because_it_identifies_learners():
     responses = member_responses(M1, "a1") | member_responses(M2, "a2")
     assert {
         item.learner for item in make_survey(responses, M1).discover_members().members

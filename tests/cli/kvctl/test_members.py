@@ -36,7 +36,7 @@ def test_member_list_shows_leader_and_unstarted_members():
     assert targets(result) == ["/v3/cluster/member/list", "/v3/maintenance/status"]
 
 
-def test_member_list_without_a_leader_lists_the_members_and_fails():
+def test_member_list_prints_the_members_but_exits_nonzero_if_there_is_no_leader():
     result = run("member list", BOTH, {})
     assert (result.status, result.out) == (1, LISTED.format("false"))
     assert result.err.startswith("Failed to get leader:")
@@ -98,7 +98,7 @@ def test_denied_membership_change_says_which_credentials_it_needs(v2_responses, 
     assert f"needs a {api} user with the root role: pass --user" in result.err
 
 
-def test_environment_printed_for_a_new_member_names_every_member_and_peer_url():
+def test_member_add_prints_an_initial_cluster_with_every_member_and_peer_url():
     listed = [
         Member("a1", "one", ("http://a:1", "http://a:2")),
         Member("b2", "", ("http://b:1",)),
@@ -152,7 +152,7 @@ def test_membership_change_rejected_by_v3_as_invalid_is_not_retried_through_v2()
     assert (result.status, result.out, result.err) == (1, "", f"{message}\n")
 
 
-def test_v2_rejection_is_reported_if_the_v3_gateway_is_disabled():
+def test_member_add_prints_the_v2_api_error_if_the_v3_gateway_is_disabled():
     message = "membership: peerURL exists"
     result = run("member add two http://b:1", NOT_SERVED, (409, {"message": message}))
     assert (result.status, result.out, result.err) == (1, "", f"{message}\n")
@@ -170,7 +170,7 @@ def test_member_update_and_remove_accept_an_id_or_a_name(given):
     assert result.sent[1][1:] == ("/v3/cluster/member/remove", '{"ID": "161"}')
 
 
-def test_member_id_takes_precedence_over_an_equal_name():
+def test_member_argument_is_matched_against_ids_before_names():
     listed = {"members": [{**ONE, "name": "b2"}, NEW]}
     assert run("member remove b2", listed, {}).sent[1][2] == '{"ID": "178"}'
 
@@ -200,7 +200,9 @@ def test_member_remove_succeeds_if_already_removed(responses):
 
 
 @pytest.mark.parametrize("v2_response", [NOT_SERVED, (500, {})])
-def test_unsafe_membership_change_reports_the_v3_reason_and_a_hint(v2_response):
+def test_member_removal_that_would_lose_quorum_prints_the_server_error_and_a_hint(
+    v2_response,
+):
     unhealthy = 503, {"message": "etcdserver: unhealthy cluster", "code": 14}
     result = run("member remove b2", BOTH, unhealthy, v2_response)
     assert result.status == 1
@@ -208,7 +210,7 @@ def test_unsafe_membership_change_reports_the_v3_reason_and_a_hint(v2_response):
     assert "strict-reconfig-check" in result.hint
 
 
-def test_unreachable_cluster_is_not_tried_again_through_v2():
+def test_member_command_does_not_fall_back_to_v2_if_the_cluster_is_unreachable():
     nobody = EndpointFailed("http://m1:2379", "connection refused", connection=True)
     result = run("member add two http://b:1", nobody)
     assert (result.status, result.hint) == (1, "")

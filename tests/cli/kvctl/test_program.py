@@ -92,7 +92,7 @@ def test_unknown_api_version_is_rejected(kvctl):
         ),
     ],
 )
-def test_command_from_the_other_api_version_suggests_the_correct_command_line(
+def test_v3_command_in_v2_mode_or_the_reverse_suggests_the_right_api_flag(
     kvctl, line, message
 ):
     assert kvctl(*shlex.split(line)) == (3, "", f"{message}\n")
@@ -106,7 +106,9 @@ def test_etcdctl_3_flag_and_variable_names_are_accepted(kvctl):
         assert kvctl(*UNREACHABLE, "ls", environ={variable: "/none"}) == missing
 
 
-def test_v3_endpoint_scheme_defaults_to_https_only_with_certificates(kvctl, tmp_path):
+def test_v3_endpoint_without_a_scheme_uses_https_only_if_tls_files_are_given(
+    kvctl, tmp_path
+):
     make_certificates([str(tmp_path)])
     ca = ("--cacert", str(tmp_path / "ca.pem"))
     for flags, url in (((), "http://127.0.0.1:1"), (ca, "https://127.0.0.1:1")):
@@ -133,7 +135,7 @@ def test_kvctl_environment_variables_override_etcdctl_environment_variables(kvct
     )
 
 
-def test_missing_unix_socket_fails_with_etcdctl_exit_statuses(kvctl):
+def test_missing_unix_socket_gives_the_same_exit_status_as_in_etcdctl(kvctl):
     result = kvctl("--endpoints", "unix:///nowhere", "get", "/a")
     assert (result.status, result.out) == (2, "")
     text = "unix:///nowhere: no such file or directory"

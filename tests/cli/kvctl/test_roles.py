@@ -91,7 +91,7 @@ def test_role_grant_and_revoke_send_permissions(verb, flag, patterns):
 @pytest.mark.parametrize(
     ("verb", "done"), [("grant", "granted"), ("revoke", "revoked")]
 )
-def test_no_op_permission_change_is_reported_as_unchanged(verb, done):
+def test_grant_or_revoke_that_changes_nothing_prints_role_unchanged(verb, done):
     result = run(f"role {verb} r --path /a --read", R, R)
     assert result.out == f"Role unchanged; already {done}\nRole r updated\n"
     # A change from null to an empty list counts as a change.

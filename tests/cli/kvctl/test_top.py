@@ -67,7 +67,7 @@ def test_top_computes_rates_from_the_previous_poll():
     assert second[0].cells[5] == "3.0"
 
 
-def test_temporarily_unreachable_member_has_row_without_rate():
+def test_top_shows_no_request_rate_for_a_member_that_was_just_unreachable():
     found, pauses = tables(
         [healthy_observation()],
         [unreachable_observation("m1")],
@@ -141,7 +141,7 @@ def cells(row):
     return dict(zip(NAMES, row.cells, strict=True))
 
 
-def test_row_of_a_kvd_member_has_a_value_in_every_column():
+def test_top_shows_a_value_in_every_column_for_a_kvd_member():
     before = {"am1": healthy_observation(metrics={GETS: 10, PUTS: 1}, at=5.0)}
     metrics = {
         GETS: 40,
@@ -193,7 +193,9 @@ def test_top_shows_no_rates_on_its_first_poll():
 
 
 @pytest.mark.parametrize(("older", "at"), [(9, 1.0), (1, 0.0)])
-def test_top_shows_no_rate_after_a_member_restart_or_a_zero_interval(older, at):
+def test_top_shows_no_request_rate_if_counters_were_reset_or_no_time_has_passed(
+    older, at
+):
     before = {"am1": healthy_observation(metrics={GETS: older})}
     row = cells(build_rows([healthy_observation(metrics={GETS: 5}, at=at)], before)[0])
     assert row["reads/s"] == "-"

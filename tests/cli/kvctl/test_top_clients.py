@@ -55,14 +55,14 @@ def test_top_formats_a_client_and_escapes_its_name():
     assert " ".join(line.split()[1:]) == "m1 50.0% 2.0 KiB 0.0 0 0 0 3"
 
 
-def test_top_omits_the_client_table_for_etcd_and_notes_malformed_client_statistics():
+def test_top_omits_the_client_table_for_etcd_and_reports_malformed_client_data():
     assert survey({"m1": (404, None)})[0] == []
     for clients in (None, [{}], [{**IDLE, "name": "a", "cpu": "much"}]):
         (note,), _ = survey({"m1": (200, clients)})
         assert note.startswith("m1 did not list its clients")
 
 
-def test_top_sends_a_password_only_to_the_given_endpoints():
+def test_top_sends_a_password_only_to_endpoints_that_the_user_specified():
     responses = {"m1": (200, []), "m2": (401, None)}
     lines, trusted = survey(responses, auth=("root", "secret"), given=["m1"])
     assert trusted == ["given-m1"]

@@ -20,7 +20,7 @@ def make_transport(body_bytes_max=100, **options):
     return HttpTransport(settings, **options)
 
 
-def test_expired_deadline_fails_before_sending_but_logs_request():
+def test_request_past_its_deadline_is_not_sent_but_appears_in_debug_output():
     logged = []
     transport = make_transport(debug_log=logged.append, clock=lambda: 10.0)
     with pytest.raises(DeadlineExceeded):
@@ -73,7 +73,7 @@ def test_streamed_response_yields_lines_until_connection_is_lost():
         next(lines)
 
 
-def test_streamed_line_is_subject_to_response_size_limit():
+def test_response_size_limit_applies_to_each_line_of_a_streamed_response():
     with pytest.raises(InvalidResponse, match="larger than 10 bytes"):
         next(stream_lines("torn", body_bytes_max=10))
 

@@ -185,7 +185,9 @@ def test_leader_stops_its_service_before_successor_starts(world):
     assert next_work.token > work.token
 
 
-def test_watchdog_allows_a_slow_service_shutdown_while_leadership_is_still_held(world):
+def test_leader_is_not_killed_during_a_slow_shutdown_while_it_still_has_leadership(
+    world,
+):
     first = Candidate(world, "a").start()
     first.slow = True
     (work,) = first.running
@@ -212,7 +214,7 @@ def test_leader_that_cannot_renew_its_election_key_stops_before_the_key_expires(
     assert len(first.running) == 1, "it campaigns again"
 
 
-def test_watchdog_kills_a_leader_that_is_slow_to_stop_before_its_successor_starts(
+def test_leader_that_is_slow_to_stop_is_killed_before_its_successor_starts(
     world,
 ):
     first = Candidate(world, "a").start()
@@ -229,13 +231,13 @@ def test_watchdog_kills_a_leader_that_is_slow_to_stop_before_its_successor_start
     first.client.refresh = kept
 
 
-def test_watchdog_is_armed_to_fire_if_reactor_blocks(world):
+def test_kill_timer_is_always_armed_while_the_process_is_the_leader(world):
     first = Candidate(world, "a").start()
     assert world.inside.clock.seconds() < first.until
     assert first.until <= world.inside.clock.seconds() + 3
 
 
-def test_blocked_reactor_does_not_extend_watchdog_deadline(world):
+def test_kill_timer_stays_before_key_expiry_even_after_the_reactor_was_blocked(world):
     clock = world.inside.clock
     created = clock.seconds()
     first = Candidate(world, "a").start()

@@ -224,7 +224,7 @@ def test_plugin_options_can_access_twistd_options():
     assert program.make() == {"x": "2", "reactor": "epoll"}
 
 
-def test_watchdog_alarm_works_even_if_sigalrm_was_ignored_or_blocked():
+def test_kill_timer_works_even_if_sigalrm_was_ignored_or_blocked():
     """
     A process inherits ignored (``trap '' ALRM``) and blocked signals from its parent.
     """
@@ -242,7 +242,7 @@ def test_watchdog_alarm_works_even_if_sigalrm_was_ignored_or_blocked():
 
 
 @pytest.mark.netns
-def test_watchdog_alarm_kills_a_process_running_as_pid_1_in_a_container():
+def test_kill_timer_ends_a_process_that_runs_as_pid_1_in_a_container():
     """The kernel does not apply default signal actions to PID 1."""
     require(os.geteuid() == 0, "root")
     program = (
@@ -255,7 +255,7 @@ def test_watchdog_alarm_kills_a_process_running_as_pid_1_in_a_container():
     assert subprocess.run(command, timeout=30, check=False).returncode == signal.SIGALRM
 
 
-def test_watchdog_alarm_uses_the_kernel_interval_timer():
+def test_kill_timer_uses_the_kernel_interval_timer():
     alarm = KillTimer()
     assert signal.getsignal(signal.SIGALRM) is signal.SIG_DFL
     alarm.arm(1000)

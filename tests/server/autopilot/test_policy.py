@@ -43,7 +43,7 @@ def test_autopilot_ignores_the_target_cluster_size_set_on_a_permanent_learner():
     )
 
 
-def test_highest_numbered_voter_is_demoted_when_there_are_too_many_voters():
+def test_voter_with_the_highest_numbered_name_is_demoted_if_there_are_too_many():
     assert changes(policy(*THREE, member(10))) == [("ADD_LEARNER", 10)]
 
 
@@ -63,7 +63,9 @@ def test_autopilot_does_not_remove_a_dead_member_that_had_autopilot_disabled(lea
 @pytest.mark.parametrize(
     ("dead_seconds", "expected"), [(50, [("REMOVE", 4)]), (51, []), (0, [])]
 )
-def test_a_learner_is_removed_after_the_dead_member_timeout(dead_seconds, expected):
+def test_unresponsive_learner_is_removed_after_the_dead_member_timeout(
+    dead_seconds, expected
+):
     members = [*THREE, member(4, learner=True)]
     assert (
         changes(policy(*members, silent={4: 50}, dead_seconds=dead_seconds)) == expected
@@ -80,7 +82,7 @@ def test_joining_member_replaces_an_unresponsive_member_with_the_same_name_or_ur
     assert not changes(policy(*THREE, silent={2: 0, 3: 2}), applicant)
 
 
-def test_standby_learner_is_promoted_only_while_a_voter_is_unresponsive():
+def test_spare_learner_is_promoted_only_once_a_voter_has_long_been_unresponsive():
     standby = member(4, learner=True)
     assert not policy(*THREE, standby, silent={3: 9}).should_promote(standby)
     assert policy(*THREE, standby, silent={3: 10}).should_promote(standby)

@@ -82,7 +82,7 @@ def test_autopilot_refuses_to_start_unless_peers_are_authenticated(options):
         key_of(**options)
 
 
-def test_key_that_authenticates_peer_queries_derives_from_secret_and_cluster_token():
+def test_autopilot_shared_key_is_derived_from_the_secret_and_the_cluster_token():
     secret = b"x" * 16
     assert key_of(secret) == key_of(secret + b"\n")
     others = key_of(b"y" * 16), key_of(secret, initial_cluster_token="t")
@@ -101,7 +101,9 @@ def surveyor(number, *, requires_tls=False):
     )
 
 
-def test_replayed_or_reflected_response_to_a_peer_query_is_rejected(monkeypatch):
+def test_replayed_status_response_or_echoed_status_request_is_not_authentic(
+    monkeypatch,
+):
     caller, peer, responses = surveyor(1), surveyor(2), []
 
     def respond_with_first_response(_connect, _clock, _url, request):
@@ -121,7 +123,7 @@ def test_replayed_or_reflected_response_to_a_peer_query_is_rejected(monkeypatch)
 
 
 @pytest.mark.parametrize("request_body", [b"", b"x" * 11, b"x" * 100])
-def test_peer_query_without_the_shared_key_is_declined(request_body):
+def test_status_request_from_a_peer_without_the_shared_key_is_rejected(request_body):
     with pytest.raises(RpcDeclined):
         surveyor(1).handle_request(request_body)
 
@@ -131,7 +133,7 @@ def test_autopilot_without_a_secret_never_queries_a_plain_http_peer_url():
     assert "requires autopilot-secret-file" in problem
 
 
-def test_autopilot_finds_peers_in_srv_records_unless_a_lookup_times_out():
+def test_srv_peer_lookup_combines_http_and_https_and_fails_if_either_times_out():
     plain, secure = "_etcd-server-a._tcp.d", "_etcd-server-ssl-a._tcp.d"
     services = {plain: [SrvTarget(0, "m1", 1)], secure: [SrvTarget(0, "m2", 2)]}
     urls = result_of(peer_urls_in_dns(FakeDns(services), "d", "a"))

@@ -137,7 +137,7 @@ def test_bootstrap_waits_for_a_peer_that_reports_a_different_member_list():
     assert requesting.result == ALL
 
 
-def test_bootstrap_succeeds_if_one_member_reaches_all_others():
+def test_member_bootstraps_despite_an_unreachable_peer_once_another_peer_has():
     """Member 1 cannot reach member 3, but member 2 can."""
     requesting = ScriptedAgreement(
         state_with_list(InitialMembers({1: UNKNOWN, 2: 0xF2, 3: 0xF3}, LEVEL)), SILENT
@@ -167,7 +167,7 @@ def test_one_peer_reporting_that_this_member_lost_its_data_prevents_bootstrap():
         assert ScriptedAgreement(LOST, others).result is LOST
 
 
-def test_bootstrap_uses_the_new_data_directory_id_after_a_disk_is_replaced():
+def test_bootstrap_adopts_the_new_data_directory_id_of_a_peer_with_a_replaced_disk():
     other = InitialMembers(ALL.directory_ids | {3: 0xF4}, LEVEL)
     requesting = ScriptedAgreement(
         [state_with_list(ALL), state_with_list(ALL), state_with_list(other)],
@@ -189,7 +189,7 @@ def test_canceling_bootstrap_cancels_all_queries_and_timers():
     assert waiting.clock.getDelayedCalls() == []
 
 
-def test_unreachable_members_are_logged_at_first_and_periodically():
+def test_unreachable_initial_members_are_logged_once_as_info_and_then_as_warnings():
     lines = []
 
     def observe(event):
@@ -380,7 +380,7 @@ def run_random_scenarios():
     )
 
 
-def test_member_that_lost_data_which_a_peer_relies_on_never_bootstraps_again():
+def test_member_that_lost_its_data_never_bootstraps_again_in_random_scenarios():
     started, forgotten, differing = run_random_scenarios()
     assert started > 150
     assert forgotten == differing == 0

@@ -85,7 +85,7 @@ def test_discovery_url_is_used_as_the_cluster_token(service):
     )
 
 
-def test_peer_urls_are_registered_in_sorted_order(service):
+def test_peer_urls_are_registered_with_the_discovery_service_in_sorted_order(service):
     urls = ("http://10.0.0.3:2380", "http://10.0.0.2:2380")
     config = discover_config(
         attrs.evolve(ME, initial_advertise_peer_urls=urls), fetch=service
@@ -93,13 +93,17 @@ def test_peer_urls_are_registered_in_sorted_order(service):
     assert config.initial_cluster[1] == ("b", urls[::-1])
 
 
-def test_interrupted_registration_can_be_resumed(service):
+def test_existing_discovery_registration_is_accepted_only_when_retrying_a_bootstrap(
+    service,
+):
     discover_config(ME, fetch=service)
     assert isinstance(discover_config(ME, fetch=service), AlreadyRegistered)
     assert len(discover_config(ME, fetch=service, again=True).initial_cluster) == 2
 
 
-def test_member_may_repeat_a_discovery_registration_that_it_recorded_on_disk(service):
+def test_member_accepts_an_existing_registration_only_if_its_disk_has_a_record_of_it(
+    service,
+):
     disk = FakeRegistrationStore()
     discover_config(ME, registrations=disk, fetch=service)
     own = derive_member_id(["http://10.0.0.2:2380"], URL)
@@ -119,7 +123,7 @@ def test_member_may_repeat_a_discovery_registration_that_it_recorded_on_disk(ser
         assert isinstance(error, AlreadyRegistered)
 
 
-def test_registration_is_recorded_on_disk_before_it_is_sent(service):
+def test_discovery_registration_is_recorded_on_disk_before_it_is_sent(service):
     disk = FakeRegistrationStore()
     disk.record_discovery_registration = lambda _: fail(StorageError("full"))
     assert isinstance(

@@ -141,7 +141,9 @@ def test_member_resumes_discovery_after_a_restart(harness, discovery):
     harness.stop()
 
 
-def test_member_that_lost_its_data_cannot_register_again(harness, discovery):
+def test_member_that_lost_its_data_cannot_register_with_the_discovery_service_again(
+    harness, discovery
+):
     discovery.put("_config/size", "2")
     harness.start(DISCOVERED)
     harness.run(0.1)
@@ -195,7 +197,9 @@ NAMED = attrs.evolve(
 )
 
 
-def test_advertised_peer_url_may_use_another_host_name(harness):
+def test_advertised_peer_url_may_name_its_host_differently_than_initial_cluster(
+    harness,
+):
     harness.start(NAMED)
     harness.run()
     harness.line(level="info", text="ready to serve")

@@ -147,7 +147,7 @@ def test_force_new_cluster_turns_a_lone_survivor_into_a_single_member_cluster(
         assert [e.kind for e in read].count(EntryKind.CHANGE) == 5
 
 
-def test_force_new_cluster_option_left_set_does_not_remove_newly_added_members(harness):
+def test_restart_with_force_new_cluster_still_set_keeps_newly_added_members(harness):
     forced = attrs.evolve(CONFIG, force_new_cluster=True)
     harness.start()
     harness.run()
@@ -180,7 +180,9 @@ def test_force_new_cluster_option_left_set_does_not_remove_newly_added_members(h
     harness.stop()
 
 
-def test_removed_members_are_not_dialed_before_the_removal_is_applied(harness):
+def test_members_removed_by_force_new_cluster_are_never_dialed_during_log_replay(
+    harness,
+):
     machine = bootstrapped_storage(snapshot=True)  # the snapshot lists three members
     machine.close()
     harness.disk = machine.disk
@@ -197,7 +199,7 @@ def test_removed_members_are_not_dialed_before_the_removal_is_applied(harness):
         harness.stop()
 
 
-def test_force_new_cluster_recovers_a_survivor_with_uncommitted_removals(harness):
+def test_force_new_cluster_works_if_the_log_has_uncommitted_member_removals(harness):
     machine = with_pending_removals(bootstrapped_storage())
     machine.close()
     harness.disk = machine.disk
@@ -208,7 +210,7 @@ def test_force_new_cluster_recovers_a_survivor_with_uncommitted_removals(harness
     harness.stop()
 
 
-def test_peer_bootstrap_query_is_rejected_if_cluster_stored_no_data_directory_ids(
+def test_cluster_from_an_older_release_rejects_bootstrap_queries_from_peers(
     harness,
 ):
     # The cluster was bootstrapped by an older release, which stored no directory IDs.
@@ -297,7 +299,9 @@ def test_member_starts_from_a_backup_only_with_force_new_cluster(harness):
 
 
 @pytest.mark.parametrize("snapshot", [False, True])
-def test_starting_from_a_backup_resets_an_implausibly_high_term(harness, snapshot):
+def test_restoring_from_a_backup_resets_a_raft_term_that_is_too_high_for_elections(
+    harness, snapshot
+):
     # A bogus message once stored the maximum term, after which no election is possible.
     machine = bootstrapped_storage(snapshot=snapshot)
     machine.save(HardState(term=(1 << 63) - 1, commit=5), [])

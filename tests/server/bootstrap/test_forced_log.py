@@ -77,14 +77,14 @@ def test_forcing_a_new_cluster_removes_all_members_except_the_local_one():
     assert changes_to_single_member(cluster, record(2, HERE)) == ()
 
 
-def test_learner_is_promoted_before_the_voters_are_removed():
+def test_forcing_a_new_cluster_on_a_learner_promotes_it_before_removing_the_voters():
     cluster = cluster_of(record(1), record(2, learner=True))
     changes = changes_to_single_member(cluster, record(2, HERE))
     assert summarize_changes(changes) == [("ADD_VOTER", 2), ("REMOVE", 1)]
     assert cluster.members() == (record(2),)
 
 
-def test_new_member_is_added_before_the_last_voter_is_removed():
+def test_restored_member_is_added_before_the_last_old_voter_is_removed():
     own = record(9, HERE, name="restored")
     cluster = cluster_of(record(1, HERE), record(2), record(3))
     changes = changes_to_single_member(cluster, own)
@@ -97,7 +97,7 @@ def test_new_member_is_added_before_the_last_voter_is_removed():
     assert cluster.members() == (own,)
 
 
-def test_old_member_with_the_same_peer_url_is_updated_before_the_new_one_is_added():
+def test_old_member_gives_up_its_peer_url_before_the_restored_member_is_added():
     own = record(9, HERE)
     cluster = cluster_of(record(1, HERE))
     changes = changes_to_single_member(cluster, own)
@@ -109,7 +109,7 @@ def test_old_member_with_the_same_peer_url_is_updated_before_the_new_one_is_adde
     assert cluster.members() == (own,)
 
 
-def test_member_is_added_to_an_empty_cluster():
+def test_forcing_a_new_cluster_adds_the_local_member_to_an_empty_membership():
     own = record(9, HERE)
     cluster = ClusterMachine()
     assert summarize_changes(changes_to_single_member(cluster, own)) == [
@@ -216,7 +216,7 @@ def test_membership_is_restored_by_reading_only_the_start_of_the_snapshot():
     assert not restore_membership(ClusterMachine(), content[: size - 1])
 
 
-def test_membership_is_found_in_any_snapshot_section():
+def test_membership_is_restored_even_if_it_is_not_the_first_snapshot_section():
     machines = Machines()
     machines.bootstrap(2)
     machines.applier._machines = dict(reversed(machines.applier._machines.items()))

@@ -48,7 +48,9 @@ def test_equivalent_initial_cluster_values_give_the_same_bootstrap_log_entries(c
         {"initial_cluster_token": "another"},
     ],
 )
-def test_different_bootstrap_log_entries_imply_different_cluster_ids(changes):
+def test_options_that_change_the_bootstrap_log_entries_also_change_the_cluster_id(
+    changes,
+):
     other = attrs.evolve(CONFIG, **changes)
     assert first_entries(other) != first_entries(CONFIG)
     ours, theirs = (

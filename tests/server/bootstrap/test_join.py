@@ -72,7 +72,7 @@ def test_joining_member_gets_its_id_from_the_cluster():
 
 
 @pytest.mark.parametrize("behind", [0, 1])
-def test_member_list_of_a_lagging_peer_is_ignored(behind):
+def test_joining_member_ignores_the_outdated_member_list_of_a_lagging_peer(behind):
     world = running_cluster(ONE, TWO, NEW)
     for member in world.members:
         member.applied = 9
@@ -103,7 +103,7 @@ def test_join_fails_if_the_member_was_not_added():
     assert "add this member to the cluster first" in line
 
 
-def test_join_error_names_a_member_that_is_no_longer_in_the_cluster():
+def test_join_error_names_the_initial_cluster_entry_that_is_not_a_current_member():
     """This happens when the original configuration is reused after a restore."""
     line = join_error(running_cluster(ONE, NEW))
     assert "initial-cluster lists 3, but the cluster has 2" in line
@@ -159,7 +159,7 @@ def test_host_names_are_resolved_when_peer_urls_do_not_match_textually():
     assert set(looked_up) <= {"m1"}
 
 
-def test_member_list_with_a_duplicate_is_rejected():
+def test_join_fails_if_two_existing_members_match_the_same_initial_cluster_entry():
     assert "no match found" in join_error(
         running_cluster(ONE, TWO, attrs.evolve(ONE, name="x"))
     )
@@ -213,7 +213,7 @@ def test_resumed_join_does_not_validate_the_options_again():
     )
 
 
-def test_member_with_a_stored_identity_cannot_join_another_cluster():
+def test_member_with_a_stored_cluster_id_cannot_join_a_different_cluster():
     line = join_error(running_cluster(ONE, TWO, NEW), stored=Identity(7, 0xC9))
     assert line.startswith(
         "data-dir: the data belongs to member 7 of cluster c9, but initial-"

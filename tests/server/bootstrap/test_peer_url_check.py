@@ -64,7 +64,9 @@ def test_identical_peer_urls_match_without_a_dns_lookup():
         ),
     ],
 )
-def test_host_names_with_the_same_address_match(own, advertised):
+def test_peer_urls_match_if_their_host_names_resolve_to_the_same_address(
+    own, advertised
+):
     assert compare(own, advertised) == []
 
 
@@ -88,7 +90,7 @@ def test_urls_with_different_schemes_do_not_match():
     assert "--initial-cluster has me=https://one.example:1 but missing" in line
 
 
-def test_extra_advertised_url_is_reported():
+def test_advertised_peer_url_that_is_missing_from_initial_cluster_is_an_error():
     (line,) = compare(
         ("http://one.example:1",), ("http://10.0.0.1:1", "http://two.example:1")
     )
@@ -99,7 +101,7 @@ def test_extra_advertised_url_is_reported():
     )
 
 
-def test_unresolved_host_name_is_retried():
+def test_dns_lookup_of_a_peer_url_is_retried_if_the_name_does_not_resolve():
     comparison = RunningCheck(("http://new.example:1",), ("http://10.0.0.7:1",))
     comparison.clock.advance(1)
     comparison.clock.advance(1)
@@ -120,7 +122,7 @@ def test_host_name_resolution_times_out():
     assert comparison.clock.getDelayedCalls() == []
 
 
-def test_canceling_the_check_stops_its_retries():
+def test_canceling_the_peer_url_check_stops_its_dns_retries():
     comparison = RunningCheck(("http://new.example:1",), ("http://10.0.0.7:1",))
     comparison.comparing.cancel()
     assert isinstance(comparison.found, CancelledError)

@@ -99,7 +99,7 @@ def copy_directory(disk, source, target):
             file.close()
 
 
-def test_a_file_copy_of_a_restored_member_can_be_restored(harness):
+def test_copied_data_directory_of_a_restored_member_can_be_restored_again(harness):
     """The copy also says that the last start was forced."""
     restore_and_check(harness, "/data")
     copy_directory(harness.disk, "/data", "/copy")
@@ -119,7 +119,7 @@ def test_restart_after_a_restore_does_not_bump_the_revision_again(harness):
     assert write(harness)[1] == revision + 1
 
 
-def test_restore_of_old_data_raises_the_feature_level_before_bumping_the_revision():
+def test_restoring_data_of_an_older_release_enables_the_revision_bump_feature_first():
     machine = bootstrapped_storage().reopen()
     cluster = ClusterMachine()
     replay_membership(cluster, machine.recovered.entries)
@@ -132,7 +132,7 @@ def test_restore_of_old_data_raises_the_feature_level_before_bumping_the_revisio
 
 
 @pytest.mark.parametrize("time_ns", [60 * SECOND, 2**53 * 1000])
-def test_an_implausible_clock_stops_the_restore_before_any_write(time_ns):
+def test_restore_fails_without_writing_if_the_system_clock_is_clearly_wrong(time_ns):
     machine = bootstrapped_storage().reopen()
     before = machine.recovered.entries
     with pytest.raises(ConfigError, match="set the clock, or pass --bump-revision"):

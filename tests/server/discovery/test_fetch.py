@@ -84,7 +84,7 @@ class PendingFetch:
         self.result = getattr(result, "value", result)
 
 
-def test_response_has_status_etcd_index_and_body():
+def test_discovery_response_has_the_http_status_the_etcd_index_and_the_body():
     response = PendingFetch("/echo", "PUT", "value=a").result
     assert (response.status, response.index) == (200, 17)
     assert response.body == b"value=a application/x-www-form-urlencoded"
@@ -218,7 +218,7 @@ def destination_port(proxy):
     return port
 
 
-def test_discovery_service_certificate_is_verified_like_a_peer_certificate():
+def test_discovery_client_checks_the_host_name_in_the_certificate_of_the_service():
     assert isinstance(
         _SystemTrustPolicy().creatorForNetloc(b"d", 443), HostnameVerifier
     )

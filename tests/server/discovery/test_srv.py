@@ -81,7 +81,7 @@ def run_discovery(dns, **options):
     return getattr(result, "value", None) or Members().format(result)
 
 
-def test_member_finds_its_srv_record_by_address_and_gives_the_others_numeric_names():
+def test_srv_discovery_names_the_local_member_and_numbers_the_other_members():
     assert run_discovery(FakeDns()) == (
         "me=http://infra0.example.com:2380,0=http://infra1.example.com:2380"
     )
@@ -110,7 +110,7 @@ def test_srv_record_identifies_the_local_member_only_if_the_port_also_matches():
     )
 
 
-def test_numeric_names_generated_for_peers_skip_the_name_of_the_local_member():
+def test_generated_numeric_peer_names_never_collide_with_the_local_member_name():
     assert run_discovery(FakeDns(), name="0") == (
         "0=http://infra0.example.com:2380,1=http://infra1.example.com:2380"
     )
@@ -135,7 +135,7 @@ def test_proxy_needs_no_srv_record_of_its_own():
     ) == ("0=http://infra0.example.com:2380,1=http://infra1.example.com:2380")
 
 
-def test_unresolvable_target_still_counts_as_a_member():
+def test_srv_target_that_does_not_resolve_still_counts_as_an_initial_member():
     dns = FakeDns(hosts={"infra0.example.com": {"10.0.0.1"}})
     assert run_discovery(dns).endswith("0=http://infra1.example.com:2380")
 
@@ -156,7 +156,7 @@ def test_http_and_https_records_are_combined():
     )
 
 
-def test_https_records_yield_valid_members():
+def test_members_from_https_srv_records_pass_initial_cluster_validation():
     dns = FakeDns({HTTP: TWO[:1], HTTPS: TWO[1:]})
     initial_members = run_discovery(dns, read=Members().parse)
     assert initial_members == (
@@ -213,7 +213,7 @@ def test_dns_lookup_of_the_local_members_srv_target_is_retried_after_a_timeout()
         assert dict(found[0])["me"] == ("http://infra0.example.com:2380",)
 
 
-def test_proxy_does_not_need_the_targets_to_resolve():
+def test_srv_discovery_for_a_proxy_works_even_if_the_targets_do_not_resolve():
     assert run_discovery(FakeDns(silent={"infra0.example.com"}), look=True).startswith(
         "0=http://i"
     )
@@ -234,7 +234,7 @@ def test_number_of_srv_records_is_limited():
     ).startswith("me=")
 
 
-def test_no_target_is_resolved_if_there_are_too_many_records():
+def test_too_many_srv_records_are_rejected_before_any_target_is_resolved():
     many = FakeDns({HTTP: [TWO[0]] * (TARGETS_MAX + 1)})
     many.addresses = None
     assert "list 101 members" in str(run_discovery(many, look=True))

@@ -99,7 +99,7 @@ def test_member_can_register_several_peer_urls(service):
     }
 
 
-def test_single_member_cluster_does_not_wait(service):
+def test_discovery_of_a_single_member_cluster_completes_without_waiting(service):
     service.put("_config/size", "1")
     assert Member(service).text == A
 
@@ -113,7 +113,7 @@ def test_cluster_full_error_lists_the_initial_members(service):
     assert "d4" not in service.keys
 
 
-def test_member_that_loses_the_race_for_the_last_slot_is_rejected(service):
+def test_member_that_registers_just_after_the_cluster_fills_up_is_rejected(service):
     """Two members see one free slot, and the earlier registration wins."""
     service.put("x", "x=http://10.0.0.8:2380")
     service.put("y", "y=http://10.0.0.9:2380")
@@ -149,7 +149,7 @@ def test_interrupted_registration_is_resumed(service):
     assert again.text == f"{A},{B},{C}"
 
 
-def test_resumed_registration_must_match_the_value_registered_earlier(service):
+def test_retried_registration_is_rejected_if_its_name_or_urls_have_changed(service):
     service.put("a1", B)
     assert Member(service, again=True).failure == "discovery: found duplicate id"
 
@@ -170,7 +170,7 @@ def test_invalid_url_registered_by_a_peer_is_rejected(service, value):
     assert one.failure.startswith(want)
 
 
-def test_missing_size_key_fails_discovery():
+def test_discovery_fails_if_the_token_has_no_cluster_size_key():
     assert (
         Member(FakeDiscoveryService(Clock(), None)).failure
         == "discovery: size key not found"
@@ -229,7 +229,7 @@ def test_registration_with_a_lost_response_is_recognized_on_retry(service):
     assert one.text == f"{A},{B},{C}"
 
 
-def test_lost_registration_response_is_handled_when_the_discovery_service_lags(service):
+def test_retry_after_a_lost_registration_response_works_with_a_lagging_service(service):
     """The registration exists, but the queried member does not have it yet."""
     service.put("b2", B)
     before = service.get("")
@@ -262,7 +262,7 @@ def test_discovery_fails_if_the_local_members_registration_is_removed(service):
     )
 
 
-def test_peer_registrations_may_be_removed_and_added(service):
+def test_discovery_completes_after_a_peer_registration_is_removed_and_replaced(service):
     one = Member(service)
     Member(service, "b2", B).joining.cancel()
     service.remove("b2")
@@ -326,7 +326,9 @@ def test_canceling_discovery_cancels_the_pending_retry(service):
     ],
 )
 @pytest.mark.parametrize("at", [0, 1])
-def test_unexpected_response_is_a_bad_endpoint_error(service, body, at):
+def test_malformed_discovery_service_response_fails_with_a_bad_endpoint_error(
+    service, body, at
+):
     service.answers = [None] * at + [DiscoveryResponse(200, 4, body)]
     one = Member(service)
     if at == 0 and b"nodes" in body:
@@ -370,7 +372,7 @@ def test_directories_and_malformed_nodes_are_not_counted_as_members(service):
         ("http://d/a%2Fb'", "/a%2Fb%27/_config/size"),
     ],
 )
-def test_token_path_is_normalized(url, path):
+def test_slashes_in_the_discovery_url_path_are_normalized(url, path):
     pending = []
 
     def fetch(method, url, *, form="", seconds):
@@ -381,7 +383,9 @@ def test_token_path_is_normalized(url, path):
     assert pending == [f"http://d{path}"]
 
 
-def test_proxy_does_not_register(service):
+def test_proxy_finds_the_members_without_registering_with_the_discovery_service(
+    service,
+):
     watching = Member(service, "d4", D, look=True)
     Member(service, "a1", A)
     Member(service, "b2", B)

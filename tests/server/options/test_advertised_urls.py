@@ -37,7 +37,7 @@ def test_localhost_client_url_is_replaced_by_the_default_route_address():
     assert "advertise-client-urls: advertising http://192.0.2.7:3379" in line
 
 
-def test_explicit_initial_cluster_is_not_changed():
+def test_default_route_address_does_not_replace_an_explicit_initial_cluster():
     config, _ = apply_reachable_urls({"initial-cluster"}, listen_peer_urls=EVERYWHERE)
     assert config.initial_cluster == Config().initial_cluster
 
@@ -53,7 +53,7 @@ def test_explicit_initial_cluster_is_not_changed():
         },
     ],
 )
-def test_explicit_advertised_urls_are_not_changed(fields):
+def test_default_route_address_does_not_replace_explicit_advertised_urls(fields):
     config = attrs.evolve(Config(), **fields)
     assert replace_localhost_defaults(config, (), lambda: pytest.fail("asked")) == (
         config,
@@ -61,7 +61,7 @@ def test_explicit_advertised_urls_are_not_changed(fields):
     )
 
 
-def test_missing_default_route_causes_a_warning():
+def test_advertising_localhost_for_lack_of_a_default_route_causes_a_warning():
     config, (line,) = apply_reachable_urls(host="", listen_peer_urls=EVERYWHERE)
     assert config.initial_advertise_peer_urls == Config().initial_advertise_peer_urls
     assert "localhost, which other machines cannot reach" in line

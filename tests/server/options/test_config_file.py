@@ -16,7 +16,7 @@ def parse_error(data: bytes) -> str:
     return line
 
 
-def test_values_are_kept_as_literal_text():
+def test_yaml_values_are_kept_as_text_without_type_conversion():
     options, problems = parse_config_file(
         b"name: 0012\nlog-level: on\nwal-dir: 2020-01-01\ncors:\nx: ''\n", "kvd.yml"
     )
@@ -54,7 +54,7 @@ def test_integers_are_recognized_in_any_yaml_notation(written, digits):
     assert options["x"].text == written.strip("'")
 
 
-def test_a_list_is_joined_by_commas():
+def test_yaml_list_becomes_a_comma_separated_option_value():
     options, _ = parse_config_file(b"cors: [a, b, null]\n", "kvd.yml")
     assert options["cors"].text == "a,b"
     assert not options["cors"].nested
@@ -66,7 +66,7 @@ def test_json_config_file_is_accepted():
     assert options["cors"].text == "b"
 
 
-def test_nested_mapping_keeps_its_non_empty_values():
+def test_nested_yaml_mapping_is_flattened_to_its_non_empty_key_value_pairs():
     options, _ = parse_config_file(
         b"x: [{a: b}]\ny:\n  a:\n  b: false\n  c: d\n", "kvd.yml"
     )
@@ -75,7 +75,7 @@ def test_nested_mapping_keeps_its_non_empty_values():
     assert options["y"].nested
 
 
-def test_etcd_file_sections_map_to_options():
+def test_nested_sections_of_an_etcd_config_file_are_mapped_to_option_names():
     options, problems = parse_config_file(
         b"client-transport-security:\n  cert-file: c\n  auto-tls: false\n  key-file:\n"
         b"  other: 1\npeer-transport-security: {client-cert-auth: true}\n",

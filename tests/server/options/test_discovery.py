@@ -120,7 +120,7 @@ def test_multiple_bootstrap_methods_are_rejected(flags, new):
     assert CONFLICT in line
 
 
-def test_discovery_replaces_the_default_initial_cluster():
+def test_initial_cluster_defaults_to_empty_when_discovery_is_configured():
     for flag in (("discovery", TOKEN), ("discovery-srv", "example.com")):
         result = load_config(flags=[flag, ("name", "x")])
         assert result.config.initial_cluster == ()
@@ -151,7 +151,7 @@ def test_joining_member_rejects_a_discovery_url():
     assert any("should not be set when joining existing" in line for line in lines)
 
 
-def test_https_discovery_url_with_a_proxy_is_rejected():
+def test_https_discovery_url_cannot_be_combined_with_discovery_proxy():
     flags = [("discovery", "https://d.example/1"), ("discovery-proxy", "p:1")]
     (line,) = problems(flags=flags)
     assert line.startswith("discovery-proxy: https through a proxy is not supported")
@@ -187,7 +187,7 @@ def test_advertising_the_default_route_address_does_not_disable_discovery():
     assert "default route" in line
 
 
-def test_v3_discovery_is_read_from_etcd_nested_file_sections():
+def test_v3_discovery_options_are_read_from_the_nested_sections_of_an_etcd_config():
     result = load_config(
         file="""
 discovery-config:
@@ -212,6 +212,6 @@ discovery-config:
         ("initial-cluster-state", "existing"),
     ],
 )
-def test_v3_discovery_excludes_other_ways_to_bootstrap(other):
+def test_v3_discovery_cannot_be_combined_with_other_bootstrap_options(other):
     flags = [("discovery-endpoints", "a:1"), ("discovery-token", "t"), other]
     assert problems(flags=flags)[0].startswith("discovery-endpoints: ")

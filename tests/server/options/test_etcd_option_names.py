@@ -236,7 +236,9 @@ def test_supported_etcd_option_takes_effect(name, text):
 
 
 @pytest.mark.parametrize(("name", "text"), rows(ALWAYS_IN_EFFECT))
-def test_etcd_option_that_matches_kvd_behavior_causes_no_warning(name, text):
+def test_unsupported_etcd_option_causes_no_warning_if_kvd_already_behaves_that_way(
+    name, text
+):
     for sources in set_in_each_way(name, text):
         assert relevant_warnings(load_config(**sources)) == []
 

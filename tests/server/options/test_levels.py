@@ -21,11 +21,11 @@ def test_package_levels_accept_etcd_level_names():
 
 
 @pytest.mark.parametrize("text", ["http", "http=", "=info", "http=loud", "a b=info"])
-def test_malformed_package_level_is_rejected(text):
+def test_malformed_log_package_levels_option_is_rejected(text):
     with pytest.raises(ValueError, match="expected package=LEVEL pairs"):
         PackageLevels().parse(text)
 
 
-def test_empty_string_parses_to_no_per_package_log_levels_and_back():
+def test_empty_log_package_levels_option_round_trips_as_an_empty_tuple():
     assert PackageLevels().parse("") == ()
     assert PackageLevels().format(()) == ""

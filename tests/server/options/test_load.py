@@ -63,7 +63,7 @@ def test_tls_min_version_must_not_exceed_the_max_version():
     assert line.startswith("tls-min-version: min version (TLS1.3) is greater than max")
 
 
-def test_empty_string_in_a_config_file_means_default_where_it_would_be_invalid():
+def test_empty_string_in_a_config_file_selects_the_default_as_in_etcd():
     # etcd also uses its default if one of these is empty.
     names = (
         "data-dir",
@@ -85,7 +85,7 @@ def test_empty_string_in_a_config_file_means_default_where_it_would_be_invalid()
     assert problems("metrics: {}")
 
 
-def test_non_utf8_name_is_handled_the_same_from_every_source():
+def test_non_utf8_text_is_accepted_for_data_dir_but_rejected_for_other_options():
     name = b"/data/\xff".decode("utf-8", "surrogateescape")
     assert load_config(environ={"KVD_DATA_DIR": name}).config.data_dir == name
     assert load_config(flags=[("data-dir", name)]).config.data_dir == name
@@ -173,7 +173,7 @@ def test_unreadable_config_file_gives_a_single_error():
     )
 
 
-def test_defaults_are_derived_from_the_member_name():
+def test_data_dir_and_initial_cluster_defaults_are_derived_from_the_member_name():
     config = load_config("name: m1").config
     assert config.data_dir == "m1.kvd"
     assert config.initial_cluster == (("m1", ("http://localhost:2380",)),)
@@ -332,12 +332,14 @@ def test_warnings_are_listed_after_the_errors():
         ),
     ],
 )
-def test_invalid_value_neither_hides_nor_causes_other_errors(file, names):
+def test_invalid_option_value_neither_hides_other_errors_nor_causes_spurious_ones(
+    file, names
+):
     assert [line.split(":")[0] for line in problems(file)] == names
 
 
 @pytest.mark.parametrize("file", ["a: b: c", "- x"])
-def test_unreadable_file_causes_no_errors_about_missing_options(file):
+def test_unreadable_config_file_causes_no_spurious_errors_about_missing_options(file):
     lines = problems(
         file,
         flags=[
@@ -356,7 +358,7 @@ def test_unreadable_file_causes_no_errors_about_missing_options(file):
     assert [line.split(":")[0] for line in lines] == ["kvd.yml", "election-timeout"]
 
 
-def test_two_config_files_cause_no_errors_about_missing_options():
+def test_giving_two_config_files_reports_only_that_error():
     lines = problems(
         "name: a",
         flags=[("config-file", "b.yml"), ("listen-client-urls", "http://127.0.0.1:9")],
@@ -444,12 +446,12 @@ def test_conflicting_options_are_rejected(file, said):
     assert any(said in line for line in problems(file)), problems(file)
 
 
-def test_equivalent_spellings_of_an_address_match():
+def test_advertised_url_matches_initial_cluster_despite_different_ipv6_notation():
     file = "initial-cluster: default=http://[fd:0::1]:1\ninitial-advertise-peer-urls: "
     assert load_config(file + "http://[fd::1]:1").config.initial_cluster
 
 
-def test_a_joining_member_needs_no_advertised_urls():
+def test_advertised_peer_url_need_not_match_initial_cluster_for_a_joining_member():
     # The cluster already knows its peer URLs. etcd does not compare them either.
     file = "initial-cluster: default=http://10.0.0.1:1\ninitial-cluster-state: "
     assert load_config(file + "existing").config.initial_cluster_state == "existing"
@@ -534,7 +536,7 @@ def test_unsupported_options_are_never_silently_ignored(option):
         )
 
 
-def test_one_warning_lists_all_harmless_ignored_options():
+def test_unsupported_options_that_are_safe_to_ignore_share_one_warning():
     (line,) = load_config(
         "experimental-compaction-batch-limit: 5",
         flags=[("backend-batch-interval", "1h")],
@@ -567,12 +569,12 @@ def test_unsupported_option_value_is_still_validated(file):
     assert line.endswith("kvd.yml:1)")
 
 
-def test_any_spelling_of_an_option_value_that_has_no_effect_causes_no_warning():
+def test_no_op_value_of_an_unsupported_option_causes_no_warning_in_any_spelling():
     assert load_config("enable-pprof: 'FALSE'\nquota-backend-bytes: 00").warnings == ()
 
 
 @pytest.mark.parametrize("option", UNSUPPORTED, ids=lambda option: option.name)
-def test_value_that_matches_kvd_behavior_causes_no_warning(option):
+def test_unsupported_option_causes_no_warning_if_its_value_matches_kvd_behavior(option):
     for text in option.inert:
         result = load_config(yaml.safe_dump({option.name: text}))
         assert result.warnings == ()
@@ -633,7 +635,7 @@ auto-compaction-retention: "1"
     assert "enable-pprof" in pprof
 
 
-def test_tls_restrictions_given_by_flag_name_in_a_config_file_are_applied():
+def test_allowed_cn_and_hostname_flags_are_honored_in_config_file_tls_sections():
     file = """
 client-transport-security: {client-cert-allowed-hostname: a}
 peer-transport-security: {cert-allowed-cn: b, cert-allowed-hostname: c}
@@ -663,7 +665,7 @@ def test_old_option_name_sets_the_current_option():
     assert closest_option_name("log-outptu") == "log-output"
 
 
-def test_name_and_advertised_url_are_a_sufficient_config():
+def test_initial_cluster_defaults_to_the_member_name_and_its_advertised_peer_url():
     config = load_config(
         "name: m1\ninitial-advertise-peer-urls: http://10.0.0.1:2380"
     ).config
@@ -812,7 +814,7 @@ def test_every_option_can_be_set_by_flag_environment_variable_or_config_file(opt
         assert option.name in result.given
 
 
-def test_invalid_bootstrap_option_causes_no_follow_up_errors():
+def test_malformed_initial_cluster_is_reported_as_a_single_error():
     (line,) = problems("initial-cluster: nonsense")
     assert line.startswith("initial-cluster: expected a member in the form name=url")
 
@@ -848,13 +850,13 @@ def test_a_proxy_needs_no_advertised_urls(mode):
     )
 
 
-def test_invalid_proxy_mode_skips_the_validation_that_applies_only_to_members():
+def test_invalid_proxy_option_causes_no_spurious_errors_about_member_options():
     assert problems("proxy: maybe\nlisten-client-urls: http://127.0.0.1:9\n") == [
         'proxy: expected one of off, readonly, on (got "maybe", kvd.yml:1)'
     ]
 
 
-def test_existing_proxy_data_directory_does_not_require_the_proxy_option():
+def test_proxy_data_directory_skips_member_validation_even_without_the_proxy_option():
     file = "listen-client-urls: http://127.0.0.1:2380\ninitial-cluster: m=http://m:1\n"
     config = load(
         flags=[],

@@ -30,7 +30,7 @@ def test_integer_must_be_decimal_and_within_bounds(text):
         Integer(0, 10, "ms").parse(text)
 
 
-def test_integer_option_can_treat_zero_as_its_default_value():
+def test_integer_option_can_replace_a_value_of_zero_with_its_default():
     assert Integer(0, 10, zero=7).parse("0") == 7
     assert Integer(0, 10).parse("0") == 0
     assert BY_NAME["snapshot-count"].kind.parse("0") == Config().snapshot_count
@@ -204,7 +204,7 @@ def test_invalid_jwt_auth_token_settings_are_rejected(text, expected):
         AuthToken().parse(text)
 
 
-def test_peer_unix_socket_must_have_the_host_and_port_form():
+def test_peer_unix_socket_url_must_be_unix_host_port_rather_than_a_path():
     assert Urls(peer=True).parse("unix://m1:0") == ("unix://m1:0",)
     assert Members().parse("a=unix://m1:1") == (("a", ("unix://m1:1",)),)
     with pytest.raises(ValueError, match="must be named unix://host:port"):

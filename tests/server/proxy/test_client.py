@@ -86,7 +86,7 @@ def test_chunks_are_delivered_as_they_arrive(members):
     assert (taken.pieces, taken.end_seen) == ([b"a\n", b"b\n"], "ended")
 
 
-def test_response_body_ended_by_closing_the_connection_finishes_normally(members):
+def test_response_body_that_is_delimited_by_connection_close_is_complete(members):
     got = results(members.send(URL, GET))
     members.last.respond(b"HTTP/1.0 200 OK\r\n\r\na")
     taken = body_of(got[0])
@@ -151,7 +151,7 @@ def test_connection_is_reused(members):
     assert members.prepared == [members.last]
 
 
-def test_trailing_data_is_not_taken_as_the_next_response(members):
+def test_extra_bytes_after_a_response_are_not_parsed_as_the_next_response(members):
     got = results(members.send(URL, GET))
     members.last.respond(OK + OK[:9])
     assert body_of(got[0]).end_seen == "ended"
@@ -228,7 +228,9 @@ def test_read_is_retried_if_the_pooled_connection_was_closed(members):
 
 
 @pytest.mark.parametrize("question", [PUT, DELETE])
-def test_write_is_not_retried_if_the_pooled_connection_was_closed(members, question):
+def test_write_is_not_retried_if_its_pooled_connection_was_closed_by_the_member(
+    members, question
+):
     wire = make_pooled_connection(members, question)
     got = results(members.send(URL, question))
     assert wire.output()
@@ -331,7 +333,7 @@ def test_truncated_body_from_the_member_aborts_the_forwarded_response(
     )
 
 
-def test_canceling_a_request_closes_its_connection_without_blaming_the_member(members):
+def test_canceled_request_aborts_its_connection_and_fails_with_cancelled_error(members):
     for request in (GET, PUT):
         pending = members.send(URL, request)
         got = results(pending)
@@ -377,7 +379,7 @@ def test_paused_response_body_is_not_read_from_the_member(members):
 # -- read timeout ----------------------------------------------------------------------
 
 
-def test_response_may_take_forever_without_a_read_timeout(members):
+def test_no_timer_is_set_for_a_response_if_the_read_timeout_is_disabled(members):
     got = results(members.send(URL, GET))
     assert not members.clock.getDelayedCalls()
     members.last.respond(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")
@@ -397,7 +399,9 @@ def test_response_that_does_not_start_in_time_is_reported_as_a_lost_response():
         assert members.last.end == "aborted"
 
 
-def test_stalled_response_body_times_out_unless_the_proxy_paused_reading_it(log_lines):
+def test_stalled_response_body_times_out_except_while_the_proxy_applies_backpressure(
+    log_lines,
+):
     members = FakeMembers(read_seconds=2.0)
     got = results(members.send(URL, GET))
     members.last.respond(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n")

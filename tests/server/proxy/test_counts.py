@@ -6,7 +6,7 @@ from kvd.net.http_client import RequestNotSentError, ResponseLostError
 from kvd.server.proxy.forwarder import DropReason
 
 
-def test_request_answered_by_a_member_is_counted_in_the_handled_metric(harness):
+def test_request_that_gets_a_response_from_a_member_is_counted_as_handled(harness):
     for status in (200, 404, 404):
         harness.send("GET /v2/keys/a")
         harness.clock.advance(0.3)
@@ -26,7 +26,7 @@ def test_watch_is_excluded_from_the_latency_histogram(harness):
     assert harness.counts.latency_seconds == {}
 
 
-def test_failed_attempts_and_failed_requests_are_counted_as_dropped(harness):
+def test_failed_forwarding_attempts_are_counted_in_the_dropped_requests_metric(harness):
     harness.send("PUT /v2/keys/a")
     harness.upstream.last.fail(RequestNotSentError("refused"))
     harness.upstream.last.fail(ResponseLostError("reset"))
@@ -44,7 +44,9 @@ def test_failed_attempts_and_failed_requests_are_counted_as_dropped(harness):
     assert harness.counts.handled == {}
 
 
-def test_rejected_request_body_is_counted_as_dropped(make_harness):
+def test_request_with_a_rejected_body_is_counted_in_the_dropped_requests_metric(
+    make_harness,
+):
     harness = make_harness("http://m:1", request_bytes_max=1024, outbox_bytes_max=1024)
     harness.fetch("PUT /a", b"a" * 1025)
     harness.send("PUT /a", b"a" * 1000)

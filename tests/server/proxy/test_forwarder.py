@@ -59,7 +59,7 @@ def test_client_host_header_is_forwarded(harness):
 
 
 @pytest.mark.parametrize("status", [200, 404, 500, 503])
-def test_response_of_the_first_member_to_answer_is_relayed_whatever_its_status(
+def test_first_response_from_a_member_is_relayed_regardless_of_its_status(
     harness, read, status
 ):
     client = harness.send("GET /v2/keys/a")
@@ -103,7 +103,9 @@ def test_any_method_fails_over_after_a_connection_failure(harness, method):
 
 
 @pytest.mark.parametrize("method", ["GET", "HEAD"])
-def test_read_fails_over_when_the_response_is_lost(harness, read, method):
+def test_read_request_fails_over_to_the_next_member_if_the_response_is_lost(
+    harness, read, method
+):
     client = harness.send(f"{method} /v2/keys/a")
     harness.upstream.last.fail(ResponseLostError("reset"))
     assert harness.endpoints.available() == (TWO, THREE)
@@ -134,7 +136,9 @@ def test_no_available_endpoint_gives_503(make_harness):
     assert response["Content-Type"] == "application/json"
 
 
-def test_failure_of_all_endpoints_gives_502_and_then_503(harness, read):
+def test_proxy_returns_502_when_all_members_fail_and_503_for_the_next_request(
+    harness, read
+):
     client = harness.send("PUT /v2/keys/a")
     for _ in range(3):
         harness.upstream.last.fail(RequestNotSentError("refused"))
@@ -152,7 +156,9 @@ def test_client_disconnect_cancels_the_forwarded_request(harness):
     assert harness.endpoints.available() == (ONE, TWO, THREE)
 
 
-def test_half_closed_client_does_not_wait_for_a_hung_member(harness):
+def test_client_half_close_cancels_a_forwarded_request_that_has_no_response_yet(
+    harness,
+):
     client = harness.connect().send("GET /a HTTP/1.1\r\nHost: kvd\r\n\r\n" * 2)
     client.protocol.readConnectionLost()
     assert [pending.cancelled for pending in harness.upstream.requests] == [True]
@@ -161,7 +167,7 @@ def test_half_closed_client_does_not_wait_for_a_hung_member(harness):
     assert not harness.site.connections
 
 
-def test_half_closed_client_does_not_wait_for_the_rest_of_a_response(harness):
+def test_client_half_close_stops_a_partly_relayed_response(harness):
     client = harness.send("GET /a")
     source = harness.upstream.last.respond(length=9)
     source.receiver.piece(b"half")
@@ -186,7 +192,7 @@ def test_request_body_is_read_completely_before_forwarding(harness):
     assert b"Transfer-Encoding" not in dict(request.fields)
 
 
-def test_any_method_may_have_a_body(harness):
+def test_body_of_a_get_request_is_forwarded(harness):
     harness.send("GET /v2/keys/a", b"abc")
     assert harness.upstream.last.question.body == b"abc"
 
@@ -299,7 +305,7 @@ def test_slow_client_pauses_reading_from_the_member(harness):
     assert source.output == ["pause", "resume"]
 
 
-def test_proxy_pauses_reading_from_the_member_at_once_if_the_client_is_not_reading(
+def test_proxy_does_not_start_reading_a_response_while_its_client_is_not_reading(
     harness,
 ):
     client = harness.connect()
@@ -319,7 +325,7 @@ def test_client_disconnect_closes_the_watch_on_the_member(harness):
     source.receiver.broken("late")
 
 
-def test_half_closed_client_stops_receiving_a_watch(harness):
+def test_client_half_close_ends_a_relayed_watch_cleanly(harness):
     client = harness.send(WATCH)
     source = harness.upstream.last.respond()
     assert client.output
@@ -329,7 +335,7 @@ def test_half_closed_client_stops_receiving_a_watch(harness):
     assert client.end == "closed"
 
 
-def test_member_disconnect_aborts_the_client_connection(harness):
+def test_member_disconnect_during_a_watch_aborts_the_client_connection(harness):
     client = harness.send(WATCH)
     source = harness.upstream.last.respond()
     source.receiver.piece(b"1\n")
@@ -452,7 +458,7 @@ def test_shutdown_aborts_responses_that_do_not_finish(harness):
     assert client.end == "aborted"
 
 
-def test_shutdown_waits_for_a_watch_whose_response_headers_have_not_arrived(harness):
+def test_watch_whose_headers_arrive_during_shutdown_is_ended_cleanly(harness):
     client = harness.send(WATCH)
     harness.site.drain(5.0)
     harness.upstream.last.respond()

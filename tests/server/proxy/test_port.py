@@ -48,7 +48,9 @@ def test_options_request_with_an_asterisk_target_is_served_by_the_proxy(harness)
 
 
 @pytest.mark.parametrize("method", ["GET", "PUT", "OPTIONS"])
-def test_unclean_path_is_redirected_before_other_checks(make_harness, method):
+def test_path_with_a_double_slash_is_redirected_even_by_a_read_only_proxy(
+    make_harness, method
+):
     for mode in ("on", "readonly"):
         harness = make_harness(ONE, proxy=mode)
         response = harness.fetch(f"{method} /v2//keys/a?x=1")

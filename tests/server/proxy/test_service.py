@@ -189,7 +189,7 @@ def test_restarted_proxy_queries_the_saved_peer_urls(harness):
     harness.stop()
 
 
-def test_peer_urls_can_be_passed_to_the_service(harness):
+def test_proxy_queries_the_peer_urls_passed_to_its_constructor(harness):
     harness.start(peer_urls=["http://10.9.9.9:2380"])
     assert harness.pending_connections() == [("10.9.9.9", 2380)]
     harness.stop()

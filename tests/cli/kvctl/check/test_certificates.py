@@ -102,7 +102,7 @@ def test_private_key_that_does_not_match_the_certificate_is_reported_as_a_proble
 
 
 @pytest.mark.parametrize("key", [b"", b"no key", CA.certificate_pem])
-def test_unreadable_private_key_is_a_problem(files, key):
+def test_unreadable_private_key_is_reported_as_a_problem(files, key):
     assert problem_messages(files(key=key)) == [
         "--key-file contains no readable private key"
     ]
@@ -178,7 +178,7 @@ def test_hostname_mismatch_message_says_when_the_certificate_has_no_host_names()
     )
 
 
-def test_failed_handshake_is_a_problem():
+def test_failed_tls_handshake_is_reported_as_a_problem():
     (found,) = check_member_certificates(
         {"https://m1:1": HandshakeResult(b"", "refused")}, now=NOW
     )
@@ -189,7 +189,7 @@ def test_unparsable_server_certificate_is_ignored():
     assert list(check_member_certificates({"u": HandshakeResult(b"x")}, now=NOW)) == []
 
 
-def test_expiring_certificates_in_member_metrics_are_reported():
+def test_certificate_expiry_that_members_expose_in_their_metrics_is_reported():
     metrics = {
         "kvd_certificate_days_left{file=server.pem}": 200,
         "kvd_certificate_days_left{file=peer.pem}": 3.2,

@@ -69,7 +69,7 @@ def test_check_returns_the_loaded_config():
         ({"heartbeat-interval": 100, "election-timeout": 200}, "election-timeout"),
     ],
 )
-def test_startup_error_is_reported_as_problem(text, words):
+def test_config_error_that_would_prevent_startup_is_reported_as_a_problem(text, words):
     assert words in messages(text, Level.PROBLEM)[0]
 
 
@@ -80,13 +80,13 @@ def test_unknown_option_is_reported_as_warning():
     )
 
 
-def test_config_error_does_not_raise_the_severity_of_other_warnings():
+def test_unknown_option_stays_a_warning_when_another_option_is_invalid():
     both = {"no-such-option": 1, "election-timeout": "x"}
     assert len(messages(both, Level.WARNING)) == 1
     assert len(messages(both, Level.PROBLEM)) == 1
 
 
-def test_loopback_peer_url_in_multi_host_cluster_is_a_problem():
+def test_loopback_peer_url_in_a_multi_host_cluster_is_reported_as_a_problem():
     text = cluster_config("127.0.0.1", "10.0.0.2", "10.0.0.3")
     (line,) = messages(text, Level.PROBLEM)
     assert line.startswith("m1: the advertised peer URL is a loopback address")
@@ -118,7 +118,7 @@ def test_listening_on_all_interfaces_is_reported_as_a_warning():
     )
 
 
-def test_check_warns_about_peers_without_certificates_even_over_https():
+def test_check_warns_if_https_peers_need_no_client_certificate():
     text = cluster_config(
         "10.0.0.1",
         "10.0.0.2",

@@ -38,7 +38,7 @@ def test_move_skips_the_v2_api_if_it_is_disabled_and_no_keys_would_be_lost(
     assert "does not serve the v2 API" in clusters.messages[0]
 
 
-def test_move_does_not_skip_v2_keys_that_the_target_cannot_store(clusters):
+def test_move_fails_if_the_source_has_v2_keys_but_the_target_has_v2_disabled(clusters):
     clusters.source.result_of(clusters.source.v2.set("/a", "1"))
     with pytest.raises(CommandError, match="target does not serve the v2 API"):
         selected_apis(clusters, "target")

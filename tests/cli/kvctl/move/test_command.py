@@ -48,7 +48,7 @@ def test_migration_clients_connect_only_to_the_given_urls():
             member.result_of(client.close())
 
 
-def test_unreachable_cluster_fails_after_short_initial_wait(clusters):
+def test_move_fails_within_seconds_if_a_cluster_is_unreachable(clusters):
     target = clusters.target
     target.member.stop()
     reaching = clusters.start(check_reachable("to", target.side))

@@ -30,7 +30,7 @@ def test_comparison_tolerates_only_small_ttl_differences(source, target, same):
     assert comparison.different.count == (not same)
 
 
-def test_key_about_to_expire_may_be_missing_on_one_cluster():
+def test_key_about_to_expire_is_not_a_difference_if_only_one_cluster_has_it():
     comparison = Comparison(1)
     assert comparison.add(Record(b"a", b"1", ttl=2), None) is None
     assert comparison.add(None, Record(b"a", b"1", ttl=2)) is None

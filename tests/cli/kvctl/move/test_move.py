@@ -57,7 +57,9 @@ def test_v2_tree_is_migrated_with_ttls(clusters):
         assert ttl - 10 < left <= ttl
 
 
-def test_existing_target_directory_gets_source_ttl(clusters):
+def test_directory_that_already_exists_on_the_target_gets_its_ttl_from_the_source(
+    clusters,
+):
     source, target = clusters.source, clusters.target
     source.result_of(source.v2.mkdir("/brief", ttl=500))
     source.result_of(source.v2.mkdir("/plain"))
@@ -96,7 +98,9 @@ def test_writes_during_migration_reach_the_target(clusters):
     assert target.tree() == source.tree() == {"/new": "2"}
 
 
-def test_mirrored_lease_keeps_its_id_and_lives_as_long_as_the_source_lease(clusters):
+def test_lease_copied_to_the_target_keeps_its_id_and_lives_as_long_as_on_the_source(
+    clusters,
+):
     source, target = clusters.source, clusters.target
     lease = source.result_of(source.v3.lease(3))
     source.result_of(source.v3.put("/session", "ann", lease=lease))
@@ -213,7 +217,9 @@ def lose_data(cluster):
 
 
 @pytest.mark.parametrize("api", [2, 3])
-def test_source_data_loss_does_not_delete_target_keys(clusters, api):
+def test_migration_does_not_delete_target_keys_if_the_source_has_lost_its_data(
+    clusters, api
+):
     source, target = clusters.source, clusters.target
     for number in range(9):
         put_all(source, {f"/{number}": "1"})
@@ -272,7 +278,9 @@ def test_target_with_existing_keys_requires_the_delete_others_flag(clusters, api
         clusters.run_migration(clusters.move(api, back=True))
 
 
-def test_migration_from_the_target_of_an_unfinished_migration_is_rejected(clusters):
+def test_source_cluster_that_is_itself_an_unfinished_migration_target_is_rejected(
+    clusters,
+):
     put_all(clusters.source, {"/a": "1"})
     start_and_sync(clusters, 3)
     with pytest.raises(CommandError, match="are not swapped"):
@@ -314,7 +322,9 @@ class OversizedSource(V3Store):
             yield attrs.evolve(item, value=b"x" * (12 << 20))
 
 
-def test_switchover_waits_for_a_writer_that_pauses_less_than_the_quiet_period(clusters):
+def test_switchover_waits_until_the_source_has_had_no_writes_for_the_quiet_period(
+    clusters,
+):
     source = clusters.source
     put_all(source, {"/a": "1"})
     move = clusters.move(2, 3, quiet=4)
@@ -328,7 +338,7 @@ def test_switchover_waits_for_a_writer_that_pauses_less_than_the_quiet_period(cl
     switch_over(clusters, move, results)
 
 
-def test_deletes_of_leased_keys_count_as_writes_during_switchover(clusters):
+def test_explicit_delete_of_a_leased_key_on_the_source_delays_the_switchover(clusters):
     source = clusters.source
     source.result_of(source.side.call("lease/grant", ID=1, TTL=600))
     for number in range(5):
@@ -344,7 +354,7 @@ def test_deletes_of_leased_keys_count_as_writes_during_switchover(clusters):
     switch_over(clusters, move, results)
 
 
-def test_keys_are_rewritten_if_lease_expires_only_on_the_target(
+def test_leased_keys_are_copied_again_if_their_lease_is_lost_only_on_the_target(
     clusters,
 ):
     source, target = clusters.source, clusters.target
@@ -371,7 +381,7 @@ def test_writes_outside_the_migrated_prefix_do_not_delay_the_switchover(clusters
     assert clusters.target.tree() == {"/app": None, "/app/a": "1"}
 
 
-def test_large_migration_reports_a_difference_if_the_target_rejects_an_overwrite(
+def test_migration_of_a_large_store_is_reported_as_unequal_if_a_write_is_rejected(
     clusters,
 ):
     source, target = clusters.source, clusters.target
@@ -438,7 +448,9 @@ def test_copied_ttl_is_reduced_by_the_time_spent_reading_the_source(clusters):
     switch_over(clusters, move, results)
 
 
-def test_hidden_key_survives_recreation_of_its_directory(clusters):
+def test_hidden_v2_key_is_copied_again_after_its_parent_directory_is_recreated(
+    clusters,
+):
     source, target = clusters.source, clusters.target
     source.result_of(source.v2.set_dir("/app", ttl=100))
     source.result_of(source.v2.set("/app/_x", "1"))
@@ -452,7 +464,7 @@ def test_hidden_key_survives_recreation_of_its_directory(clusters):
     assert target.result_of(target.v2.get("/app/_x")).node.value == "1"
 
 
-def test_oversized_responses_are_read_in_smaller_parts():
+def test_migration_reads_smaller_pages_if_a_response_is_too_large():
     with closing(TwoClusters(Limits(body_bytes_max=3000, request_seconds=30))) as both:
         source = both.source
         for number in range(12):
@@ -466,7 +478,7 @@ def test_oversized_responses_are_read_in_smaller_parts():
         assert both.target.values_by_key() == source.values_by_key()
 
 
-def test_non_utf8_v2_values_are_reported_as_unequal_but_migration_can_be_rerun(
+def test_non_utf8_v2_value_makes_the_migration_report_a_difference_on_every_run(
     clusters,
 ):
     """The v2 API returns invalid UTF-8 as U+FFFD."""
@@ -493,7 +505,9 @@ class SourceLosingData(V3Store):
         return 1, ""
 
 
-def test_source_data_loss_during_comparison_deletes_nothing(clusters):
+def test_no_target_key_is_deleted_if_the_source_loses_its_data_during_a_comparison(
+    clusters,
+):
     source, target = clusters.source, clusters.target
     for item in (source, target):
         put_all(item, {f"/{number}": "1" for number in range(9)})
@@ -566,7 +580,9 @@ class RejectingTarget(V3Store):
         await super().import_records(records)
 
 
-def test_rejected_key_is_reported_and_other_keys_are_migrated(clusters):
+def test_key_that_the_target_rejects_is_reported_while_other_keys_are_migrated(
+    clusters,
+):
     put_all(clusters.source, {"/a": "1", "/b": "1"})
     move = clusters.move(3)
     sides = clusters.source.side, clusters.target.side
@@ -641,7 +657,7 @@ class LateExpiryTarget(V3Store):
         return await super().count() + (self.counts == 1)
 
 
-def test_expiry_during_switchover_does_not_force_full_comparison(clusters):
+def test_key_expiry_during_the_switchover_does_not_force_comparing_all_keys(clusters):
     source, target = clusters.source, clusters.target
     for item in (source, target):
         put_all(item, {f"/{number}": "1" for number in range(9)})
@@ -686,7 +702,9 @@ class WriteOnCloseWatch:
             self._store = None
 
 
-def test_write_just_before_final_comparison_is_migrated(clusters):
+def test_source_write_just_before_the_final_comparison_still_reaches_the_target(
+    clusters,
+):
     source, target = clusters.source, clusters.target
     for item in (source, target):
         put_all(item, {f"/{number}": "1" for number in range(9)})
@@ -729,7 +747,7 @@ def test_key_whose_lease_just_expired_does_not_count_as_a_cluster_difference(clu
     assert target.values_by_key() == {"/a": "1"}
 
 
-def test_key_lost_on_the_target_forces_a_comparison_of_all_keys(
+def test_key_deleted_on_the_target_during_the_switchover_is_copied_again(
     clusters,
 ):
     source, target = clusters.source, clusters.target

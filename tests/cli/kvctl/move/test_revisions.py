@@ -129,7 +129,7 @@ def assert_history_is_gone(cluster, api, after):
 @apis
 @targets
 @pytest.mark.parametrize("other_writes", [0, 10, 90])
-def test_revisions_or_their_order_are_preserved_on_a_target_with_earlier_writes(
+def test_migration_to_a_previously_used_target_preserves_revisions_or_their_order(
     clusters, api, imports, other_writes
 ):
     random = Random(other_writes)
@@ -227,7 +227,7 @@ def test_migration_catches_up_even_if_the_source_is_faster_than_the_target(
 
 
 @targets
-def test_merging_changes_does_not_reorder_key_writes_and_their_directorys_deletion(
+def test_batched_changes_keep_their_order_around_the_deletion_of_a_v2_directory(
     clusters, imports
 ):
     source = clusters.source
@@ -248,7 +248,7 @@ def test_merging_changes_does_not_reorder_key_writes_and_their_directorys_deleti
 
 @apis
 @targets
-def test_a_resumed_move_notices_keys_that_were_rewritten_with_the_same_value(
+def test_resumed_migration_updates_the_revisions_of_keys_whose_value_is_unchanged(
     clusters, api, imports
 ):
     source = clusters.source
@@ -306,7 +306,7 @@ def test_watcher_that_resumes_on_the_target_gets_a_compacted_error(
 
 @apis
 @targets
-def test_migration_from_restored_cluster_warns_if_target_revision_is_lower(
+def test_migration_warns_if_the_target_revision_cannot_be_raised_above_the_source(
     clusters, api, imports
 ):
     jump_to_revision(clusters.source, api, RESTORED)
@@ -320,7 +320,9 @@ def test_migration_from_restored_cluster_warns_if_target_revision_is_lower(
 
 
 @apis
-def test_restoring_the_source_aborts_the_migration(clusters, api):
+def test_migration_aborts_if_the_source_is_restored_from_a_backup_meanwhile(
+    clusters, api
+):
     move = clusters.move(api, when_equal=False)
     results = start(clusters, move)
     clusters.until(lambda: move.migrators[0].is_in_sync)
@@ -348,7 +350,7 @@ def test_target_keys_are_rewritten_if_their_revisions_are_lower_than_on_the_sour
 
 
 @pytest.mark.parametrize(("key", "is_new"), [(KEYS[0], False), (KEYS[-1], True)])
-def test_switchover_compares_all_keys_again_only_if_an_old_key_is_rewritten(
+def test_switchover_compares_all_keys_only_if_it_had_to_rewrite_a_preexisting_key(
     clusters, key, is_new
 ):
     source, target = clusters.source, clusters.target
@@ -384,7 +386,7 @@ class IgnoresWrites(OldV3Store):
 
 
 @pytest.mark.parametrize("kind", [IgnoresRevisions, IgnoresWrites])
-def test_clusters_with_equal_values_but_different_revision_order_are_not_equal(
+def test_clusters_are_unequal_if_their_keys_match_but_were_written_in_another_order(
     clusters, kind
 ):
     for cluster, keys in ((clusters.source, "ab"), (clusters.target, "ba")):
@@ -396,7 +398,7 @@ def test_clusters_with_equal_values_but_different_revision_order_are_not_equal(
     assert not clusters.run_migration(move, delete_others=True).is_equal
 
 
-def test_hidden_keys_and_directories_keep_their_indexes(clusters):
+def test_migration_preserves_the_v2_indexes_of_hidden_keys_and_directories(clusters):
     source, target = clusters.source, clusters.target
     for key in ("/other", "/app/_x/a", "/app/b", "/app/_x/c"):
         source.result_of(source.v2.set(key, "1"))
@@ -410,7 +412,7 @@ def test_hidden_keys_and_directories_keep_their_indexes(clusters):
 
 
 @pytest.mark.parametrize("index", [50, RESTORED])
-def test_v2_to_v3_migration_keeps_key_order_and_ends_above_the_v2_index(
+def test_v2_to_v3_migration_keeps_key_order_and_raises_the_revision_above_the_index(
     clusters, index
 ):
     cluster, side = clusters.source, clusters.source.side

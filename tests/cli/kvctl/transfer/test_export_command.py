@@ -50,7 +50,7 @@ def test_export_reads_whole_tree_in_one_quorum_request():
     assert "1 records are marked as lossy" in result.err
 
 
-def test_export_warns_about_keys_stored_under_the_other_api_version():
+def test_export_of_v2_keys_warns_that_existing_v3_keys_are_not_included():
     result = run("export -", TREE, keys_of_v3="3")
     left_out = (
         "kvctl: 3 keys of the v3 API were not exported; use kvctl --api 3 export "
@@ -103,7 +103,7 @@ def test_failed_export_leaves_old_file_unchanged(tmp_path):
     assert os.listdir(tmp_path) == ["x"]
 
 
-def test_an_export_does_not_write_into_a_file_prepared_by_another_user(tmp_path):
+def test_export_does_not_reuse_a_temporary_file_planted_by_another_user(tmp_path):
     (tmp_path / "x.tmp").write_text("mine")
     (tmp_path / "x.tmp").chmod(0o666)
     assert run(f"export {tmp_path / 'x'}", TREE).status == 0
@@ -139,7 +139,7 @@ def test_export_to_a_directory_fails(tmp_path):
     assert result.err == f"export: {tmp_path}: is a directory\n"
 
 
-def test_unreadable_export_response_suggests_the_piecewise_flag():
+def test_export_suggests_the_piecewise_flag_if_the_response_cannot_be_parsed():
     result = fake_transport.run("export -", b"<html>")
     assert result.status == 4
     assert result.err.endswith(

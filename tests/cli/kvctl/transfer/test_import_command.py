@@ -42,7 +42,7 @@ def run_import(store, line="import -", text=None):
     return run_command(context)
 
 
-def test_import_restores_keys_and_omits_records_that_lost_bytes_on_export(store):
+def test_import_skips_records_whose_invalid_utf8_was_replaced_during_export(store):
     result = run_import(store)
     assert result.status == 1
     assert result.out == "4 created, 1 left out; 5 in the file\n"
@@ -55,7 +55,7 @@ def test_import_restores_keys_and_omits_records_that_lost_bytes_on_export(store)
     }
 
 
-def test_import_with_lossy_and_prefix_flags_writes_all_records_under_the_new_prefix(
+def test_import_with_the_lossy_and_prefix_flags_writes_all_keys_under_the_new_prefix(
     store,
 ):
     result = run_import(store, "import - --lossy --prefix other")
@@ -120,7 +120,7 @@ def test_ctrl_c_during_import_is_reraised(store):
         run_import(store, "import - --jobs 1")
 
 
-def test_an_empty_export_is_imported_by_doing_nothing(store):
+def test_importing_an_empty_export_succeeds_and_writes_nothing(store):
     result = run_import(store, text=export_file())
     assert (result.status, result.out) == (0, "nothing imported; 0 in the file\n")
 

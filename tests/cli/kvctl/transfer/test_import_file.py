@@ -83,7 +83,7 @@ def test_missing_header_is_reported_once():
     assert found == ["line 1: expected the header of an export on the first line"]
 
 
-def test_key_that_only_shares_a_string_prefix_is_outside_the_exported_directory():
+def test_key_pa_is_rejected_as_outside_the_exported_directory_p():
     assert (
         "outside the exported prefix /p"
         in problems(HEADER, Record(b"/pa", b""), EndMarker(1))[0]
@@ -97,7 +97,7 @@ def test_root_directory_record_is_rejected():
     )
 
 
-def test_keys_made_identical_by_lossy_utf8_decoding_are_not_reported_as_duplicates():
+def test_keys_that_look_equal_after_replacing_invalid_utf8_are_not_duplicates():
     same = Record("/p/\ufffd".encode(), b"", lossy=True)
     assert validate_file(export_file(HEADER, same, same, EndMarker(2))) == (HEADER, 2)
 

@@ -69,7 +69,7 @@ def test_import_counts_outcomes_and_reports_progress_after_each_batch_of_records
     assert steps == [4, 8, 9]
 
 
-def test_records_read_ahead_of_the_writes_are_limited_by_the_number_of_jobs():
+def test_import_reads_only_a_few_records_per_thread_ahead_of_its_writes():
     done, ahead = [], []
 
     def read():
@@ -121,7 +121,7 @@ def test_conflict_stops_import_and_records_last_completed_line():
     assert import_run.counts[ImportOutcome.CONFLICT] == 1
 
 
-def test_import_that_continues_past_conflicts_counts_them_and_lists_the_first_ones():
+def test_import_without_stop_at_conflict_counts_conflicts_and_lists_the_first_few():
     import_run = make_import_run(lambda _: ImportOutcome.CONFLICT, stop=False)
     import_run.run(keys(NOTES_MAX + 5))
     assert import_run.counts == {ImportOutcome.CONFLICT: NOTES_MAX + 5}

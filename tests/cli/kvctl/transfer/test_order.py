@@ -30,7 +30,7 @@ def test_keys_are_imported_in_creation_order_by_default(flags, expected):
     assert list(store.nodes) == expected
 
 
-def test_only_keys_of_one_revision_are_written_concurrently():
+def test_import_writes_keys_concurrently_only_if_they_share_a_create_revision():
     groups = []
     running = make_import_run(
         lambda _: ImportOutcome.CREATED, done=groups.append, ordered=True

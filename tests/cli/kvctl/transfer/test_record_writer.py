@@ -105,7 +105,7 @@ def test_directory_is_never_replaced_by_a_key(store):
 
 
 @pytest.mark.parametrize("dry", [False, True])
-def test_key_in_place_of_parent_directory_is_a_conflict(store, dry):
+def test_importing_a_key_whose_parent_is_not_a_directory_is_a_conflict(store, dry):
     store.put("/a", b"1")
     record = v2_record("/a/b", b"2")
     assert make_writer(store, dry=dry).put(record) is ImportOutcome.CONFLICT
@@ -128,7 +128,7 @@ def test_a_dry_run_writes_nothing(store):
     assert {method for method, _, _ in store.sent} == {"GET"}
 
 
-def test_record_that_lost_bytes_on_export_is_omitted_unless_requested(store):
+def test_record_with_replaced_invalid_utf8_is_skipped_without_the_lossy_flag(store):
     record = v2_record("/a", "\ufffd".encode(), lossy=True)
     assert make_writer(store).put(record) is ImportOutcome.LEFT_OUT
     assert store.sent == []
@@ -150,7 +150,7 @@ def test_url_special_characters_in_keys_are_preserved(store):
         assert store.nodes[key] == (b"&=+%", False)
 
 
-def test_concurrently_deleted_key_is_created_on_retry(store):
+def test_import_retries_the_create_if_the_existing_key_is_deleted_meanwhile(store):
     store.next = [
         error_response(105, "Key already exists"),
         error_response(100, "Key not found"),
@@ -170,13 +170,15 @@ def test_concurrently_deleted_key_is_created_on_retry(store):
         (make_response(400, b"[]"), r"^400: \[\]"),
     ],
 )
-def test_rejected_write_raises_server_error_message(store, response, words):
+def test_rejected_write_raises_an_error_with_the_message_from_the_server(
+    store, response, words
+):
     store.next = [response]
     with pytest.raises(ClientError, match=words):
         make_writer(store).put(v2_record("/a", b"1"))
 
 
-def test_empty_response_is_an_invalid_response(store):
+def test_empty_http_response_to_an_import_write_raises_invalid_response(store):
     store.next = [make_response(200, b"")]
     with pytest.raises(
         InvalidResponse, match="probably not valid etcd cluster endpoint"
@@ -184,7 +186,7 @@ def test_empty_response_is_an_invalid_response(store):
         make_writer(store).put(v2_record("/a", b"1"))
 
 
-def test_key_that_becomes_a_directory_during_replace_is_a_conflict(store):
+def test_overwrite_is_a_conflict_if_the_key_becomes_a_directory_meanwhile(store):
     store.put("/a", b"1")
     store.next = [error_response(105, ""), store.send("GET", "/v2/keys/a", b"")]
     store.nodes["/a"] = (None, False)
@@ -192,14 +194,14 @@ def test_key_that_becomes_a_directory_during_replace_is_a_conflict(store):
     assert put(v2_record("/a", b"2")) is ImportOutcome.CONFLICT
 
 
-def test_replacement_of_invalid_utf8_matches_that_of_the_v2_server():
+def test_invalid_utf8_is_replaced_byte_by_byte_as_the_v2_server_does():
     # Like Go, replace each byte of this truncated UTF-8 sequence separately.
     text = b"\xf0\x9f\x98".decode(errors="surrogateescape")
     assert encode_with_replacement(text) == ("\ufffd" * 3).encode()
     assert encode_with_replacement("ä") == "ä".encode()
 
 
-def test_key_with_replaced_invalid_utf8_and_an_empty_value_is_imported_idempotently(
+def test_empty_key_with_a_replacement_character_in_its_name_imports_idempotently(
     store,
 ):
     record = v2_record("/\ufffd", b"")

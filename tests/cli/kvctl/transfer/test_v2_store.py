@@ -55,7 +55,7 @@ def read_piecewise(*responses):
     return records, [target.partition("?")[0] for _, target, _ in requested]
 
 
-def test_exported_keys_are_sorted_and_nonempty_directories_get_no_record():
+def test_export_lists_keys_in_order_and_omits_directories_that_contain_keys():
     tree = root(
         directory("/a", leaf("/a/1"), directory("/a/2", leaf("/a/2/x"))), leaf("/b")
     )
@@ -139,7 +139,7 @@ def test_non_recursive_export_tolerates_a_deleted_or_replaced_directory():
     assert found == [v2_record("/b", b"now")]
 
 
-def test_unreadable_directory_with_a_non_utf8_name_is_exported_and_marked_lossy():
+def test_directory_with_a_non_utf8_name_is_exported_as_lossy_if_it_cannot_be_read():
     found, _ = read_piecewise(
         {"dir": True, "nodes": [{"key": "/a\ufffd", "dir": True}]}, NOT_FOUND
     )

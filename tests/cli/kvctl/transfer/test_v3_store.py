@@ -45,7 +45,7 @@ def make_writer(*responses):
     ), context.transport.sent
 
 
-def test_imported_keys_share_one_lease_that_a_second_run_reuses():
+def test_import_grants_a_shared_lease_once_and_reuses_its_id_when_run_again():
     exists = error_response("lease already exists")
     first, requested = make_writer({}, CREATED, CREATED)
     assert [first.put(RECORD), first.put(RECORD)] == [ImportOutcome.CREATED] * 2
@@ -111,7 +111,7 @@ def test_v3_export_lines_round_trip_and_are_validated():
             decode(f'{{"key":"a",{fields}}}'.encode(), "3")
 
 
-def test_file_exported_from_the_other_api_version_suggests_the_right_import_command():
+def test_importing_a_v2_export_as_v3_or_the_reverse_suggests_the_right_api_flag():
     for header, api, other in (
         (HEADER, "2", "3"),
         (Header(prefix="/", index=1), "3", "2"),

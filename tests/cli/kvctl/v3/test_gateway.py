@@ -59,7 +59,7 @@ def test_credentials_are_ignored_when_auth_is_disabled():
     assert len(logins(transport)) == 1
 
 
-def test_lost_response_retries_reads_but_not_writes():
+def test_reads_but_not_writes_are_retried_after_a_lost_response():
     lost = EndpointFailed("http://m1", "cut off")
     v3, transport = make_gateway(lost, auth=None)
     with pytest.raises(CommandError, match="cut off"):
@@ -70,7 +70,7 @@ def test_lost_response_retries_reads_but_not_writes():
     assert transport.endpoints == ["http://m1", "http://m2"]
 
 
-def test_error_from_a_server_without_the_v3_api_suggests_the_gateway_option():
+def test_404_for_a_v3_call_suggests_enabling_the_grpc_gateway():
     v3, _ = make_gateway((404, b"404 page not found"), auth=None)
     with pytest.raises(
         CommandError, match="not valid JSON: b'404 page not found'"
@@ -87,7 +87,7 @@ def test_error_from_a_server_without_the_v3_api_suggests_the_gateway_option():
         ("etcdserver: permission denied: v2 authentication is enabled", "a v2 user"),
     ],
 )
-def test_denied_v3_call_hints_at_the_needed_credentials(message, hint):
+def test_permission_error_includes_a_hint_about_the_required_credentials(message, hint):
     v3, _ = make_gateway((400, {"message": message}), auth=None)
     with pytest.raises(CommandError) as caught:
         v3.call("kv/range", {})
@@ -102,7 +102,7 @@ def test_write_that_a_learner_rejects_is_sent_to_the_next_endpoint(status):
     assert transport.endpoints == ["http://m1", "http://m2"]
 
 
-def test_etcd_gateway_rejecting_a_client_certificate_is_explained():
+def test_error_explains_that_the_etcd_gateway_rejects_client_certificates():
     body = b"CommonName of client sending a request against gateway will be ignored"
     v3, _ = make_gateway((400, body), auth=None)
     with pytest.raises(CommandError, match="pass --user and a certificate without"):

@@ -34,7 +34,7 @@ class PagingGateway:
         return {"header": header, "kvs": [found], "more": found is not self.kvs[-1]}
 
 
-def test_all_pages_are_read_at_the_first_pages_revision():
+def test_paged_listing_reads_every_page_at_the_revision_of_the_first_page():
     pages = PagingGateway("/a", "/b", "/c")
     assert list(scan_prefix(pages, b"/", values=True)) == pages.kvs
     assert pages.sent == [(b"/", 0), (b"/a\0", 7), (b"/b\0", 7)]
@@ -44,7 +44,9 @@ def test_all_pages_are_read_at_the_first_pages_revision():
     ("prefix", "end"),
     [(b"/a/", b"/a0"), (b"a\xff\xff", b"b"), (b"\xff", b"\0"), (b"", b"\0")],
 )
-def test_prefix_range_end_is_first_key_without_the_prefix(prefix, end):
+def test_range_end_of_a_prefix_is_the_smallest_key_after_all_keys_with_that_prefix(
+    prefix, end
+):
     assert prefix_range_end(prefix) == end
 
 

@@ -71,7 +71,7 @@ def test_keep_alive_renews_lease_until_it_expires(gateway):
     assert ended == (0, lines.format("0000000000000007"), "")
 
 
-def test_put_of_a_value_from_an_old_revision_does_not_overwrite_a_concurrent_change(
+def test_put_from_revision_does_not_overwrite_a_concurrent_change(
     gateway,
 ):
     gateway.lines = [[{"kvs": [{"value": "b2xk"}]}], [{}]]
