@@ -915,7 +915,7 @@ def test_simulator_finds_member_that_expires_keys_by_its_own_clock():  # K01
 
         def expire_here(self):
             now = self.my_time_ns()
-            for _, body in self.watched.due(now):
+            for _, body in self.watched.due_requests(now):
                 self.watched._run.v2.apply(index=0, time_ns=now, body=body)
 
     expect(
