@@ -72,13 +72,15 @@ class MissedChanges:
 
 class EmulatedV2Write(NamedTuple):
     """
-    A write that etcd would make to its v2 store for membership or auth data.
+    A write that etcd would make to its v2 store to record a member or auth change.
 
-    As in etcd, it consumes one etcd index and one slot of the event history. ``key`` is
-    in etcd's internal namespace, for example ``/0/version``. A get only affects the
-    statistics.
+    kvd keeps that data elsewhere, but emulates the side effects that v2 clients can
+    see. The write advances ``X-Etcd-Index``, takes one slot in the watch history, and
+    is counted in the store statistics.
 
-    :ivar ok: False if the write would fail in etcd, which only affects the statistics.
+    :ivar key: the key in etcd's internal namespace, for example ``/0/version``.
+    :ivar ok: False if the operation would fail in etcd. A failed operation, like a get,
+        affects only the statistics.
     """
 
     action: str  # The v2 store operation: create, set, update, delete or get.
@@ -199,19 +201,25 @@ class StateMachine(Protocol):
 
 
 class V2WriteSource(Protocol):
-    """A state machine for data that etcd keeps in its v2 store, such as members."""
+    """
+    A state machine whose changes etcd would record as writes to its v2 store.
+
+    kvd emulates those writes, so that the v2 index advances as it does in etcd.
+    """
 
     def take_v2_writes(self) -> Sequence[EmulatedV2Write]:
         """
-        Return and clear the v2 store writes that etcd would have made for this data.
+        Return and clear the pending writes that the v2 store must emulate to match
+        etcd.
         """
 
 
 class V2WriteSourceBase:
     """
-    Base class for state machines whose data etcd keeps in its v2 store.
+    The base class of the membership and v2 auth state machines.
 
-    They have no watchers, and nothing in them expires.
+    It collects the writes that etcd would make to its v2 store for their changes. These
+    state machines have no watchers, and nothing in them expires.
     """
 
     def __init__(self) -> None:
@@ -219,14 +227,15 @@ class V2WriteSourceBase:
 
     def take_v2_writes(self) -> list[EmulatedV2Write]:
         """
-        Return and clear the v2 store writes that etcd would have made for this data.
+        Return and clear the pending writes that the v2 store must emulate to match
+        etcd.
         """
         writes, self._writes = self._writes, []
         return writes
 
     def emulate_v2_writes(self, writes: Sequence[EmulatedV2Write]) -> None:
         """
-        Ignore member and auth changes, which only the v2 store mirrors as etcd does.
+        Do nothing. Only the v2 store records member and auth changes as key writes.
         """
 
     def publish(self, is_paused: bool = False) -> bool:
@@ -246,7 +255,8 @@ class FeatureLevelAware(Protocol):
     """
     A state machine whose request or snapshot formats depend on the feature level.
 
-    Only the cluster's level decides which formats it accepts and writes.
+    During a rolling upgrade, it must use only the formats of the cluster's level, even
+    if the local release supports newer ones.
     """
 
     def required_feature_level(self, body: bytes) -> int:
@@ -272,7 +282,9 @@ class Checksummable(Protocol):
 
 
 class StateMachineWithRevisions(Protocol):
-    """A state machine that numbers its changes for watchers and fencing tokens."""
+    """
+    A state machine that gives each change an increasing number: a revision or index.
+    """
 
     @property
     def revision(self) -> int:
@@ -282,7 +294,7 @@ class StateMachineWithRevisions(Protocol):
         """
         Jump to a higher revision, keeping the current keys and discarding all history.
 
-        Watchers that wait for an earlier revision are canceled.
+        Watchers that still need an earlier revision are canceled.
         """
 
 

@@ -14,7 +14,8 @@ from kvd.store.bbolt import bolt_format as bolt
 
 PAGE_BYTES: Final = 4096
 _FREE_LIST_PAGE, _ROOT_BUCKET_PAGE, _FIRST_PAGE = 2, 3, 4
-# The number of key-value pairs encoded between two yields, about 1 ms of work.
+# The number of key-value pairs to encode (about 1 ms of work) before yielding to the
+# reactor.
 _STEP_ITEMS: Final = 256
 
 ItemBatches: TypeAlias = Callable[[], Iterator[list[tuple[bytes, bytes]]]]
@@ -81,7 +82,8 @@ class _BucketPageBuilder:
     def __init__(self, first: int) -> None:
         self.end = first
         self.root_page = first
-        # (first key, page ID) of each page that still needs a parent branch page.
+        # The first key and the page ID of each B+ tree page that no branch page points
+        # to yet.
         self._child_pages: list[tuple[bytes, int]] = []
 
     def pages(self, items: ItemBatches) -> Iterator[bytes]:
@@ -165,7 +167,7 @@ def _encode_meta_page(number: int, pages: int) -> bytes:
         PAGE_BYTES,
         0,
         _ROOT_BUCKET_PAGE,
-        0,  # The root bucket's sequence number, unused.
+        0,  # bbolt's sequence number for the root bucket, which kvd does not use.
         _FREE_LIST_PAGE,
         pages,
         number,  # The meta page's bbolt transaction ID.

@@ -25,8 +25,8 @@ class BoltReader:
 
     def __init__(self, data: bytes | mmap) -> None:
         self._data: Final = data
-        # The page size is still unknown, so try every possible offset of the meta
-        # pages.
+        # The second meta page starts one page into the file. The page size is not known
+        # yet, so try every possible size.
         metas = [meta for at in (0, *_PAGE_SIZES) if (meta := self._read_meta_page(at))]
         if not metas:
             raise StorageError("the file is not an etcd database")
@@ -90,7 +90,8 @@ class BoltReader:
         """Yield (key, value, is_bucket) for each item in the tree rooted at a page."""
         data = self._data
         unread = len(data) // self._page_bytes
-        pages = [page]  # A stack of the pages still to read.
+        # A stack of the IDs of the B+ tree pages that are still to be read.
+        pages = [page]
         while pages:
             if len(pages) > unread:
                 raise _corruption_error("a page is referenced more than once")

@@ -51,8 +51,8 @@ def export_database(
         for item in cluster.members()
     }
     removed = [b"%x" % item for item in cluster.removed]
-    # Copy the dict, since leases may change during the export. A shallow copy is fast
-    # even for many leases.
+    # Copy the lease table, because leases may be granted or revoked during the export.
+    # A shallow copy is fast even for many leases.
     leases = machine.leases.copy()
     # Sorting all users and roles at once is fast enough, because their total size is
     # limited.

@@ -20,7 +20,11 @@ from kvd.store.mvcc.snapshot import encode_history
 
 _DELETED: Final = b"t"
 REVISION_MAX: Final = 1 << 62
-"""The highest revision of a restorable database: half of int64, to allow new writes."""
+"""
+The highest revision that a restored etcd database may have.
+
+It is half of the int64 range, which leaves revisions for later writes.
+"""
 
 
 def database_to_snapshot(database: BoltReader, *, bump: int = 0) -> Iterator[bytes]:
@@ -87,7 +91,8 @@ def _scan_revisions(
     keys: set[bytes] = set()
     for name, record in database.items(b"key"):
         changed = REVISION_KEY.unpack_from(name)[0]
-        # An item without a value is the marker that etcdutl writes for --bump-revision.
+        # ``etcdutl snapshot restore --bump-revision`` records the new revision as an
+        # item without a value in the key bucket.
         if not record:
             revision = changed
             compacted = max(compacted, changed)
@@ -144,7 +149,9 @@ def _read_changes(
 def _changes_after_compaction(
     database: BoltReader, detached: Mapping[bytes, int], compacted: int
 ) -> Iterator[list[bytes]]:
-    """Yield a list of changes for each revision after the compacted one."""
+    """
+    Yield the database's key changes since its last compaction, one list per revision.
+    """
     later = (item for item in _read_changes(database, detached) if item[0] > compacted)
     for _, group in groupby(later, key=itemgetter(0)):
         yield [change for *_, change in group]

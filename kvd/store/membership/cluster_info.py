@@ -6,10 +6,13 @@ The encoding is JSON::
     {"cluster": "cdf818194e3a8c32", "version": "3.4.0", "index": 1234, "level": 2,
      "members": [record, ...]}
 
-The records (:mod:`kvd.store.membership.codec`) are sorted by ID, and the list is empty
-until the member knows of any. Older releases omit ``index``. ``level`` is omitted at
-the first feature level. Data directory IDs are never included, because members use them
-to recognize each other.
+``members`` holds the member records (:mod:`kvd.store.membership.codec`), sorted by ID.
+It is empty until the member knows of any. ``index`` is the member's applied Raft index,
+which older releases omit. ``level`` is the cluster's feature level, and is omitted if
+it is 1.
+
+The random IDs of the members' data directories are left out. Members use those IDs to
+recognize each other, so they must not be disclosed to just any peer.
 """
 
 from __future__ import annotations

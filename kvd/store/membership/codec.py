@@ -118,7 +118,7 @@ def dump_json(document: object) -> bytes:
     return json.dumps(document, sort_keys=True, separators=(",", ":")).encode()
 
 
-# Parsed JSON has no static type until it is pattern-matched.
+# The result is typed as Any, because parsed JSON can have any shape.
 def load_json(data: bytes) -> Any:  # noqa: ANN401
     """
     Parse JSON.
@@ -135,10 +135,13 @@ def load_json(data: bytes) -> Any:  # noqa: ANN401
 
 def encode_record(record: MemberRecord, learners_max: int = 1) -> bytes:
     """
-    Encode a member record for :attr:`kvd.raft.messages.ConfigChange.context`.
+    Encode a member record as the context of a Raft configuration change.
 
-    :param learners_max: the ``max-learners`` that all members must apply to this
-        change. Other values than 1 need feature level ``LEARNER_LIMIT``.
+    See :attr:`kvd.raft.messages.ConfigChange.context`.
+
+    :param learners_max: the proposer's ``max-learners`` option. It is stored with the
+        record, so that all members check the change against the same limit. A value
+        other than 1 needs feature level ``LEARNER_LIMIT``.
     """
     limit = {} if learners_max == 1 else {"maxLearners": learners_max}
     return dump_json(record_as_json(record) | limit)
@@ -174,10 +177,11 @@ def encode_publish_request(
     is_stopping: bool = False,
 ) -> bytes:
     """
-    Encode a member's request to publish its own attributes.
+    Encode the Raft request with which a member announces its own attributes.
 
-    These are its name, client URLs, data directory ID and highest supported feature
-    level, and the attributes that autopilot uses.
+    These are its name, its client URLs, the random ID of its data directory, the
+    highest feature level that it supports, and the settings for automatic membership
+    management (autopilot).
     """
     record = MemberRecord(
         member_id,

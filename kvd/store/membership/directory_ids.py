@@ -20,11 +20,11 @@ UNKNOWN = 0
 @attrs.frozen
 class InitialMembers:
     """
-    The initial members of a cluster, as known to one of them.
+    The members that bootstrap a new cluster, as far as one of them knows.
 
-    :ivar directory_ids: data directory IDs by member ID. The value is ``UNKNOWN`` for a
-        member that has not yet reached all the others. The mapping is empty on a member
-        that joined later.
+    :ivar directory_ids: the random ID of each member's data directory, by member ID. It
+        is ``UNKNOWN`` for a member that has not yet contacted all other initial
+        members. The mapping is empty on a member that was added after the bootstrap.
     :ivar feature_level: the highest feature level that all initial members support.
     """
 
@@ -35,10 +35,11 @@ class InitialMembers:
 @attrs.frozen
 class BootstrapState:
     """
-    What one initial member reports to another during bootstrap.
+    The status that the initial members of a new cluster exchange during bootstrap.
 
-    :ivar initial_members: the initial members that it knows, at first only itself.
-    :ivar has_started: True if it already participates in the cluster.
+    :ivar initial_members: the initial members that the sender knows of. At first it
+        knows only itself.
+    :ivar has_started: True if the sender already participates in the cluster.
     """
 
     initial_members: InitialMembers
@@ -85,9 +86,9 @@ class DirectoryIds:
         replicates the log that contains its old one.
         """
         cluster = self._cluster
-        # A leader that was removed from the cluster has no member record either. It
-        # still needs its peers' data directory IDs, because it processes their
-        # responses until it steps down.
+        # The local member has no member record either before it has joined or after it
+        # was removed. A removed leader still needs the IDs of its peers' data
+        # directories, because it processes their responses until it steps down.
         if cluster.member(self._own_id) is None and self._own_id not in cluster.removed:
             return UNKNOWN
         record = cluster.member(member_id)
@@ -95,10 +96,10 @@ class DirectoryIds:
 
     def may_peer_bootstrap(self, member_id: int, directory_id: int) -> bool:
         """
-        True if a peer with no data may bootstrap, as far as the local member knows.
+        True if a peer without Raft data may start as an initial member of the cluster.
 
-        Once the local member has started, the peer must still have its original data
-        directory and must never have run in the cluster.
+        Any peer may do so until the local member has started. After that, the peer must
+        still have its original data directory, and must never have run in the cluster.
         """
         if not self.has_started:
             return True

@@ -21,7 +21,7 @@ from __future__ import annotations
 from typing import Final
 
 FIRST: Final = 1
-"""The feature level of members and clusters that do not declare one."""
+"""The lowest feature level, assumed for members and clusters that declare none."""
 
 STAYING_LEARNERS: Final = 3
 

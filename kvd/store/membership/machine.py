@@ -67,7 +67,9 @@ class ClusterMachine(V2WriteSourceBase):
         return self._members.get(member_id)
 
     def stays_learner(self, member_id: int) -> bool:
-        """True if the member exists and is excluded from automatic promotion."""
+        """
+        True if a member is a learner that is never promoted to voter automatically.
+        """
         record = self._members.get(member_id)
         return record is not None and record.stays_learner
 
@@ -83,11 +85,12 @@ class ClusterMachine(V2WriteSourceBase):
 
     def is_promotable(self, learner: MemberRecord) -> bool:
         """
-        True if a learner's record allows it to be promoted.
+        True if a learner's replicated attributes allow its promotion to voter.
 
-        It must have published its client URLs. They show that it has run, which stops
-        it from rejoining with an empty disk and forgotten votes. Its release must also
-        support the cluster's feature level, or it could not apply the log.
+        The learner must have published its client URLs. They record that it has run, so
+        it can never rejoin with an empty disk after forgetting its votes. Its release
+        must also support the cluster's feature level, or it could not apply the Raft
+        log.
         """
         return bool(learner.client_urls) and (
             learner.feature_level >= self.feature_level
@@ -122,8 +125,9 @@ class ClusterMachine(V2WriteSourceBase):
             and old.learner
             and change.kind is ConfigChangeKind.ADD_VOTER
         ):
-            # Promoting a learner emulates no write to etcd's v2 store, because v2
-            # clients already see learners as members.
+            # Other membership changes are mirrored as writes to the v2 store, as in
+            # etcd. A promotion needs no such write, because v2 clients already see
+            # learners as members.
             promoted = attrs.evolve(old, learner=False, stays_learner=False)
             self._members[id_] = promoted
             return promoted
@@ -194,7 +198,11 @@ class ClusterMachine(V2WriteSourceBase):
 
     def apply(self, *, index: int, time_ns: int, body: bytes) -> object:
         """
-        Apply a request to publish attributes, or to raise the version or feature level.
+        Apply a committed request that changes cluster metadata but not the set of
+        members.
+
+        It publishes a member's name and URLs, or raises the cluster version or feature
+        level.
 
         :returns: a MemberRecord or RejectedChange for a publish request, the resulting
             version or feature level, or a RequestError for a malformed request.
@@ -260,8 +268,8 @@ class ClusterMachine(V2WriteSourceBase):
         """
         Raise the cluster's feature level, if all current members support the new one.
 
-        etcd has no feature levels, so this request emulates no write to the v2 store
-        and does not advance the v2 etcd index.
+        Other cluster changes advance the v2 store's index, as they do in etcd. This one
+        does not, because etcd has no feature levels.
         """
         if self.feature_level < level <= self.supported_feature_level:
             self._check_feature_level(level)

@@ -47,15 +47,18 @@ class RejectionReason(Enum):
     The comments give the HTTP status in the v2 API, which uses its own messages.
     """
 
-    ID_EXISTS = "a member with this ID already exists"  # HTTP 409 in the v2 API
-    PEER_URL_EXISTS = "another member has this peer URL"  # HTTP 409 in the v2 API
-    NOT_FOUND = "no such member"  # HTTP 404 in the v2 API
-    # HTTP 410 in the v2 API
+    # The v2 API reports a duplicate member ID as HTTP 409.
+    ID_EXISTS = "a member with this ID already exists"
+    # The v2 API reports a duplicate peer URL as HTTP 409.
+    PEER_URL_EXISTS = "another member has this peer URL"
+    NOT_FOUND = "no such member"  # The v2 API reports an unknown member as HTTP 404.
+    # The v2 API reports a removed member as HTTP 410.
     REMOVED = "this member ID was removed and cannot be reused"
-    # HTTP 500 in the v2 API
+    # The v2 API reports the removal of the last voter as HTTP 500.
     LAST_VOTER = "the cluster would have no voting members left"
-    UNDECODABLE = "the request cannot be decoded"  # HTTP 500 in the v2 API
-    # Only the v3 API can cause this rejection, so it has no v2 HTTP status.
+    # The v2 API reports an undecodable request as HTTP 500.
+    UNDECODABLE = "the request cannot be decoded"
+    # Only the v3 API can exceed the learner limit, so that has no v2 HTTP status.
     TOO_MANY_LEARNERS = "the cluster already has max-learners learners"
 
 

@@ -34,10 +34,11 @@ Limit in bytes on the total size of all v3 users and roles.
 All members must enforce the same limit, so changing it needs a new feature level.
 """
 
-# Bytes that each user, role and permission adds to the total size limited by BYTES_MAX,
-# on top of its encoded length.
+# The fixed overhead in bytes that is added to the encoded length of each user, role and
+# permission when their total size is checked against BYTES_MAX.
 _ITEM_BYTES: Final = 64
-_CACHED_PERMISSIONS_MAX: Final = 1000  # Number of users whose permissions are cached.
+# The maximum number of users whose permissions are cached.
+_CACHED_PERMISSIONS_MAX: Final = 1000
 _STEP_ITEMS: Final = 256
 _READ, _WRITE, _READWRITE = 0, 1, 2
 
@@ -60,7 +61,7 @@ class Principal(ValueClass):
 
     def encode_requester_field(self) -> bytes:
         """
-        Encode the ``requester`` field that is appended to this user's log entries.
+        Encode the protobuf field that identifies this user in a proposed Raft entry.
         """
         requester = pb.Requester(user=self.user, revision=self.revision)
         return pb.Request(requester=requester).SerializeToString()
@@ -226,12 +227,18 @@ class Accounts:
         )
 
     def lease_owner_for_user(self, name: str) -> LeaseOwner | None:
-        """Return the owner to record for a lease that is granted to this user."""
+        """
+        Return the owner record for a user's new lease, or None if auth is disabled.
+        """
         user = self.users.get(name) if self.enabled else None
         return None if user is None else LeaseOwner(user.name, user.created)
 
     def is_credential_valid(self, principal: Principal) -> bool:
-        """True if the user exists and the credential has not been invalidated."""
+        """
+        True if an authenticated user still exists, and its credential is still valid.
+
+        Changing the password or disabling authentication invalidates older credentials.
+        """
         user = self.users.get(principal.user)
         return user is not None and principal.revision >= max(user.since, self.since)
 
@@ -488,7 +495,9 @@ class Accounts:
     @property
     def is_auth_unused(self) -> bool:
         """
-        True if auth was never configured, so older releases can read the snapshot.
+        True if no user or role was ever created.
+
+        Snapshots then omit the auth data, which keeps them readable by older releases.
         """
         return self.revision == 1
 
@@ -513,7 +522,7 @@ class Accounts:
         self.put_user(User(name, hashed, roles, since=user.since, created=user.created))
 
     def restore_role(self, data: bytes) -> None:
-        """Restore a role, or one permission of a restored role, from a snapshot."""
+        """Restore one snapshot item: either a new role, or one permission of a role."""
         role = pb.StoredRole.FromString(data)
         if not role.HasField("permission"):
             self.put_role(role.name)

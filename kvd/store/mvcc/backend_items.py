@@ -1,4 +1,7 @@
-"""Presents the store's history as the items of the key bucket in etcd's database."""
+"""
+Converts the v3 store's history to the format of the ``key`` bucket in etcd's bbolt
+file.
+"""
 
 from __future__ import annotations
 
@@ -37,20 +40,24 @@ def key_bucket_items(
     with_last_tombstones: bool = False,
 ) -> Iterator[list[Item]]:
     """
-    Yield the key bucket's items up to a pinned revision, in sorted batches.
+    Yield the store's history as the entries of etcd's ``key`` bucket, in sorted
+    batches.
 
-    Each batch takes about 1 ms, and may be empty.
+    Each batch takes about 1 ms to produce, and may be empty.
 
-    :param compacted: the store's compacted revision when the pin was taken.
-    :param live_at: a change up to ``compacted`` is included only if it was still live
-        at this revision.
+    :param revision: the last revision to include.
+    :param pin: keeps the history from being freed during the iteration.
+    :param compacted: the store's compacted revision when ``pin`` was created.
+    :param live_at: a key version from before the compaction is included only if it was
+        still the key's current version at this revision.
     :param with_last_tombstones: also include the deletions of revision ``compacted``.
         etcd stores them, so that a watch can start there, but does not hash them.
     """
     first = store.log.first
     older: list[list[tuple[int, int, bytes]]] = []
-    # (revision, key) of each change that is compacted but not yet removed from the
-    # change log, and that was its key's latest version at revision ``live_at``.
+    # Garbage collection lags behind compaction, so the change log can still hold
+    # compacted changes. This set lists, as (revision, key), those that etcd would have
+    # kept: the key versions that were current at revision ``live_at``.
     current: set[tuple[int, bytes]] = set()
     for batch in iter_record_batches(store, live_at, EVERYTHING):
         run = []

@@ -13,8 +13,9 @@ from kvd.store.mvcc.records import key_of
 # would block the reactor.
 _PART_MAX: Final = 1 << 15
 
-# Discarding a compacted revision leaves an empty slot at the start of ChangeLog's list.
-# The slots are removed once they exceed both this number and half of the list.
+# ChangeLog discards a compacted revision by blanking its slot at the start of a list.
+# The blank slots are deleted together, once there are more than this many and they make
+# up over half of the list.
 _EMPTY_SLOTS_MAX: Final = 10_000
 _FREED_MAX: Final = 1024
 
@@ -101,11 +102,18 @@ class ChangeMap:
         return sum([sum(map(len, part)) for part in self._parts])
 
     def unwrap_if_single(self) -> Changes:
-        """Return this map, or just its change if it has only one, to save memory."""
+        """
+        Return the bare change if this map holds only one, and otherwise the map itself.
+
+        The change log stores the result, which saves a map per single-key revision.
+        """
         return next(iter(self._parts[0].values())) if self._size == 1 else self
 
     def free(self, limit: int) -> None:
-        """Free up to ``limit`` changes from the end of a map that is no longer used."""
+        """
+        Delete up to ``limit`` changes from an obsolete map, to free its memory
+        gradually.
+        """
         part = self._parts[-1]
         for _ in range(min(len(part), limit)):
             part.popitem()
@@ -131,7 +139,7 @@ def iter_keyed_changes(changes: Changes) -> Iterator[tuple[bytes, bytes]]:
 
 
 OBSERVED_CHANGES_MAX: Final = 1000
-"""Maximum number of changes in a :class:`RevisionSummary`."""
+"""The maximum number of a revision's key changes that are reported to an observer."""
 
 
 class RevisionSummary(ValueClass):
@@ -176,7 +184,7 @@ class ChangeLog:
 
     @property
     def end(self) -> int:
-        """The revision that the next append to the change log will have."""
+        """The revision after the newest one in the change log."""
         return self.first + len(self._changes) - self._discarded
 
     def append(self, changes: Changes, *, key_set_changed: bool) -> None:
@@ -189,7 +197,9 @@ class ChangeLog:
         self._key_set_changed.append(key_set_changed)
 
     def at(self, revision: int) -> Changes:
-        """Return the changes of a retained revision."""
+        """
+        Return the key changes of a revision, which must still be in the change log.
+        """
         invariant(
             self.first <= revision < self.end,
             "the requested revision is not in the retained history",
@@ -223,7 +233,11 @@ class ChangeLog:
             self._discarded = 0
 
     def free_one_batch(self) -> bool:
-        """Free one batch of an obsolete change log; return False once it is empty."""
+        """
+        Free some of the memory of a change log whose store has been replaced.
+
+        :returns: False once the change log is empty.
+        """
         if not self._changes:
             return False
         last = self._changes[-1]

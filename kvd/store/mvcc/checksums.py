@@ -71,9 +71,9 @@ def _checksum_in_batches(
             if budget < 0:
                 budget = STEP_BYTES
                 yield
-        # If the store was written to since the checksum began, scanning a batch of keys
-        # needs slow lookups of their older versions. Yield after every batch then, even
-        # after one that produced no records.
+        # Once the store has been written to since the checksum began, each key needs a
+        # slow lookup of its older version. In that case, yield to the reactor after
+        # every batch of keys, even if the batch contained no data to checksum.
         if revision != store.revision:
             yield
     for _, _, change in iter_change_log(

@@ -1,4 +1,8 @@
-"""Imports keys with the revisions of another cluster (``docs/design/import.rst``)."""
+"""
+Imports keys from another cluster, preserving their original revisions.
+
+See ``docs/design/import.rst``.
+"""
 
 from __future__ import annotations
 
@@ -65,8 +69,8 @@ def import_keys(
     if kvs:
         store = Store(revision, revision)
     else:
-        # An import without keys only raises the store's revision. Record that as an
-        # empty revision in the change log, so that a watch can start there.
+        # An import of zero keys is how a revision bump is implemented. Add an empty
+        # entry for the new revision to the change log, so that a watch can start at it.
         store = Store(revision - 1, revision)
         store.finish_revision(ChangeMap(), key_set_changed=False)
     if has_readers:

@@ -88,7 +88,7 @@ from kvd.store.state_machine import (
 
 NO_SPACE: Final = 1
 CORRUPT: Final = 2
-_EMPTY_DATABASE_BYTES: Final = 20 << 10  # the size of etcd's empty database
+_EMPTY_DATABASE_BYTES: Final = 20 << 10  # The size of an empty etcd database file.
 
 ALARMS_MAX: Final = 1000
 """
@@ -99,10 +99,10 @@ All members must agree on this limit, so changing it needs a new feature level.
 
 _UNDECODABLE: Final = Rejection(Status.INTERNAL, "cannot decode the request")
 
-# A transaction's compares and deletions may examine at most _TXN_COST_BASE keys plus
-# _TXN_COST_PER_KEY times the number of keys in the store. The limit exists because a
-# transaction blocks all later Raft entries while it is applied. All members must agree
-# on the limit, so changing it needs a new feature level.
+# A transaction's compares and deletions may examine at most _TXN_COST_BASE keys, plus
+# _TXN_COST_PER_KEY times the number of keys in the store. Without a limit, one
+# transaction could block all later Raft entries for a long time. All members must
+# reject the same transactions, so changing the limit needs a new feature level.
 _TXN_COST_PER_KEY: Final = 8
 _TXN_COST_BASE: Final = 100_000
 
@@ -192,7 +192,8 @@ class V3:
         # Counts of the operations executed since startup, for metrics. Snapshots do not
         # include them.
         self.puts = self.deletes = self.ranges = self.txns = 0
-        self._lease_sum = 0  # A checksum of all leases.
+        # The sum of the checksums of all leases, for the corruption check.
+        self._lease_sum = 0
         self._alarms: dict[tuple[int, int], None] = {}
         self.accounts = Accounts()
         self.token_issued: Callable[[str, Principal, int], object] | None = None
@@ -203,16 +204,18 @@ class V3:
         self._far_behind = UnsyncedWatchers(matches_max=matches_max)
         # The two sets of lagging watchers take turns at catching up.
         self._backlogs = [self._slightly_behind, self._far_behind]
-        # The oldest revision that a slow watcher still needs, for two periods: since
-        # the last call to release_stalled_watcher_history, and between the last two
-        # calls.
+        # The oldest revision that a slow watcher has yet to accept. Garbage collection
+        # keeps the history from there on. One value covers the time since the last call
+        # to release_stalled_watcher_history(), and the other the period before that
+        # call.
         self._undelivered = self._undelivered_before = NEVER
-        # Stores that a snapshot or key import replaced, which are freed incrementally.
+        # Old MVCC stores that a snapshot restore or key import has replaced. Their
+        # memory is freed a little at a time, to avoid a long pause.
         self._replaced_stores: list[Store] = []
-        # The MVCC stores that recent transactions ran on, oldest first. A transaction's
-        # range reads are evaluated only after the whole batch of Raft entries is
-        # applied. By then a key import may have replaced the store that they must read,
-        # so it is kept here until watchers are next notified.
+        # The MVCC stores on which recent transactions ran, oldest first. A
+        # transaction's range reads are evaluated only after its whole batch of Raft
+        # entries has been applied. A key import later in that batch may replace the
+        # store, so the old store is kept here until the batch is finished.
         self._stores_with_pending_ranges: list[Store] = []
 
     # -- Applying log entries ----------------------------------------------------------
@@ -230,13 +233,15 @@ class V3:
 
     def set_feature_level(self, feature_level: int) -> None:
         """
-        Record the cluster's feature level, which decides whether leases get owners.
+        Record the cluster's feature level.
+
+        From level 5 on, each new lease records the user to whom it was granted.
         """
         self._feature_level = feature_level
 
     def apply(self, *, index: int, time_ns: int, body: bytes) -> object:
-        # The entry's timestamp is only passed on to ``observe_changes`` callbacks.
-        # Lease expiry uses a separate clock.
+        # The Raft entry's timestamp is used only to tell observers when a revision was
+        # written. It plays no part in lease expiry.
         self._store.time_ns = time_ns
         if not (self.accounts.enabled or self._alarms):
             plain = parse_put_entry(body)
@@ -306,9 +311,10 @@ class V3:
         steps: Generator[None, None, object], keys: int, size: int = 0
     ) -> object:
         """
-        Apply a cheap request now, or return a generator wrapper for a slow one.
+        Apply a cheap request immediately, or prepare a slow one to be applied in steps.
 
-        The wrapper is an :class:`IncrementalApply`, which the caller runs in steps.
+        :returns: the request's result, or an :class:`IncrementalApply` whose steps the
+            caller runs between other reactor work.
         """
         if _can_apply_without_yielding(keys, size):
             return run_to_completion(steps)
@@ -330,9 +336,11 @@ class V3:
         self, puts: list[FastPathPut], *, is_txn: bool
     ) -> ApplyResult | Rejection:
         """
-        Apply a put or a put-only transaction on the fast path.
+        Apply a put or a put-only transaction that was parsed without the protobuf
+        library.
 
-        The result must equal that of :meth:`_apply_put` or :meth:`_apply_txn`.
+        This fast path must give the same result as :meth:`_apply_put` or
+        :meth:`_apply_txn`.
         """
         for _, _, lease in puts:
             if lease and lease not in self.leases:
@@ -559,14 +567,15 @@ class V3:
 
     def emulate_v2_writes(self, writes: Sequence[EmulatedV2Write]) -> None:
         """
-        Ignore member and auth changes, which only the v2 store mirrors as etcd does.
+        Do nothing. Only the v2 store records member and auth changes as key writes.
         """
 
     def due_requests(self, *, time_ns: int) -> Sequence[bytes]:
         """
-        Return no periodic requests for the leader to propose.
+        Return an empty sequence, because the v3 store never asks the leader to propose.
 
-        Unlike v2 keys, v3 leases are expired by a separate timer.
+        The v2 store expires its keys through this method, but v3 leases have their own
+        timer.
         """
         del time_ns
         return ()
@@ -635,7 +644,9 @@ class V3:
 
     def changes_at(self, revision: int) -> ChangeMap:
         """
-        Return a copy of a revision's changes, or an empty map if it is 0 or compacted.
+        Return a copy of the key changes that a revision made.
+
+        The result is empty if the revision is 0 or has been compacted.
         """
         found = ChangeMap()
         # Also search the MVCC stores that were recently replaced. A key import later in
@@ -665,9 +676,9 @@ class V3:
         self, observer: Callable[[RevisionSummary | MissedChanges], object], seen: int
     ) -> None:
         """
-        Pass a restored snapshot's newest revisions to the ``observe_changes`` callback.
+        Tell the change observer about the newest revisions in a restored snapshot.
 
-        :param seen: the last revision that the callback received before the restore.
+        :param seen: the last revision that the observer received before the restore.
         """
         store = self._store
         revision, budget = store.revision, OBSERVED_CHANGES_MAX
@@ -728,10 +739,10 @@ class V3:
     @property
     def database_size(self) -> int:
         """
-        The size in bytes that is reported as that of etcd's database file.
+        The size in bytes to report to clients as the size of etcd's database file.
 
-        All of it is in use, because there is no fragmentation. It is never 0, since
-        tools divide by it.
+        The store has no fragmentation, so this is also the size in use. It is never 0,
+        because monitoring tools divide by it.
         """
         return max(self.size, _EMPTY_DATABASE_BYTES)
 
@@ -802,7 +813,10 @@ class V3:
 
     def _store_holding_revision(self, revision: int) -> Store:
         """
-        Return the store that holds a revision, even if a key import just replaced it.
+        Return the MVCC store from which to read a revision.
+
+        This is normally the current store, but may be an old one that a key import has
+        just replaced.
         """
         if revision >= self._store.log.first - 1:
             return self._store
@@ -860,10 +874,12 @@ class V3:
 
     def export_key_bucket(self) -> Callable[[], Iterator[list[Item]]]:
         """
-        Protect the current history from compaction, to export it in etcd's format.
+        Capture the current history for export in etcd's database format.
 
-        :returns: a function that iterates over the items of etcd's key bucket. See
-            :func:`kvd.store.mvcc.export_key_bucket.key_bucket_items`.
+        Compaction frees none of that history while the result is referenced.
+
+        :returns: a function that iterates over the entries of etcd's ``key`` bucket.
+            See :func:`kvd.store.mvcc.backend_items.key_bucket_items`.
         """
         store = self._store
         compacted = store.compacted_revision
@@ -1003,15 +1019,15 @@ class V3:
         if revision < self._store.log.first:
             return None
         found = self._store.record_at(key_of(change), revision - 1)
-        # The key's previous record may already have been freed by a compaction, in
-        # which case the lookup finds nothing older than the change.
+        # Compaction may already have freed the key's previous version. The lookup then
+        # finds nothing that is older than the change.
         return None if found is None or mod_revision_of(found) >= revision else found
 
     def pin_prev_kv_records(self, change: bytes) -> RevisionPin:
         """
-        Protect from compaction the ``prev_kv`` records of this and later changes.
+        Keep the previous values (``prev_kv``) of this and all later changes readable.
 
-        They stay available to :meth:`previous_record` while the returned pin is alive.
+        Compaction does not free them until the returned pin object is dropped.
         """
         return self._store.pin(mod_revision_of(change) - 1)
 
@@ -1036,11 +1052,12 @@ class V3:
 
     def release_stalled_watcher_history(self) -> None:
         """
-        Stop keeping compacted changes for watchers whose clients have stopped reading.
+        Stop retaining compacted history for watchers whose clients have stopped
+        reading.
 
-        This affects the watchers that have been stalled since the previous call. Call
-        this about twice a minute. A client that is reading has caught up by then, and
-        the watcher of a client that reads nothing is canceled.
+        Call this about twice a minute. It affects the watchers that have not accepted
+        any events since the previous call. Such a watcher is canceled if the history
+        that it needs is then freed.
         """
         self._undelivered_before, self._undelivered = self._undelivered, NEVER
 
@@ -1076,13 +1093,17 @@ def _can_apply_without_yielding(keys: int, size: int) -> bool:
     """
     True if a request is cheap enough to apply without yielding to the reactor.
 
-    :param size: the number of bytes that it may compare for each examined key.
+    :param keys: the number of keys that the request examines.
+    :param size: the maximum number of bytes that it compares for each of those keys.
     """
     return keys <= STEP_KEYS and keys * size <= _COMPARED_BYTES_PER_STEP
 
 
 def _txn_cost_limit(store: Store) -> int:
-    """Return a transaction's maximum cost, counted as operations plus keys examined."""
+    """
+    Return the maximum number of operations plus examined keys that a transaction may
+    have.
+    """
     return _TXN_COST_BASE + _TXN_COST_PER_KEY * len(store.live)
 
 

@@ -21,13 +21,15 @@ class Method(NamedTuple):
     """
     A method of a gRPC service.
 
-    :ivar path: request path, ``/package.Service/Method``.
-    :ivar request: message class of the requests; ``response`` likewise.
-    :ivar traits: names from ``proto/kvdpb/traits.proto``, spelled with hyphens.
+    :ivar path: the request path, ``/package.Service/Method``.
+    :ivar request: the protobuf class of its requests.
+    :ivar response: the protobuf class of its responses.
+    :ivar traits: the flags that are set in the method's custom protobuf option (see
+        ``proto/kvdpb/traits.proto``), with hyphens in place of underscores.
     """
 
     path: str
-    request: Any  # A message class, for which protobuf has no static type.
+    request: Any  # Typed as Any, because the protobuf classes are created at run time.
     response: Any
     client_streams: bool
     server_streams: bool

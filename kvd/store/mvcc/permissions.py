@@ -37,9 +37,9 @@ class KeyRanges:
 
     def contains_range(self, key_range: Interval) -> bool:
         """
-        True if these key ranges cover all of ``key_range``.
+        True if this set of key ranges covers all of ``key_range``.
 
-        If ``key_range`` is empty, they must cover its start key.
+        An empty ``key_range`` counts as covered if its start key is.
         """
         start, end = key_range
         at = bisect_right(self._starts, start) - 1
@@ -71,7 +71,9 @@ class KeyRanges:
 
     def contains_all_keys(self, keys: SortedMap[bytes, None]) -> bool:
         """
-        True if these ranges contain all ``keys``. The cost is one lookup per range.
+        True if every one of ``keys`` lies within this set of key ranges.
+
+        This takes one lookup per key range, regardless of the number of keys.
         """
         key = keys.first()
         while key is not None:
@@ -120,10 +122,11 @@ class UserPermissions:
 
 RANGE_LOOKUPS_MAX: Final = 10_000
 """
-Maximum number of key ranges that one request's lease permission checks may examine.
+The maximum number of key ranges examined to check one request's access to leases.
 
-A transaction can name thousands of leases, each with keys all over the store. All
-members must agree on this limit, so changing it needs a new feature level.
+Using a lease requires permission for all of its keys, and a transaction can name
+thousands of leases. All members must reject the same requests, so changing this limit
+needs a new feature level.
 """
 
 
@@ -299,8 +302,8 @@ _RULES: Final[dict[type, _Rule]] = {
     pb.LeaseRevokeRequest: _allows_lease_revoke_or_keepalive,
     pb.LeaseKeepAliveRequest: _allows_lease_revoke_or_keepalive,
     pb.LeaseTimeToLiveRequest: _allows_lease_time_to_live,
-    # Allow LeaseLeases requests here. The lease service does the real permission check
-    # itself, in batches, because it must examine the keys of all leases.
+    # Listing leases needs read permission for the keys of all leases, which is too slow
+    # to check here. The lease service checks it in batches instead.
     pb.LeaseLeasesRequest: lambda _permissions, _request, _leases: True,
     pb.IssueTokenRequest: lambda caller, request, _: request.user == caller.user,
     pb.AuthUserGetRequest: lambda caller, request, _: request.name == caller.user,

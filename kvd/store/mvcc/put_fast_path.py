@@ -19,7 +19,11 @@ FastPathPut: TypeAlias = tuple[bytes, bytes, int]
 _NO_PUT: Final[FastPathPut] = (b"", b"", 0)
 
 PUTS_MAX: Final = 256
-"""Maximum puts in a fast-path transaction. Longer ones are applied incrementally."""
+"""
+The maximum number of puts in a transaction that this fast path accepts.
+
+A longer transaction takes the general path, which can yield to the reactor.
+"""
 
 _PUT_ENTRY: Final = 0x0A  # The protobuf tag of Request.put
 _TXN_ENTRY: Final = 0x1A  # The protobuf tag of Request.txn
@@ -34,7 +38,8 @@ _LEASE: Final = 0x18
 _RESULT: Final = 0x08  # Protobuf tags of Compare fields
 _TARGET: Final = 0x10
 _COMPARED_KEY: Final = 0x1A
-# The tag of Compare.version; create_revision and mod_revision are the next two fields.
+# The protobuf tag of Compare.version. The tags of create_revision and mod_revision are
+# those of the next two field numbers.
 _VERSION: Final = 0x20
 # The number of compare operators: EQUAL, GREATER, LESS and NOT_EQUAL.
 _RESULTS: Final = 4
@@ -61,11 +66,12 @@ class Comparison(ValueClass):
 
 class FastPathPuts(ValueClass):
     """
-    A parsed put, or a transaction whose success branch contains only puts.
+    A parsed put request, or a parsed transaction whose success branch has only puts.
+
+    The transaction's failure branch is empty or reads a single key.
 
     :ivar puts: between 1 and :data:`PUTS_MAX` puts.
-    :ivar comparison: the transaction's compare, if any. Its failure branch reads at
-        most one key.
+    :ivar comparison: the transaction's only compare, or None if it has none.
     """
 
     __slots__ = ("puts", "comparison")

@@ -38,24 +38,28 @@ SHORT_KEYS: Final = 1024
 
 STEP_BYTES: Final = 1 << 20
 """
-Bytes of key-value records that a long read processes between two yields.
+The bytes of key-value data that a long read processes before yielding to the reactor.
 
-Each record counts as its length plus ``RECORD_BYTES``.
+Each key-value pair counts as its encoded length plus ``RECORD_BYTES``.
 """
 
 RECORD_BYTES: Final = 512
 
 ITEM_BYTES: Final = 16
-"""Bytes of memory per returned key: one pointer each in the result and the response."""
+"""
+The memory in bytes that a range request needs for each key that it returns.
 
-# A range request inside a transaction copies the transaction's earlier changes. This is
-# the most that it copies between two yields.
+The data itself is shared with the store, so this is only two list pointers.
+"""
+
+# A range request inside a transaction must see the transaction's earlier writes, so it
+# copies them. It yields to the reactor after copying this many.
 _STEP_CHANGES: Final = 8192
 # The memory of a record that is being sorted, in ITEM_BYTES: a tuple, its sort key, and
 # the pointers to them.
 _SORTED_RECORD_UNITS: Final = 7
 _UNCHANGED: Final = ChangeMap()
-# Roughly the largest value that max-request-bytes allows.
+# The approximate size of the largest value that the max-request-bytes option allows.
 _VALUE_BYTES_MAX: Final = 2 << 20
 # Wire values of RangeRequest.SortOrder and RangeRequest.SortTarget.
 _DESCEND: Final = 2
@@ -210,10 +214,11 @@ def _count_keys_at(
     store: Store, view: ReadView, overlay: ChangeMap, key_range: Interval
 ) -> Generator[None, None, int]:
     """
-    Count an interval's keys at a past revision, by undoing later changes.
+    Count the keys that an interval contained at a past revision.
 
-    Revisions that only changed values are skipped, so later pages of a paginated list
-    cost little more than the first.
+    This starts from the current count and undoes the later creations and deletions.
+    Revisions that only changed values are skipped, which keeps the later pages of a
+    paginated list cheap.
     """
     count = store.live.count(key_range[0], key_range[1])
     newest = store.revision
@@ -264,9 +269,9 @@ def iter_record_batches(
             start = keys[-1] + b"\0"
             continue
         others, _ = store.histories.range_items(start, end, STEP_KEYS)
-        # Two sorted key lists were read, each up to a limit: the live keys, and the
-        # keys with older versions. A list that hit the limit may continue past its last
-        # key, so the merged list is complete only up to the lowest such last key.
+        # The batch merges two sorted lists: the current keys, and the keys that have
+        # older versions. Either list may have been cut off at STEP_KEYS. The merged
+        # list is complete only up to the first such cutoff, so the batch ends there.
         last = min(
             [batch[-1] for batch in (keys, others) if len(batch) == STEP_KEYS],
             default=None,
@@ -344,7 +349,11 @@ def _sort_records(
 
 
 def _split_into_batches(records: Iterable[bytes]) -> Iterator[list[bytes]]:
-    """Split records into batches of about ``STEP_BYTES``, to yield between them."""
+    """
+    Split key-value records into batches of about ``STEP_BYTES`` bytes.
+
+    The caller yields to the reactor after each batch.
+    """
     batch: list[bytes] = []
     budget = STEP_BYTES
     for record in records:

@@ -40,13 +40,14 @@ class DeleteResult(ValueClass):
 
 class ReadView(ValueClass):
     """
-    The state that a range reads: a revision, plus its transaction's earlier changes.
+    The state that a range request reads: a revision, plus any uncommitted changes.
 
-    A range inside a transaction sees the operations before it, but not those after it.
-    It is evaluated after the transaction, and only on the member where the client
-    waits.
+    A range request inside a transaction sees the writes that precede it in the
+    transaction, but not those that follow it. It is evaluated after the commit, and
+    only on the member that responds to the client.
 
-    :ivar changes: the transaction's changes, of which the first ``seen`` are visible.
+    :ivar changes: all changes of the enclosing transaction, if there is one.
+    :ivar seen: the number of those changes that precede the range request.
     """
 
     __slots__ = ("revision", "changes", "seen")
@@ -88,7 +89,8 @@ class TxnResult(ValueClass):
 
     :ivar succeeded: True if all comparisons held.
     :ivar results: the results of the executed operations, in order.
-    :ivar unchanged: the number of results that precede the first change.
+    :ivar unchanged: the number of operations that ran before the first one that
+        modified a key.
     """
 
     __slots__ = ("succeeded", "results", "unchanged")

@@ -22,12 +22,15 @@ class RevisionPins:
     """Tracks which revisions of one store are pinned by reads in progress."""
 
     def __init__(self) -> None:
-        # Readers of the same revision share one pin. This keeps oldest() cheap, which
-        # matters because it runs after writes.
+        # Readers of the same revision share one pin object, which keeps this dict
+        # small. That matters because oldest() scans the dict after writes.
         self._pins: WeakValueDictionary[int, RevisionPin] = WeakValueDictionary()
 
     def add(self, revision: int) -> RevisionPin:
-        """Pin a revision until the returned object is freed."""
+        """
+        Protect a revision from garbage collection while the returned object is
+        referenced.
+        """
         pin = self._pins.get(revision)
         if pin is None:
             pin = self._pins[revision] = RevisionPin()

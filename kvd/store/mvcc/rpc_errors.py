@@ -162,13 +162,14 @@ WATCH_COMPACTED: Final = "etcdserver: mvcc: required revision has been compacted
 
 def unsendable_response_error(revision: int, reason: Rejection) -> Rejection:
     """
-    Make the error for an applied transaction whose response cannot be sent.
+    Build the error for a transaction that was applied, but whose response cannot be
+    sent.
 
-    The gRPC status of ``reason`` would wrongly tell the client that nothing was
-    changed, so it is replaced with ``UNKNOWN``. Clients treat that as an undetermined
-    outcome, and do not retry.
-
-    :param revision: the revision that the transaction created; 0 if it changed nothing.
+    :param revision: the revision that the transaction created, or 0 if it changed
+        nothing.
+    :param reason: why the response cannot be sent. If the transaction changed anything,
+        the status is replaced with ``UNKNOWN``, so that the client does not assume that
+        the transaction failed and retry it.
     """
     if not revision:
         return reason

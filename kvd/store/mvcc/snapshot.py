@@ -73,8 +73,9 @@ _NO_OP_ITEM: Final = _ITEM.pack(_CHANGE_COUNT_KIND, _COUNT.size) + _COUNT.pack(0
 # Precomputed snapshot item headers for changes under 1 KiB, indexed by their length.
 _CHANGE_HEADERS: Final = [_ITEM.pack(_CHANGE_KIND, size) for size in range(1024)]
 _STEP_ITEMS: Final = 256
-# Length of the preallocated list that holds one batch of encoded changes: a header and
-# a body per change, plus two slots for the snapshot items after the last change.
+# The length of the list in which one snapshot chunk is assembled. Each key change takes
+# two slots (header and body). Two spare slots hold the markers that can follow the last
+# change.
 _PARTS_MAX: Final = 2 * _STEP_ITEMS + 2
 _STEP_BYTES: Final = 1 << 20
 
@@ -98,7 +99,7 @@ def encode(state: SnapshotState, pin: RevisionPin) -> Iterator[bytes]:
     """
     Encode the v3 store's current state lazily, in chunks of at most 60 KiB.
 
-    :param pin: keeps the records that predate the change log readable during encoding.
+    :param pin: keeps compaction from freeing old key versions before they are encoded.
     """
     store = state.store
     header = [
@@ -107,8 +108,8 @@ def encode(state: SnapshotState, pin: RevisionPin) -> Iterator[bytes]:
             _HEADER.pack(store.revision, store.compacted_revision, store.log.first),
         )
     ]
-    # Copy the dict, since leases may change while the snapshot is encoded. A shallow
-    # copy is fast even for many leases.
+    # Copy the lease table, because leases may be granted or revoked while the snapshot
+    # is encoded. A shallow copy is fast even for many leases.
     leases = state.leases.copy()
     header += [_encode_item(_ALARM_KIND, _ALARM.pack(*alarm)) for alarm in state.alarms]
     accounts: list[tuple[int, Iterator[bytes]]] = []
@@ -184,8 +185,9 @@ def _encode_items(
     first = store.log.first
     if first > 2:
         for batch in iter_record_batches(store, first - 1, EVERYTHING):
-            # Start with a no-op item, so that even a batch without matching records
-            # produces a chunk and lets the caller yield to the reactor.
+            # Start each batch with a no-op snapshot item. A batch then produces a chunk
+            # even if all its keys are filtered out, so the caller can yield to the
+            # reactor.
             yield [_NO_OP_ITEM] + [
                 _encode_item(
                     _RECORD_KIND, _COUNT.pack(_sub_revision_of(store, record)) + record
@@ -193,10 +195,9 @@ def _encode_items(
                 for record in batch
                 if mod_revision_of(record) < first
             ]
-    # Preallocate the list of a chunk's byte strings, because growing a list is slow in
-    # a large heap. Unused slots hold empty strings. The list is checked for space only
-    # when a change is added, which is enough because each revision has at least one
-    # change.
+    # Assemble each snapshot chunk in a preallocated list, because growing a list is
+    # slow when the heap is large. Unused slots hold empty byte strings. The list is
+    # flushed, if full, before each key change is added.
     parts = [b""] * _PARTS_MAX
     count = size = 0
     for logged in range(first, revision + 1):
@@ -362,7 +363,11 @@ def _restore_record(store: Store, record: bytes, sub_revision: int) -> None:
 
 
 def _restore_change(store: Store, key: bytes, change: bytes) -> bool:
-    """Replay a change, and return True if it created or deleted its key."""
+    """
+    Apply one put or deletion from a snapshot's history to the store being restored.
+
+    :returns: True if the change created or deleted its key.
+    """
     revision = store.revision + 1
     if is_deletion(change):
         modified, version = mod_revision_of(change), 0
@@ -378,8 +383,8 @@ def _restore_change(store: Store, key: bytes, change: bytes) -> bool:
         store.record_deletion(key, before, change)
         store.live.pop(key)
     elif revision == store.log.first <= store.compacted_revision:
-        # This tombstone is at the compacted revision, so the record that it deleted may
-        # have been freed before the snapshot was taken.
+        # The snapshot deletes a key that it does not contain. That is valid at the
+        # compacted revision, where the deleted version may already have been freed.
         store.size += len(change) + KEY_BYTES
     else:
         raise StorageError(

@@ -1,12 +1,12 @@
 """
-The MVCC key store: the live keys and their history since the last compaction.
+The MVCC key store: the current keys and their history since the last compaction.
 
-::
+A *record* is one version of a key, encoded as a ``KeyValue`` message. The store
+consists of three maps::
 
-    live   key -> record                the current version of every key
-    log    revision -> changes          every change since the compaction
-    past   key -> (record, revisions)   for keys changed or deleted in the log: the
-                                        earlier record, and the superseded revisions
+    live       key -> record               the current version of every key
+    log        revision -> changes         all puts and deletions since the compaction
+    histories  key -> (record, revisions)  where to find a key's older versions
 
 Data at or below a given revision never changes. A reader can therefore scan millions of
 keys in steps and still get a consistent view without a copy. It *pins* its revision,
@@ -42,38 +42,45 @@ KEY_BYTES: Final = 200
 """Approximate memory overhead of a record, in addition to its own bytes."""
 
 GC_STEP_CHANGES: Final = 256
-"""Maximum number of compacted changes that one garbage collection call frees (1 ms)."""
+"""
+The maximum number of compacted key changes freed per garbage collection call.
+
+Freeing this many takes about 1 ms.
+"""
 
 UNDELIVERED_REVISIONS_MAX: Final = 100_000
 """
-Maximum number of compacted revisions that are retained for slow watchers. The separate
-byte limit on retained history is not enough, because a revision that only creates keys
-leaves no old records and so adds almost no bytes.
+The maximum number of compacted revisions that are retained for slow watchers.
+
+The retained history also has a size limit, but that counts only overwritten and deleted
+values. It would never be reached by revisions that only create keys.
 """
 
-# The number of change objects whose deallocation counts as one unit of garbage
-# collection work. Removing one change from a key's history is also one unit.
+# The number of key changes to deallocate in one step of garbage collection. This costs
+# about as much as the other kind of step, removing one change from a key's history.
 _FREED_AT_ONCE: Final = 8
 _REVISION: Final = struct.Struct("=q")
 
 KeyHistory: TypeAlias = tuple[bytes | None, bytearray]
 """
-A key's history, excluding its live record: (base record, revisions).
+The older versions of one key, as a (base record, revisions) tuple.
 
-The base record is the key's last one before the change log. The revisions are those in
-the change log that put or deleted the key, ascending, eight bytes each. Python's
-garbage collector tracks neither the parts nor the tuple.
+The base record is the version that the key had before the oldest revision in the change
+log, if any. The revisions are the later ones that put or deleted the key, in ascending
+order and packed as eight bytes each. These types were chosen because Python's cyclic
+garbage collector does not track them.
 """
 
 
 class WatcherRetention(ValueClass):
     """
-    The revisions that watchers still need, which garbage collection must retain.
+    The oldest revisions that watchers still need, which garbage collection must keep.
 
-    :ivar first_unsent_revision: the oldest revision not yet offered to all active
-        watchers.
-    :ivar first_undelivered: the oldest revision that a slow client has not accepted. It
-        is retained only while the history is smaller than ``undelivered_bytes_max``.
+    :ivar first_unsent_revision: the oldest revision whose events have not yet been
+        dispatched to all active watchers.
+    :ivar first_undelivered: the oldest revision that a watcher with a slow client has
+        yet to accept. It is kept only while the history is smaller than
+        ``undelivered_bytes_max``.
     """
 
     __slots__ = ("first_unsent_revision", "first_undelivered", "undelivered_bytes_max")
@@ -114,26 +121,28 @@ class Store:
         self.live: SortedMap[bytes, bytes] = SortedMap()
         self.histories: SortedMap[bytes, KeyHistory] = SortedMap()
         self.log = ChangeLog(revision + 1)
-        # For records whose revision is no longer in the change log: their etcd
-        # sub-revision (position within the revision), unless it is 0.
+        # The sub-revision (position within its transaction) of each key version that is
+        # older than the change log. Zeros are not stored. HashKV and exports need these
+        # to match etcd.
         self.sub_revisions: SortedMap[bytes, int] = SortedMap()
         self.size = 0
         self.live_size = 0
         self.time_ns = 0
         self.observer: Callable[[RevisionSummary | MissedChanges], object] | None = None
         self._pins = RevisionPins()
-        # The not yet discarded changes of the revision that garbage collection is
-        # working on, or None between revisions.
+        # Garbage collection discards a large revision over several calls. This iterates
+        # over the remaining changes of that revision, and is None between revisions.
         self._changes_to_discard: Iterator[tuple[int, tuple[bytes, bytes]]] | None = (
             None
         )
-        # Garbage collection frees the records that were overwritten or deleted at the
-        # compacted revision in batches. These fields hold the last revision for which
-        # it finished, and the changes that it has yet to process.
+        # A compaction also makes obsolete the key versions that the compacted revision
+        # itself overwrote or deleted. These are freed in batches. The two fields hold
+        # the last compacted revision for which that is done, and the remaining work for
+        # the current one.
         self._superseded_freed_at = 0
         self._superseded_to_free: Iterator[tuple[bytes, bytes]] | None = None
-        # The changes of a revision that has left the change log. There may be a
-        # million, so they are deallocated in batches.
+        # The key changes of the revision that was last removed from the change log.
+        # There may be a million of them, so they are deallocated in batches.
         self._changes_to_free = ChangeMap()
 
     # -- Reading -----------------------------------------------------------------------
@@ -172,8 +181,8 @@ class Store:
         :returns: (revision, record) pairs. The record is None for a deletion.
         """
         base, revisions = self.histories.get(key) or (None, bytearray())
-        # Read one revision more than ``limit``, because the key's newest revision may
-        # belong to an uncommitted deletion and be skipped.
+        # Read one revision more than ``limit``. The newest one is skipped below if it
+        # belongs to a deletion that is not committed yet.
         last = memoryview(revisions).cast("q")[-limit - 1 :]
         found = {
             rev: self.log.change_at(rev, key) for rev in last if rev <= self.revision
@@ -206,9 +215,10 @@ class Store:
 
     def put(self, key: bytes, record: bytes, before: bytes | None) -> None:
         """
-        Set a key's live record, as part of the revision being built.
+        Store a new version of a key, as part of a write that is being committed.
 
-        :param before: the key's previous live record, if any.
+        :param record: the new version, encoded as a ``KeyValue`` message.
+        :param before: the key's previous version, or None if the key is new.
         """
         cost = len(record) + KEY_BYTES
         if before is not None:
@@ -219,7 +229,10 @@ class Store:
         self.size += cost
 
     def add_to_key_history(self, key: bytes, record: bytes) -> KeyHistory:
-        """Add a live record to its key's history, before it is replaced or deleted."""
+        """
+        Move a key's current version into its history, before a put or deletion replaces
+        it.
+        """
         modified = mod_revision_of(record)
         history = self.histories.get(key)
         if modified < self.log.first + (self._changes_to_discard is not None):
@@ -238,10 +251,9 @@ class Store:
 
     def record_deletion(self, key: bytes, record: bytes, change: bytes) -> None:
         """
-        Add a tombstone to a key's history, as part of an uncommitted write.
+        Add a tombstone to a key's history, for a deletion that is not committed yet.
 
-        Readers still see the key until the revision is finished and the key is removed
-        from ``live``.
+        Readers still see the key until the commit removes it from ``live``.
         """
         history = self.add_to_key_history(key, record)
         history[1].extend(_REVISION.pack(self.revision + 1))
@@ -250,9 +262,9 @@ class Store:
 
     def finish_revision(self, changes: Changes, *, key_set_changed: bool) -> None:
         """
-        Append the revision being built to the change log, making it visible.
+        Commit a write's key changes as the next revision, which makes them visible.
 
-        :param key_set_changed: True if the revision created or deleted keys.
+        :param key_set_changed: True if the write created or deleted keys.
         """
         self.log.append(changes, key_set_changed=key_set_changed)
         self.revision += 1
@@ -275,11 +287,13 @@ class Store:
 
     def _first_retained_revision(self) -> int:
         """
-        Return the oldest revision that is not compacted or that a reader still needs.
+        Return the oldest revision whose changes garbage collection must keep.
+
+        This is the compacted revision, or an older one if a read in progress needs it.
         """
         compacted = self.compacted_revision
-        # Usually no compacted revision is left in the change log, so the pinned
-        # revisions need not be checked.
+        # Fast path: if the change log holds no compacted revisions, there is nothing to
+        # free, and no need to check which revisions readers have pinned.
         if compacted <= self.log.first:
             return compacted
         pinned = self._pins.oldest()
@@ -298,8 +312,8 @@ class Store:
         """Free about ``limit`` compacted changes that no reader or watcher needs."""
         if self._superseded_to_free is not None:
             limit = self._free_superseded_records(self._superseded_to_free, limit)
-        # Compute this once, outside the loop, since it scans what may be thousands of
-        # pinned revisions.
+        # Find the oldest revision to keep only once, outside the loop. Doing so scans
+        # the revisions that readers have pinned, and there may be thousands.
         end = self._first_retained_revision()
         while limit > 0 and (
             self._changes_to_free
@@ -349,13 +363,14 @@ class Store:
         self, changes: Iterator[tuple[bytes, bytes]], limit: int
     ) -> int:
         """
-        Free the old records that were overwritten or deleted at the compacted revision.
+        Free the key versions that the compacted revision overwrote or deleted.
 
-        The changes of that revision stay, for watchers that start there. Its tombstones
-        stop counting toward the storage quota, so that deleting all keys and compacting
-        frees all space.
+        That revision's own changes are kept, for watchers that start at it. Its
+        tombstones stop counting toward the storage quota, so that deleting all keys and
+        then compacting frees all space.
 
-        :returns: the unused part of ``limit``.
+        :param limit: the maximum number of changes to process.
+        :returns: ``limit`` minus the number of changes that were processed.
         """
         self._superseded_to_free = changes
         for key, change in changes:
@@ -383,10 +398,11 @@ class Store:
         self, revision: int, sub_revision: int, key: bytes, change: bytes
     ) -> None:
         """
-        Remove a compacted change from its key's history.
+        Remove a compacted put or deletion from its key's list of revisions.
 
-        A put that is no longer the key's live record is kept as the key's last record
-        before the change log, because reads at later revisions may need it.
+        If the key has been written again since a compacted put, that put becomes the
+        oldest version in the key's history. Reads at revisions before the next write
+        still need it.
         """
         history = self.histories.get(key)
         base: bytes | None = None
@@ -401,8 +417,8 @@ class Store:
             kept = None
         else:
             live = self.live.get(key)
-            # If an uncommitted transaction is deleting the key, its record is about to
-            # be removed from ``live``, so it must be kept in the key's history.
+            # A key version that is still current needs no copy in the key's history.
+            # The exception is a key that an uncommitted transaction is about to delete.
             is_current = (
                 live is not None
                 and mod_revision_of(live) == revision

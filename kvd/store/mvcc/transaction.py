@@ -98,9 +98,9 @@ class Transaction:
         # new.
         self._puts: dict[bytes, bytes | None] = {}
         self._deleted: list[Interval] = []
-        # The key-to-record map that will replace the store's live keys at the commit.
-        # It is built in advance only when revoking a lease with many keys, and is
-        # otherwise None.
+        # When a lease with many keys is revoked, the store's map of current keys is
+        # rebuilt in advance without them, and swapped in at the commit. This is None
+        # for all other writes.
         self._live_after_commit: SortedMap[bytes, bytes] | None = None
         self._detached: list[tuple[int, bytes]] = []
         self._key_set_changed = False
@@ -109,7 +109,10 @@ class Transaction:
         self.puts = self.deletes = self.ranges = 0
 
     def _count_keys_and_check_yield(self, keys: int) -> bool:
-        """Count ``keys`` more examined keys; return True if it is time to yield."""
+        """
+        Add to the count of examined keys, and return True if it is time to yield to the
+        reactor.
+        """
         self._step_keys += keys
         if self._step_keys < STEP_KEYS:
             return False
@@ -140,8 +143,9 @@ class Transaction:
         return Branch(succeeded, operations, inner)
 
     def _evaluate_compare(self, compare: Compare) -> Generator[None, None, bool]:
-        # Read at the transaction's own revision. A read-only transaction bypasses the
-        # Raft log, so writes may be applied while it runs.
+        # Compare against the revision at which the transaction started. A read-only
+        # transaction bypasses the Raft log, so other writes may be applied while it
+        # runs.
         store, revision = self._store, self._revision - 1
         if not compare.range_end:
             return _compare_succeeds(compare, [store.record_at(compare.key, revision)])
@@ -233,8 +237,8 @@ class Transaction:
     def put(self, request: PutRequest) -> bytes | None:
         """Stage a put, and return the key's previous record."""
         key = request.key
-        # The live record is the previous one, since a transaction never changes a key
-        # twice.
+        # The key's committed version is also its previous version, because a
+        # transaction may not write the same key twice.
         before = self._store.live.get(key)
         value, lease = request.value, request.lease
         if before is not None and request.ignore_value:
@@ -247,7 +251,11 @@ class Transaction:
     def put_record(
         self, key: bytes, value: bytes, lease: int, before: bytes | None
     ) -> None:
-        """Stage a new record for a key whose live record is ``before``."""
+        """
+        Stage a new version of a key.
+
+        :param before: the key's current version, or None if the key does not exist.
+        """
         if before is None:
             create_revision, version = self._revision, 1
             self._key_set_changed = True
@@ -314,8 +322,9 @@ class Transaction:
                 yield
         keys = [key for key, _ in self._changes.items()]
         if len(keys) > STEP_KEYS:
-            # Build the map of remaining keys incrementally now. Removing this many keys
-            # during the commit would block the reactor.
+            # Removing this many keys during the commit would block the reactor.
+            # Instead, build a copy of the store's key map without them now, in small
+            # steps.
             self._live_after_commit = yield from live.copy_without(keys)
         else:
             self._deleted = [(key, key + b"\0") for key in keys]
@@ -397,7 +406,9 @@ class Transaction:
 
 def fast_path_compare_succeeds(comparison: Comparison | None, store: Store) -> bool:
     """
-    Evaluate a compare from ``put_fast_path``, with the same result as ``Transaction``.
+    Evaluate a transaction's compare that was parsed by ``put_fast_path``.
+
+    The result must equal that of the general evaluation in :class:`Transaction`.
     """
     if comparison is None:
         return True
@@ -415,8 +426,9 @@ def _compare_succeeds(compare: Compare, records: Sequence[bytes | None]) -> bool
     target, operator = compare.target, compare.result
     if target == _VALUE:
         return _value_compare_succeeds(compare.value, operator, records)
-    # For an unknown compare target, compare the lease field with the mod revision.
-    # Earlier releases do so, and all members must reach the same result.
+    # An unknown compare target is not an error: the key's mod revision is then compared
+    # with the request's ``lease`` field. Earlier releases behave this way, and all
+    # members must reach the same result.
     field, read = _NUMBERS.get(target, ("lease", mod_revision_of))
     number: int = getattr(compare, field)
     for record in records:
@@ -432,8 +444,8 @@ def _value_compare_succeeds(
     for record in records:
         if record is None:
             return False
-        # Copy only as much of the stored value as decides the comparison, since one
-        # request may compare a long value many times.
+        # Copy at most one byte more of the stored value than the given value has. That
+        # is enough to order them, and avoids copying a long value for every compare.
         value = bytes(value_memoryview(record)[: len(given) + 1])
         if not _satisfies_compare_operator(operator, (value > given) - (value < given)):
             return False
@@ -442,8 +454,9 @@ def _value_compare_succeeds(
 
 def _satisfies_compare_operator(operator: int, order: int) -> bool:
     """
-    True if an ordering satisfies a compare operator.
+    True if the result of a three-way comparison satisfies =, >, < or !=.
 
+    :param operator: a ``Compare.CompareResult`` number.
     :param order: negative, zero or positive if the stored value is less than, equal to
         or greater than the given one.
     """

@@ -26,14 +26,16 @@ from kvd.store.mvcc.store import Store
 
 Callback: TypeAlias = Callable[[list[bytes], int], bool]
 """
-Receives a watcher's next changes, and the revision up to which they are complete.
+The callback through which a watcher receives its events.
 
-Changes arrive in order, exactly once and in whole revisions. The list may be shared
-with other watchers. Returning False declines the changes: the watcher is paused, and
-later resumes at the first of them.
+Its arguments are a list of key changes, and the revision up to which the watcher has
+now seen everything. Changes arrive in order, exactly once and in whole revisions. The
+list may be shared with other watchers. If the callback returns False, the watcher is
+paused, and receives the same changes again when it resumes.
 
-An empty list cancels the watcher. Either its next revision was compacted, or the
-revision argument is ``FAILED`` and a bug prevented the delivery.
+An empty list means that the watcher was canceled. Either the revision that it needed
+was compacted, or a bug prevented the delivery, in which case the revision argument is
+``FAILED``.
 """
 
 FAILED: Final = -1
@@ -42,7 +44,11 @@ NEVER: Final = 1 << 62
 """A sentinel that is higher than any real revision."""
 
 MATCHES_MAX: Final = 2_000
-"""Work limit for one batch of watch events: changes examined plus watchers matched."""
+"""
+The work limit for matching one batch of key changes to their watchers.
+
+Each change that is examined, and each watcher that it matches, counts as one unit.
+"""
 
 SHARED_CHANGES: Final = 64
 """
@@ -57,9 +63,10 @@ SHARED_BYTES: Final = 8 << 10
 
 PREFIX_LENGTHS_MAX: Final = 64
 """
-Maximum number of distinct lengths of watched prefixes that are indexed by dict.
+The maximum number of different prefix lengths in the dict index of prefix watchers.
 
-Each length costs one lookup per change. Further prefixes go in the interval tree.
+Matching a changed key takes one dict lookup per prefix length. Watchers of prefixes
+with further lengths are stored in the slower interval tree.
 """
 
 CALLBACKS_MAX: Final = 500
@@ -67,20 +74,22 @@ CALLBACKS_MAX: Final = 500
 
 DELIVERY_BUDGET: Final = 10_000
 """
-Approximate work limit for notifying one batch of watchers. Each change and each KiB
-delivered counts as one unit. A delivery of more than ``MATCHES_MAX`` changes to one
-watcher is not counted against this limit, because its response is encoded in later
-reactor iterations.
+The approximate work limit for calling one batch of watcher callbacks.
+
+Each key change and each KiB of data that is delivered counts as one unit. A very large
+delivery (over ``MATCHES_MAX`` changes) is exempt, because its response is encoded over
+later reactor iterations.
 """
 
 
 class Watcher:
     """
-    A watcher of a key interval.
+    A v3 watcher of a key interval.
 
-    :ivar position: the next revision that it needs. It is meaningful only if the
-        watcher is in no group, or is ahead of its group.
-    :ivar callback: None once the watcher is canceled.
+    :ivar position: the next revision that the watcher needs. While the watcher belongs
+        to a :class:`WatcherGroup`, only the group's position advances, and the higher
+        of the two applies.
+    :ivar callback: receives the events. It is None once the watcher is canceled.
     """
 
     __slots__ = ("callback", "key_range", "position")
@@ -198,12 +207,12 @@ class _Delivery:
 
 class WatcherGroup:
     """
-    A group of watchers that read the change log together.
+    A group of watchers that advance through the store's revisions together.
 
     :param matches_max: see :data:`MATCHES_MAX`.
-    :ivar position: the next revision to examine.
-    :ivar first_undelivered: the oldest revision that a watcher declined since this
-        attribute was last reset.
+    :ivar position: the next revision to match against the watchers.
+    :ivar first_undelivered: the oldest revision that a watcher's callback could not
+        accept. The state machine reads and resets this after each batch.
     """
 
     def __init__(self, position: int, *, matches_max: int) -> None:
@@ -225,7 +234,7 @@ class WatcherGroup:
     @property
     def first_unsent_revision(self) -> int:
         """
-        The oldest revision that has not been offered to all watchers of the group.
+        The oldest revision whose events have not been dispatched to the whole group.
         """
         return self._first_queued if self.has_pending_changes else self.position
 
@@ -243,7 +252,7 @@ class WatcherGroup:
         return watcher.position >= self.position + (self._unmatched_changes is not None)
 
     def add(self, watcher: Watcher) -> None:
-        """Add a watcher to this group. :meth:`can_add_watcher` must be true for it."""
+        """Add a watcher to this group. Check :meth:`can_add_watcher` first."""
         self._index.add(watcher)
 
     def remove(self, watcher: Watcher) -> bool:
@@ -272,17 +281,19 @@ class WatcherGroup:
         watchers = self.all()
         self._index = _WatcherIndex()
         self._queued.clear()
-        # Skip the rest of a partly processed revision. No watcher misses those changes:
-        # the group is now empty, and watchers can join only between revisions.
+        # If the failure interrupted a revision, skip the rest of it. No watcher misses
+        # those events, because the group is now empty and new watchers start at a later
+        # revision.
         self.position += self._unmatched_changes is not None
         self._unmatched_changes = None
         return watchers
 
     def copy_unprocessed_changes(self) -> None:
         """
-        Copy the changes that this watcher group has yet to process.
+        Copy the rest of a partly processed revision out of the store.
 
-        The group then no longer references the old store, which can be freed.
+        Call this before the store is replaced, so that freeing it cannot affect the
+        watchers.
         """
         if self._unmatched_changes is not None:
             self._unmatched_changes = iter(list(self._unmatched_changes))
@@ -321,8 +332,8 @@ class WatcherGroup:
                     self.position += 1
                     continue
                 if len(changes) > self._matches_max and self._queued:
-                    # The next revision has very many changes. Deliver the changes that
-                    # are already queued for watchers before processing it.
+                    # Deliver the events that are already queued before starting on this
+                    # revision, which has too many changes for one batch.
                     return
                 unmatched = self._unmatched_changes = iter(changes.values())
             change = next(unmatched, None)
@@ -421,7 +432,7 @@ class UnsyncedWatchers:
         return self.group is None and not self.waiting
 
     def remove(self, watcher: Watcher) -> None:
-        """Remove a watcher, if it is in this backlog."""
+        """Remove a watcher from this set of lagging watchers, if it is present."""
         self.waiting.pop(watcher, None)
         if self.group is not None:
             self.group.remove(watcher)

@@ -39,7 +39,8 @@ class User:
 
     :ivar password_hash: the bcrypt hash in etcd's format, omitted from ``repr``.
     :ivar roles: the names of the user's roles, which need not exist.
-    :ivar since: the auth index at which the password was set.
+    :ivar since: the auth index (the count of v2 auth changes) at which the password was
+        set.
     """
 
     name: str
@@ -60,8 +61,10 @@ class Role:
     """
     A v2 role with its permissions.
 
-    :ivar grant: an empty grant sent when the role was created, which etcd stores and
-        returns. The same applies to ``revoke``.
+    :ivar grant: the ``grant`` field of the request that created the role, if it was
+        present but empty. It has no effect, but etcd stores it and includes it in
+        responses.
+    :ivar revoke: the same for the request's ``revoke`` field.
     """
 
     name: str
@@ -134,9 +137,10 @@ def apply_user_change(
 
 def apply_role_change(old: Role, change: PutRole) -> Role | AuthRejection:
     """
-    Return the role that results from an update, or the error.
+    Apply an update request to a role, and return the new role or a rejection.
 
-    Any empty grant or revoke that was stored at the role's creation is dropped.
+    As in etcd, the update also drops the empty ``grant`` and ``revoke`` fields that may
+    have been stored when the role was created.
     """
     try:
         permissions = grant_permissions(old.permissions, change.grant)

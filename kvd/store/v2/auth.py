@@ -60,8 +60,11 @@ class AccessDecision(NamedTuple):
     """
     The result of a v2 permission check.
 
-    :ivar found: the number of role lookups that succeeded.
-    :ivar missing: the number of role lookups that failed.
+    etcd reads each role from its v2 store, so the lookups count as gets in the store
+    statistics.
+
+    :ivar found: the number of roles that the check looked up and found.
+    :ivar missing: the number of roles that it looked up but that do not exist.
     """
 
     allowed: bool
@@ -117,7 +120,9 @@ class Auth(V2WriteSourceBase):
 
     def role_names(self) -> list[str]:
         """
-        Return the role names in byte order, with root but without ``_`` prefixed ones.
+        Return the role names in byte order, including the built-in root role.
+
+        Names that start with ``_`` are hidden.
         """
         return _non_hidden_names((*self._roles, ROOT))
 

@@ -102,7 +102,7 @@ def decode_auth_request(body: bytes) -> AuthRequest:
     raise RequestError(ErrorCode.RAFT_INTERNAL_ERROR, "cannot decode a v2 auth request")
 
 
-# Parsed JSON has no static type until it is pattern-matched.
+# The document is typed as Any, because parsed JSON can have any shape.
 def _decode_change(op: str, document: Any) -> Change:  # noqa: ANN401
     match op, document:
         case "put user", {"name": str(name), "hash": str(hashed)}:

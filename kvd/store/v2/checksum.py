@@ -9,8 +9,8 @@ from zlib import crc32
 from kvd.store.state_machine import ChecksumSteps
 from kvd.store.v2.tree import Directory, Node, expand_directory_chain
 
-# Bytes that the checksum processes between two yields. Each node counts as _NODE_BYTES
-# plus the size of its value.
+# The bytes to checksum before yielding to the reactor. Each key or directory counts as
+# _NODE_BYTES plus the size of its value.
 STEP_BYTES = 1 << 20
 _NODE_BYTES = 512
 _DIRECTORY = struct.Struct(">QQqI")

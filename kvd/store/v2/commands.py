@@ -40,10 +40,11 @@ class Op(IntEnum):
     COMPARE_AND_SWAP = 5
     DELETE = 6
     COMPARE_AND_DELETE = 7
-    SYNC = 8  # Expires the nodes due at ``expiration_ns``. The path is empty.
-    # Stores a node copied from another cluster with its original indexes.
-    # ``prev_index`` holds its modified index, and ``prev_value`` its created index in 8
-    # bytes.
+    # Removes the keys whose TTL has expired by the command's ``expiration_ns``.
+    SYNC = 8
+    # Stores a key that was copied from another cluster, keeping its original indexes.
+    # This command reuses two fields: ``prev_index`` holds the key's modified index, and
+    # ``prev_value`` holds its created index as 8 bytes.
     IMPORT = 9
 
 
@@ -56,7 +57,8 @@ class Principal(NamedTuple):
     The client that sent a v2 request, as authenticated by the receiving member.
 
     :ivar user: the user name, or empty for a guest.
-    :ivar index: the auth index at the time of authentication.
+    :ivar index: the auth index (the count of user and role changes) when the client was
+        authenticated. It reveals whether the permissions have changed since.
     """
 
     user: str = ""
@@ -218,7 +220,8 @@ def decode_command(body: bytes) -> Command:
     ):
         raise _undecodable_command_error("its path is not normalized")
     value: Value
-    if len(body) < LONG_BYTES:  # Fast path for the common short command.
+    # Fast path: a short command cannot contain a value that needs a memoryview.
+    if len(body) < LONG_BYTES:
         value = body[path_end:prev_at]
     else:
         value = slice_value(body, path_end, prev_at)

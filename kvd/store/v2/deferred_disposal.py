@@ -8,8 +8,8 @@ from typing import Any, TypeAlias
 from kvd.base.sorted_map import SortedMap
 from kvd.store.v2.tree import Directory, DirectoryChain, StoredNode
 
-# What a DisposalQueue can hold: a removed directory, one dict of its children, or parts
-# of the TTL index.
+# The kinds of garbage that a DisposalQueue frees: a removed directory, a dict of a
+# directory's children, and the sorted maps that indexed their TTLs.
 Disposable: TypeAlias = (
     Directory
     | dict[str, StoredNode]
@@ -40,14 +40,12 @@ class DisposalQueue:
         self, garbage: Directory | SortedMap[Any, None] | Iterator[SortedMap[Any, None]]
     ) -> None:
         """
-        Queue a removed directory or dict (or an iterator of them) to be freed later.
+        Queue a removed directory, or maps of its keys' TTLs, to be freed gradually.
         """
         self._waiting.append(garbage)
 
     def free(self, count: int = FREED_PER_STEP) -> None:
-        """
-        Free about ``count`` removed nodes, and at least one queued directory or dict.
-        """
+        """Free the memory of about ``count`` removed keys and directories."""
         waiting = self._waiting
         while waiting and count > 0:
             garbage = waiting.pop()

@@ -144,7 +144,10 @@ class ExpiryIndex:
 
     def drain(self) -> Iterator[SortedMap[Any, None]]:
         """
-        Yield the index's internal maps to be freed incrementally, leaving it unusable.
+        Yield the internal maps of an obsolete TTL index, so that they can be freed
+        gradually.
+
+        The index is unusable afterward.
         """
         while self._groups:
             yield self._groups.popitem()[1]
@@ -158,7 +161,11 @@ class ExpiryIndex:
         after: tuple[int, str] | None,
     ) -> None:
         """
-        Re-sort a directory in the expiry index after its earliest expiration changed.
+        Update the sorted list of each directory's next child to expire.
+
+        :param before: (expiration, name) of the directory's previous such child, if
+            any.
+        :param after: the same for the current one.
         """
         if before != after:
             if before is not None:

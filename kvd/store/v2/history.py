@@ -18,20 +18,21 @@ Size limit of the v2 event history in bytes. A history that is configured to hol
 many events gets a higher limit, of 1 KiB per event.
 """
 
-# Bytes allowed per event: the event history's size limit is at least this value times
-# the maximum number of events.
+# The average size in bytes that the event history allows per event. A history that is
+# configured to hold very many events gets a correspondingly higher size limit.
 _EVENT_BYTES: Final = 1 << 10
 _REMOVALS = frozenset({"delete", "compareAndDelete", "expire"})
 
 
 class HistoryEvent(ValueClass):
     """
-    An event in the history. It shares its encoded nodes with the tree.
+    A past v2 event, stored compactly for watches that start at an earlier index.
 
-    :ivar node: the encoded indexes, expiration and value. Directories and deleted nodes
-        have no value.
-    :ivar prev: the encoded previous node, or None if there was none.
-    :ivar weight: the size from :func:`event_size`.
+    :ivar node: the key's indexes, expiration and value after the event, as the same
+        bytes object that the key tree holds. Directories and deleted keys have no
+        value.
+    :ivar prev: the same before the event, or None if the key did not exist.
+    :ivar weight: the event's size in bytes, from :func:`event_size`.
     """
 
     __slots__ = (
@@ -112,11 +113,13 @@ def event_size(key: str, node: File, prev: File | None) -> int:
 
 class EventHistory:
     """
-    The most recent ``events_max`` events, with one slot per etcd index.
+    The most recent ``events_max`` v2 events, with one slot per etcd index.
 
-    An internal write takes a slot that holds None. Clients do not see it, but it evicts
-    an older event, as in etcd. The total size is also limited to ``BYTES_MAX``, or to 1
-    KiB times ``events_max`` if that is more. The newest event is always kept.
+    Member and auth changes also consume an index, as in etcd. Their slots hold None, so
+    watchers do not see them, but they still evict older events.
+
+    The total size is limited to ``BYTES_MAX``, or to 1 KiB times ``events_max`` if that
+    is more. The newest event is always kept.
     """
 
     def __init__(self, events_max: int) -> None:

@@ -35,14 +35,14 @@ from kvd.store.v2.watchers import Callback, Watcher, WatchResult
 # together from blocking the reactor.
 EXPIRE_MAX = 500
 SYNCS_MAX = 8
-# Removed directories are freed gradually: this many of their nodes after each batch of
-# Raft entries, which takes about 0.1 ms.
+# The number of nodes of removed directories to free after each batch of Raft entries.
+# Freeing this many takes about 0.1 ms.
 FREED_AT_PUBLISH = 1000
 UNAUTHORIZED = 110
 _IMPORT_LEVEL = 5
 _UNCHECKED = Principal()
-# kvd imitates the v2 store writes that etcd makes for member and auth data. This maps
-# each such write's action to its counter in the v2 statistics.
+# Maps the action of an emulated write to its counter in /v2/stats/store. etcd stores
+# member and auth data in its v2 store, so those changes show in the statistics.
 _COUNTERS = {"create": "creates", "update": "updates", "delete": "deletes"}
 
 _OPERATIONS: dict[Op, Callable[[Store, Command, int], object]] = {
@@ -84,7 +84,7 @@ class V2:
     @property
     def revision(self) -> int:
         """
-        The etcd index, under the name that ``StateMachineWithRevisions`` requires.
+        The v2 store's index (``X-Etcd-Index``), which is its equivalent of a revision.
         """
         return self._store.index
 
@@ -106,7 +106,9 @@ class V2:
         return _IMPORT_LEVEL if is_import(body) else self.since_feature_level
 
     def set_feature_level(self, feature_level: int) -> None:
-        """Do nothing, because the v2 snapshot format is the same at every level."""
+        """
+        Do nothing, because the v2 snapshot format is the same at every feature level.
+        """
 
     def apply(self, *, index: int, time_ns: int, body: bytes) -> object:
         # The Raft index is unused, because the v2 etcd index counts store changes, not
@@ -248,7 +250,7 @@ class V2:
 
     # -- Local reads -------------------------------------------------------------------
 
-    # ``sorted`` is the parameter's name in etcd's API.
+    # The parameter ``sorted`` shadows a builtin, but matches the name in etcd's v2 API.
     def get(self, path: str, *, recursive: bool, sorted: bool) -> Event:
         """
         Read a key or directory.

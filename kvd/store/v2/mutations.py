@@ -295,7 +295,7 @@ def import_node(store: Store, command: Command, time_ns: int) -> MutationResult:
 def _update_file(
     store: Store, action: str, command: Command, time_ns: int, old: File
 ) -> Event:
-    """Replace a key's value and TTL, keeping its created index."""
+    """Replace a key's value and TTL, keeping its ``createdIndex``."""
     path = command.path
     index = store.index + 1
     old_value, created, modified, old_expiration = decode_file_node(old)

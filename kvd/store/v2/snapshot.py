@@ -1,13 +1,13 @@
 """
-Encodes a snapshot of the v2 store lazily from a frozen root, and decodes it.
+Encodes a point-in-time snapshot of the v2 store lazily, and decodes it.
 
-Integers are big-endian, and text is stored as its original bytes. The header is
-followed by the event history, and then the tree in depth-first order
+Integers are big-endian, sizes are in bytes, and text is stored as its original bytes.
+The header is followed by the event history, and then the tree in depth-first order
 (``docs/design/snapshots.rst``)::
 
     header    etcd_index:8 counters:8*13 event_count:4
-    event     0                                       an internal write
-              1 action:1 flags:1 time:8 node [prev]
+    event     0                                       a member or auth change
+              1 action:1 flags:1 time:8 node [prev]   a change to a key
     node      flags:1 name_bytes:4 body_bytes:4 name body
     body      created:8 modified:8 expiration:8, then a file's value (none if it was
               deleted) or, in the tree, a directory's child count:4
@@ -60,14 +60,14 @@ _ACTIONS = (
 _REFRESH, _PREV = 1, 2  # Flag bits of an encoded history event.
 _DIR, _EXPIRES, _VALUE = 1, 2, 4  # Flag bits of an encoded node.
 _END = b"\xff"
-# Limits on the work between two yields. Encoding stops at _NODES_MAX nodes or
-# _CHUNK_BYTES bytes. Decoding stops at _NODES_MAX nodes, counting one more node for
-# every _NODE_BYTES of a large one.
+# Limits on the work done before yielding to the reactor. Encoding yields after
+# _NODES_MAX nodes or _CHUNK_BYTES bytes. Decoding yields after _NODES_MAX nodes, where
+# a large node counts once more for every _NODE_BYTES of its size.
 _NODES_MAX = 256
 _NODE_BYTES = 4 << 10
 _CHUNK_BYTES = 32 << 10
-# When a snapshot is decoded, a key whose encoded node has at least this many bytes
-# shares one bytes object with its identical copy in the event history.
+# A snapshot can contain the same value in both the key tree and the event history.
+# Values of at least this many bytes are deduplicated in memory during decoding.
 _SHARED_BYTES_MIN = 1 << 10
 
 
@@ -92,8 +92,9 @@ def capture(store: Store) -> StoreSnapshot:
 
 def encode(captured: StoreSnapshot) -> Iterator[bytes]:
     """Encode a captured store lazily, in chunks of at most 32 KiB."""
-    # The generators must not reference ``captured``, so that each directory is freed as
-    # soon as it is encoded, rather than all at once at the end.
+    # Pass the generators only the parts of ``captured`` that they need. If they held
+    # the whole captured tree, its obsolete directories would all be freed at the end,
+    # in one long pause, instead of one by one as they are encoded.
     events, root = captured.events, captured.root
     header = _HEADER.pack(captured.index, *captured.counters, len(events))
     return chain(
@@ -124,7 +125,9 @@ def _encode_history(
 
 
 class _TreeWalker:
-    """Encodes a tree depth first, releasing each directory once it is done."""
+    """
+    Encodes the v2 tree depth first, dropping its reference to each finished directory.
+    """
 
     def __init__(self, root: Directory) -> None:
         # The traversal stack, with one item per directory from the root to the current
@@ -255,7 +258,7 @@ def decode_snapshot(store: Store, chunks: Iterable[bytes]) -> RestoreSteps:
 
 def _decoding_cost(size: int) -> int:
     """
-    Return the decoding work for a node of ``size`` bytes, in units of small nodes.
+    Return the cost of decoding a node of ``size`` bytes, where a small node costs 1.
     """
     return 1 + size // _NODE_BYTES
 
@@ -273,9 +276,9 @@ class _ValueDeduplicator:
 
     def add(self, file: File) -> None:
         """
-        Remember an event's encoded node, so that equal copies can share its bytes.
+        Remember the encoded key of a history event, so that later copies can share it.
 
-        Nodes must be added in order of modified index.
+        Keys must be added in order of their modified index.
         """
         if len(file) >= _SHARED_BYTES_MIN:
             self._known[file_modified_index(file)] = file
@@ -292,7 +295,8 @@ class _ValueDeduplicator:
 
     def forget_events_before(self, index: int) -> None:
         """
-        Forget the nodes of events before ``index``, which the history has evicted.
+        Stop deduplicating against events before ``index``, which the history has
+        evicted.
         """
         while self._known and next(iter(self._known)) < index:
             self._known.popitem(last=False)
@@ -321,7 +325,11 @@ class _NodeReader(ChunkReader):
         return flags, name, data[body_at:end]
 
     def read_event_node(self) -> tuple[int, str, File]:
-        """Read the node of a history event, and check its minimum size."""
+        """
+        Read the key of a history event, and return its flags, name and body.
+
+        :raises StorageError: if the body is too short to contain the key's indexes.
+        """
         found = self.read_node()
         if len(found[2]) < FILE_BYTES_MIN:
             raise StorageError(
@@ -341,9 +349,10 @@ def _read_tree(
             "corrupt v2 snapshot: the first node is not the root directory"
         )
     root = directory = _decode_directory(body, epoch)
-    # The stack of the current node's ancestors. Each item holds the directory, its path
-    # length, its unread and total child counts, and how many nested single-child
-    # directories end at it (these may be merged into one DirectoryChain).
+    # The stack of directories above the node that is being read. Each item holds the
+    # directory, the length of its path, and its numbers of unread and total children.
+    # The last field counts consecutive single-child directories, which can be stored
+    # compactly as a DirectoryChain.
     ancestors: list[tuple[Directory, int, int, int, int]] = []
     path = ""
     links = 0

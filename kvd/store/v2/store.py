@@ -28,8 +28,8 @@ from kvd.store.v2.tree import (
 )
 from kvd.store.v2.watchers import WatcherHub
 
-# The number of children that a directory listing sorts, or skips as hidden, before it
-# lets the caller yield to the reactor.
+# A directory listing yields to the reactor after sorting this many children, or after
+# skipping this many hidden ones.
 STEP_NODES = 512
 
 
@@ -128,9 +128,9 @@ class Store:
                 raise RequestError(
                     ErrorCode.KEY_NOT_FOUND, "/".join(names[: at + 1]), self.index
                 )
-            # The path enters a DirectoryChain (nested single-child directories stored
-            # as one node). Try once to jump straight to the chain's last directory. If
-            # that fails, the path ends or branches off inside the chain.
+            # The path has reached a DirectoryChain, which stores several nested
+            # single-child directories as one object. If the path runs through all of
+            # them, jump to the last one instead of visiting each.
             if (
                 isinstance(child, Directory)
                 and child.epoch == TRANSIENT_EPOCH
@@ -146,11 +146,13 @@ class Store:
 
     def get_parent_for_write(self, path: str, index: int = 0) -> tuple[Directory, str]:
         """
-        Return a writable parent directory and the last segment of a non-root path.
+        Find the parent directory of a path, and prepare it to be modified.
 
-        Missing ancestors are created with the etcd index of the upcoming operation.
+        Missing ancestors are created, and ancestors that a snapshot shares are copied.
 
-        :param index: overrides the index for the created directories.
+        :param index: the etcd index for the created directories. By default, it is that
+            of the next write.
+        :returns: the parent directory, and the last segment of the path.
         :raises RequestError: with code 104 if an ancestor is a file. Nothing is created
             then.
         """
@@ -248,10 +250,10 @@ def children(
     path: LinkedPath, directory: Directory, *, recursive: bool, ordered: bool
 ) -> Iterator[NodeView | None]:
     """
-    Iterate over views of a directory's non-hidden children, recursively if asked.
+    Iterate over a directory's non-hidden children as clients see them.
 
-    Each child is released once it has been yielded. The iterator may hold the last
-    reference to an old tree, which would be slow to free all at once.
+    The iterator drops its reference to each child after yielding it. It may be the last
+    user of an old version of the tree, which would be slow to free all at once.
     """
     found = (
         _sorted_children(directory)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final, TypeAlias
 
 Value: TypeAlias = bytes | memoryview
-"""A v2 value. A long value is a memoryview of a tree node or Raft entry."""
+"""The value of a v2 key. A long one is a memoryview, to avoid copying it."""
 
 LONG_BYTES: Final = 64 << 10
 """Values of at least this size are referenced by a memoryview instead of copied."""

@@ -36,14 +36,15 @@ from kvd.store.v2.text import LONG_BYTES, Value, slice_value
 File: TypeAlias = bytes
 
 BUCKET_MAX: Final = 1024
-# The most CRC bits used to choose a hash bucket. Without a limit, an attacker could
-# grow a directory's hash table indefinitely with colliding names.
+# The maximum number of bits of a name's CRC that select its hash bucket in a large
+# directory. Without a limit, an attacker could grow the directory's hash table
+# indefinitely with colliding names.
 DEPTH_MAX: Final = 15
 # A write that creates at least this many nested directories stores them as one compact
 # DirectoryChain.
 CHAIN_MIN: Final = 8
-# The special copy-on-write generation (epoch) of a temporary Directory that is built
-# from a DirectoryChain for reading.
+# Marks a temporary, read-only Directory that stands for one level of a DirectoryChain.
+# Real directories have a copy-on-write generation (epoch) of 0 or more.
 TRANSIENT_EPOCH: Final = -1
 _SPLIT_BITS: Final = 3
 _SHRINK_BELOW: Final = BUCKET_MAX // 4
@@ -62,7 +63,8 @@ def decode_file_node(node: File) -> tuple[Value, int, int, int | None]:
     """Decode a stored key into (value, created index, modified index, expiration)."""
     created, modified, expiration = _FILE.unpack_from(node)
     size = len(node)
-    if size < LONG_BYTES:  # Fast path for the common short value.
+    # Fast path: copy a short value instead of making a memoryview.
+    if size < LONG_BYTES:
         return node[FILE_BYTES_MIN:], created, modified, expiration or None
     return (
         slice_value(node, FILE_BYTES_MIN, size),
@@ -82,7 +84,11 @@ def view_if_long_value(node: File, value: Value) -> Value:
 
 
 def has_value(node: File, value: Value) -> bool:
-    """True if a stored key has this value. Faster than comparing memoryviews."""
+    """
+    True if an encoded key has the given value.
+
+    This is faster than decoding the key and comparing memoryviews.
+    """
     return len(node) == FILE_BYTES_MIN + len(value) and node.endswith(value)
 
 
@@ -98,10 +104,11 @@ def file_expiration(node: File) -> int | None:
 
 class Directory:
     """
-    A v2 directory, with its children in one dict or in a table of buckets.
+    A v2 directory, with its children in a dict or, if there are many, a hash table.
 
-    Only a directory of the current epoch may be modified. Callers must first replace an
-    older one with a :meth:`clone`.
+    Directories are copied on write. One from an older generation (``epoch``) may be
+    shared with a snapshot, so callers must replace it with a :meth:`clone` before
+    modifying it.
     """
 
     __slots__ = ("created", "epoch", "expiration_ns", "items", "modified", "table")
@@ -152,7 +159,10 @@ class Directory:
         return child.first_directory() if isinstance(child, DirectoryChain) else child
 
     def get_unexpanded_child(self, name: str) -> StoredNode | None:
-        """Return a child without expanding it if it is a compact ``DirectoryChain``."""
+        """
+        Return a child in its stored form: a key, a directory or a
+        :class:`DirectoryChain`.
+        """
         items = self.items
         if items is not None:
             return items.get(name)
@@ -202,12 +212,13 @@ class Directory:
 
     def split_directory_chain(self, names: list[str]) -> tuple[Directory, int]:
         """
-        Follow the path ``names`` into a :class:`DirectoryChain`, for a write.
+        Prepare a directory inside a compressed path (:class:`DirectoryChain`) for a
+        write.
 
-        The chain is split where the path ends or leaves it.
+        The chain is split in two at the directory where the path ``names`` ends or
+        diverges from it.
 
-        :returns: the writable directory at that point, and the number of names
-            consumed.
+        :returns: that directory, and the number of names that lead to it.
         """
         chain = self._require_directory_chain(names[0])
         path, at, made, last = chain
@@ -236,10 +247,12 @@ class Directory:
 
     def skip_directory_chain(self, names: list[str]) -> tuple[Directory, int] | None:
         """
-        Skip to the last directory of the :class:`DirectoryChain` named ``names[0]``.
+        Follow a path through a whole :class:`DirectoryChain` of nested directories at
+        once.
 
-        :returns: that directory and the number of names consumed, or None if the names
-            do not follow the whole chain.
+        :param names: the path's segments, starting with the chain's first directory.
+        :returns: the chain's last directory and the number of names that lead to it, or
+            None if the path ends or diverges inside the chain.
         """
         chain = self._require_directory_chain(names[0])
         nested_names = chain.nested_names()
@@ -259,14 +272,15 @@ class Directory:
         self, name: str, child: Directory, path: str, links: int
     ) -> None:
         """
-        Store a restored single-child directory as a ``DirectoryChain`` if possible.
+        Compress a single-child directory into a :class:`DirectoryChain` during a
+        restore.
 
-        It must extend an existing chain, or end a run of at least ``CHAIN_MIN`` such
-        directories.
+        This happens only if ``child`` can be prepended to an existing chain, or is the
+        innermost of at least ``CHAIN_MIN`` nested single-child directories.
 
         :param path: the path of ``child``.
-        :param links: the number of directories up to ``child`` that one write may have
-            created.
+        :param links: the number of such nested directories, down to and including
+            ``child``, that have the same created index.
         """
         ((below, only),) = (
             item for part in child.child_dicts() for item in part.items()
@@ -279,10 +293,11 @@ class Directory:
 
     def child_dicts(self) -> Iterator[dict[str, StoredNode]]:
         """
-        Yield the directory's children as dicts of bounded size, keyed by name.
+        Yield the directory's children as one or more dicts of bounded size, keyed by
+        name.
 
-        A child may be a :class:`DirectoryChain`, which :func:`expand_directory_chain`
-        converts.
+        Use :func:`expand_directory_chain` to convert a child to a plain key or
+        directory.
         """
         if self.items is not None:
             yield self.items
@@ -329,11 +344,15 @@ class DirectoryChain(NamedTuple):
     last: Directory
 
     def nested_names(self) -> list[str]:
-        """Return the names of all directories in the chain except the first."""
+        """
+        Return the names of the chain's nested directories, except for the outermost.
+        """
         return self.path[self.at :].split("/")
 
     def first_directory(self) -> Directory:
-        """Build a temporary copy of the chain's first directory, for a reader."""
+        """
+        Build a temporary, read-only :class:`Directory` for the chain's outermost level.
+        """
         path, at, made, last = self
         end = path.find("/", at)
         if end < 0:
@@ -358,7 +377,8 @@ class PathLookup:
 
     def __init__(self, path: str, node: Node) -> None:
         self._previous_path = path
-        # (path length, node) for each node on the previous path.
+        # The nodes along the path that was looked up last, each with the length of its
+        # own path.
         self._visited: list[tuple[int, File | Directory]] = [(len(path), node)]
 
     def exists(self, path: str) -> bool:
@@ -393,13 +413,21 @@ class PathLookup:
 def _remaining_directory_chain(
     path: str, end: int, made: int, last: Directory
 ) -> Directory | DirectoryChain:
-    """Return the part of a :class:`DirectoryChain` after offset ``end`` of its path."""
+    """
+    Return the inner part of a chain of nested directories, after offset ``end`` of its
+    path.
+
+    If only the last directory remains, it is returned as a plain directory.
+    """
     return last if end == len(path) else DirectoryChain(path, end + 1, made, last)
 
 
 def expand_directory_chain(child: StoredNode) -> Node:
     """
-    Return a child as a node, converting a ``DirectoryChain`` to its top directory.
+    Convert a stored child to a plain key or directory.
+
+    A :class:`DirectoryChain` (compressed nested directories) becomes its outermost
+    directory.
     """
     return child.first_directory() if isinstance(child, DirectoryChain) else child
 

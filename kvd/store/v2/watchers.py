@@ -14,13 +14,14 @@ from kvd.store.v2.tree import Node, PathLookup
 
 Callback: TypeAlias = Callable[[Event | None], None]
 
-# Maximum number of queued events per watcher, which is more than one reactor iteration
-# can apply. A watcher that exceeds it, for example after a snapshot is installed, is
-# dropped. Its client then watches again from an index and reads the history.
+# The maximum number of undelivered events per watcher. Normal writes cannot produce
+# this many in one reactor iteration, but installing a snapshot can. A watcher that
+# exceeds the limit is dropped, and its client must watch again from its last index.
 PENDING_MAX = 10_000
-# Maximum number of queued events in total. Beyond it, each watcher may have only one.
-# Otherwise 500 keys that expire together would send five million events to 10,000
-# streams, and nothing would be applied in the meantime.
+# The maximum number of undelivered events across all watchers. Above it, a watcher is
+# dropped if it would get a second undelivered event. Without this limit, 500 expiring
+# keys with 10,000 streaming watchers would queue five million events, and delivering
+# them would stall the member.
 ALL_PENDING_MAX = 100_000
 # Maximum number of callbacks per reactor iteration, since each writes to a socket.
 CALLBACKS_MAX = 500
@@ -77,9 +78,9 @@ class WatcherHub:
         self._stats = stats
         self._by_path: dict[str, dict[Watcher, None]] = {}
         self._paths: SortedMap[str, None] = SortedMap()
-        # The number of watched paths of each length. When looking for an event's
-        # watchers, ancestor paths of any other length are skipped, which matters for
-        # keys with thousands of segments.
+        # The number of watched paths of each string length. An ancestor of a changed
+        # key can have watchers only if its length is listed here. Skipping the others
+        # saves much time for keys with thousands of path segments.
         self._lengths: dict[int, int] = {}
         self._deliveries: deque[tuple[Watcher, Event | None]] = deque()
 
@@ -113,10 +114,11 @@ class WatcherHub:
 
     def notify_removal(self, event: Event, removed: Node) -> None:
         """
-        Queue a removal for the watchers of the removed node and its descendants.
+        Queue the event of a deletion or expiry for the watchers of the node and its
+        descendants.
 
-        As in etcd, a stream watcher of the path itself gets the event twice: here and
-        from :meth:`notify`.
+        A streaming watcher of the removed path itself receives the event a second time
+        from :meth:`notify`. etcd sends the same duplicate.
 
         :param removed: the removed node with its subtree.
         """
@@ -142,7 +144,8 @@ class WatcherHub:
             for at in self._ancestor_path_lengths(key):
                 self._queue_for_path_watchers(key[:at] or "/", event, recursive=True)
             if recorded.removes_directory:
-                # The paths under the removed key include that key, which sorts first.
+                # This prefix search also finds the watchers of the removed directory
+                # itself.
                 for path in list(self._watched_paths_under(key)):
                     self._queue_for_path_watchers(path, event)
             else:
