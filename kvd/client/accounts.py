@@ -55,7 +55,9 @@ class Auth:
 
     def user(self, name: str) -> Deferred[User]:
         """Read one user."""
-        return self._send(Request("GET", _auth_path("users", name)), parse_user)
+        return self._send(
+            Request("GET", _user_or_role_url_path("users", name)), parse_user
+        )
 
     def create_user(
         self, name: str, password: str, roles: Sequence[str] = ()
@@ -92,7 +94,9 @@ class Auth:
 
     def remove_user(self, name: str) -> Deferred[None]:
         """Remove a user."""
-        return self._send(Request("DELETE", _auth_path("users", name)), expect_success)
+        return self._send(
+            Request("DELETE", _user_or_role_url_path("users", name)), expect_success
+        )
 
     def roles(self) -> Deferred[tuple[Role, ...]]:
         """List all roles, sorted by name."""
@@ -100,7 +104,9 @@ class Auth:
 
     def role(self, name: str) -> Deferred[Role]:
         """Read one role."""
-        return self._send(Request("GET", _auth_path("roles", name)), parse_role)
+        return self._send(
+            Request("GET", _user_or_role_url_path("roles", name)), parse_role
+        )
 
     def create_role(
         self, name: str, read: Sequence[str] = (), write: Sequence[str] = ()
@@ -122,7 +128,9 @@ class Auth:
 
     def remove_role(self, name: str) -> Deferred[None]:
         """Remove a role. Users that had the role may still list its name."""
-        return self._send(Request("DELETE", _auth_path("roles", name)), expect_success)
+        return self._send(
+            Request("DELETE", _user_or_role_url_path("roles", name)), expect_success
+        )
 
     async def _set_password(
         self, lookup: Deferred[User], name: str, password: str, *, must_exist: bool
@@ -142,7 +150,7 @@ class Auth:
         raise RequestRejected(HTTPStatus.CONFLICT, f"auth: User {name} already exists.")
 
     def _put_user(self, name: str, **fields: object) -> Deferred[User]:
-        target = _auth_path("users", name)
+        target = _user_or_role_url_path("users", name)
         request = json_request("PUT", target, {"user": name, **fields})
         return self._send(request, parse_user)
 
@@ -150,7 +158,7 @@ class Auth:
         self, name: str, field: str, read: Sequence[str], write: Sequence[str]
     ) -> Deferred[Role]:
         patterns = {"kv": {"read": list(read), "write": list(write)}}
-        target = _auth_path("roles", name)
+        target = _user_or_role_url_path("roles", name)
         request = json_request("PUT", target, {"role": name, field: patterns})
         return self._send(request, parse_role)
 
@@ -170,7 +178,7 @@ async def _user_exists(lookup: Deferred[User]) -> bool:
     return True
 
 
-def _auth_path(kind: str, name: str) -> str:
+def _user_or_role_url_path(kind: str, name: str) -> str:
     if name in {"", ".", ".."}:
         raise ValueError(f"{name!r} is not a valid user or role name")
     return f"/v2/auth/{kind}/{quote(name, safe='')}"

@@ -16,10 +16,10 @@ from kvd.client.http_transport import RawResponse, Request, json_request
 from kvd.client.keys import (
     Field,
     Text,
-    delete_request,
-    get_request,
-    import_request,
-    write_request,
+    build_delete_request,
+    build_get_request,
+    build_import_request,
+    build_write_request,
 )
 from kvd.client.parsers import (
     expect_success,
@@ -108,7 +108,7 @@ class Client(ClusterClient):
         :raises KeyNotFound: the key does not exist.
         """
         return self._send(
-            get_request(key, recursive=recursive, sorted=in_order, quorum=quorum)
+            build_get_request(key, recursive=recursive, sorted=in_order, quorum=quorum)
         )
 
     def ls(
@@ -122,12 +122,12 @@ class Client(ClusterClient):
         :raises KeyNotFound: the path does not exist.
         """
 
-        def to_nodes(response: Response) -> tuple[Node, ...]:
+        def list_nodes_of_response(response: Response) -> tuple[Node, ...]:
             node = response.node
             return tuple(node.walk()) if node.dir else (node,)
 
         found = self.get(key, recursive=recursive, in_order=True, quorum=quorum)
-        return found.addCallback(to_nodes)
+        return found.addCallback(list_nodes_of_response)
 
     # -- writing -----------------------------------------------------------------------
 
@@ -140,7 +140,7 @@ class Client(ClusterClient):
         :param ttl: the seconds until the key expires. If None, it does not expire.
         :raises NotAFile: the path is a directory.
         """
-        return self._write(key, value=value, ttl=ttl)
+        return self._put_key(key, value=value, ttl=ttl)
 
     def create(
         self, key: Text, value: Text, *, ttl: int | None = None
@@ -150,7 +150,7 @@ class Client(ClusterClient):
 
         :raises KeyExists: the key already exists.
         """
-        return self._write(key, value=value, ttl=ttl, prevExist=False)
+        return self._put_key(key, value=value, ttl=ttl, prevExist=False)
 
     def update(
         self, key: Text, value: Text, *, ttl: int | None = None
@@ -160,7 +160,7 @@ class Client(ClusterClient):
 
         :raises KeyNotFound: the key does not exist.
         """
-        return self._write(key, value=value, ttl=ttl, prevExist=True)
+        return self._put_key(key, value=value, ttl=ttl, prevExist=True)
 
     def refresh(
         self,
@@ -179,7 +179,7 @@ class Client(ClusterClient):
         :raises CompareFailed: a condition is false.
         """
         compared = {"prevValue": prev_value, "prevIndex": prev_index}
-        return self._write(key, ttl=ttl, refresh=True, prevExist=True, **compared)
+        return self._put_key(key, ttl=ttl, refresh=True, prevExist=True, **compared)
 
     def delete(self, key: Text, *, recursive: bool = False) -> Deferred[Response]:
         """
@@ -188,7 +188,7 @@ class Client(ClusterClient):
         :raises KeyNotFound: the key does not exist.
         :raises NotAFile: the path is a directory and ``recursive`` is false.
         """
-        return self._send(delete_request(key, recursive=recursive))
+        return self._send(build_delete_request(key, recursive=recursive))
 
     def compare_and_swap(
         self,
@@ -206,8 +206,8 @@ class Client(ClusterClient):
         :raises KeyNotFound: the key does not exist.
         :raises ValueError: no condition was given.
         """
-        compared = _comparison_fields(prev_value, prev_index)
-        return self._write(key, value=value, ttl=ttl, **compared)
+        compared = _compare_condition_fields(prev_value, prev_index)
+        return self._put_key(key, value=value, ttl=ttl, **compared)
 
     def compare_and_delete(
         self,
@@ -224,14 +224,18 @@ class Client(ClusterClient):
         :raises ValueError: no condition was given.
         """
         return self._send(
-            delete_request(key, **_comparison_fields(prev_value, prev_index))
+            build_delete_request(
+                key, **_compare_condition_fields(prev_value, prev_index)
+            )
         )
 
     def create_in_order(
         self, directory: Text, value: Text, *, ttl: int | None = None
     ) -> Deferred[Response]:
         """Create a key whose name sorts after all earlier in-order keys."""
-        return self._send(write_request(directory, method="POST", value=value, ttl=ttl))
+        return self._send(
+            build_write_request(directory, method="POST", value=value, ttl=ttl)
+        )
 
     def mkdir(self, key: Text, *, ttl: int | None = None) -> Deferred[Response]:
         """
@@ -239,7 +243,7 @@ class Client(ClusterClient):
 
         :raises KeyExists: the path already exists.
         """
-        return self._write(key, dir=True, prevExist=False, ttl=ttl)
+        return self._put_key(key, dir=True, prevExist=False, ttl=ttl)
 
     def set_dir(self, key: Text, *, ttl: int | None = None) -> Deferred[Response]:
         """
@@ -247,7 +251,7 @@ class Client(ClusterClient):
 
         :raises NotAFile: the directory already exists.
         """
-        return self._write(key, dir=True, ttl=ttl)
+        return self._put_key(key, dir=True, ttl=ttl)
 
     def update_dir(self, key: Text, *, ttl: int | None = None) -> Deferred[Response]:
         """
@@ -255,7 +259,7 @@ class Client(ClusterClient):
 
         :raises KeyNotFound: the directory does not exist.
         """
-        return self._write(key, dir=True, prevExist=True, ttl=ttl)
+        return self._put_key(key, dir=True, prevExist=True, ttl=ttl)
 
     def import_node(
         self,
@@ -277,7 +281,7 @@ class Client(ClusterClient):
 
         .. versionadded:: 1.1
         """
-        request = import_request(
+        request = build_import_request(
             key,
             value=value,
             dir=value is None,
@@ -293,7 +297,7 @@ class Client(ClusterClient):
 
         :raises DirectoryNotEmpty: the directory is not empty.
         """
-        return self._send(delete_request(key, dir=True))
+        return self._send(build_delete_request(key, dir=True))
 
     def watch(
         self,
@@ -360,8 +364,8 @@ class Client(ClusterClient):
     async def _list_members(self) -> Sequence[Member]:
         return await self.members.list()
 
-    def _write(self, key: Text, **fields: Field) -> Deferred[Response]:
-        return self._send(write_request(key, method="PUT", **fields))
+    def _put_key(self, key: Text, **fields: Field) -> Deferred[Response]:
+        return self._send(build_write_request(key, method="PUT", **fields))
 
     def _query_endpoint(
         self, request: Request, parse: Callable[[RawResponse], T], endpoint: str | None
@@ -370,14 +374,14 @@ class Client(ClusterClient):
         return self._failover.send_and_parse(request, parse, only)
 
     def _send(self, request: Request) -> Deferred[Response]:
-        async def send() -> Response:
-            await self._sync_if_due()
+        async def sync_endpoints_and_send() -> Response:
+            await self._sync_endpoints_if_due()
             return parse_response(await self._failover.send(request))
 
-        return Deferred.fromCoroutine(send())
+        return Deferred.fromCoroutine(sync_endpoints_and_send())
 
 
-def _comparison_fields(
+def _compare_condition_fields(
     prev_value: Text | None, prev_index: int | None
 ) -> dict[str, Any]:
     """Build the ``prevValue`` and ``prevIndex`` form fields of a conditional write."""
@@ -424,13 +428,15 @@ class Members:
         """Change a member's peer URLs."""
         urls = {"peerURLs": list(peer_urls)}
         return self._send(
-            json_request("PUT", _member_path(member_id), urls), expect_success
+            json_request("PUT", _member_url_path(member_id), urls), expect_success
         )
 
     def remove(self, member_id: str) -> Deferred[None]:
         """Remove a member from the cluster permanently."""
-        return self._send(Request("DELETE", _member_path(member_id)), expect_success)
+        return self._send(
+            Request("DELETE", _member_url_path(member_id)), expect_success
+        )
 
 
-def _member_path(member_id: str) -> str:
+def _member_url_path(member_id: str) -> str:
     return f"{_MEMBERS_PATH}/{quote(member_id, safe='')}"

@@ -57,7 +57,7 @@ class ClusterClient:
         if isinstance(cast(object, self._auth), str):
             raise TypeError("auth must be a (user, password) tuple, not a string")
         self.clock: IReactorTime = self._reactor
-        self._wire = HttpTransport(
+        self._transport = HttpTransport(
             reactor=self._reactor,
             limits=self._limits,
             tls=self._tls,
@@ -66,7 +66,7 @@ class ClusterClient:
         )
         self.retries = Retries(self.clock, self._limits.release_seconds)
         self._failover = Failover(
-            wire=self._wire,
+            transport=self._transport,
             clock=self.clock,
             endpoints=Endpoints(self._initial_endpoints, self._limits),
             limits=self._limits,
@@ -77,7 +77,7 @@ class ClusterClient:
     @property
     def endpoints(self) -> tuple[str, ...]:
         """The endpoints, in the order in which the next request will try them."""
-        return self._failover.endpoints.in_order
+        return self._failover.endpoints.in_retry_order
 
     def close(self) -> Deferred[None]:
         """
@@ -90,30 +90,30 @@ class ClusterClient:
         self._failover.close()
         # Limit the wait for connections to close, because closing a TLS connection
         # needs a response from the member.
-        closed = self.retries.with_release_deadline(self._wire.close())
-        self.retries.cancel_overdue()
+        closed = self.retries.with_release_deadline(self._transport.close())
+        self.retries.cancel_overdue_releases()
         return closed
 
     def sync(self) -> Deferred[tuple[str, ...]]:
         """Discover the endpoints of all members, and fire with the updated list."""
-        return Deferred.fromCoroutine(self._sync())
+        return Deferred.fromCoroutine(self._sync_endpoints())
 
     async def _list_members(self) -> Sequence[Member]:
         """Fetch the member list from the cluster."""
         raise NotImplementedError
 
-    async def _sync(self) -> tuple[str, ...]:
+    async def _sync_endpoints(self) -> tuple[str, ...]:
         self._synced_seconds = self.clock.seconds()
         members = await self._list_members()
         voters = [member for member in members if not member.is_learner]
         urls = [url for voter in voters for url in voter.client_urls]
-        self._failover.endpoints.set_discovered(urls)
+        self._failover.endpoints.replace_discovered_endpoints(urls)
         return self.endpoints
 
-    async def _sync_if_due(self) -> None:
+    async def _sync_endpoints_if_due(self) -> None:
         age_seconds = self.clock.seconds() - self._synced_seconds
         if self._sync_seconds is not None and age_seconds >= self._sync_seconds:
             # Ignore a failure to update the endpoints. If the cluster is unreachable,
             # the request that follows reports that.
             with suppress(ClientError):
-                await self._sync()
+                await self._sync_endpoints()

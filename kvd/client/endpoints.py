@@ -25,8 +25,8 @@ def normalize_endpoint(url: str) -> str:
     if "://" not in text:
         text = f"http://{text}"
     parts = urlsplit(text)
-    beyond = parts.query or parts.fragment or parts.username
-    if parts.scheme not in {"http", "https"} or not parts.hostname or beyond:
+    has_extra_parts = parts.query or parts.fragment or parts.username
+    if parts.scheme not in {"http", "https"} or not parts.hostname or has_extra_parts:
         raise ValueError(f"{url!r} is not of the form http[s]://host:port[/path]")
     path = quote(parts.path.rstrip("/"), safe="/%:@!$&'()*+,;=")
     if path.endswith(_API_PATHS):
@@ -78,7 +78,7 @@ class Endpoints:
         self._secure = all(url.startswith("https:") for url in self._configured)
 
     @property
-    def in_order(self) -> tuple[str, ...]:
+    def in_retry_order(self) -> tuple[str, ...]:
         """All endpoints, in the order in which they are tried."""
         return tuple(self._order)
 
@@ -94,7 +94,7 @@ class Endpoints:
             self._order.remove(endpoint)
             self._order.append(endpoint)
 
-    def set_discovered(self, urls: Iterable[str]) -> None:
+    def replace_discovered_endpoints(self, urls: Iterable[str]) -> None:
         """
         Replace the discovered endpoints, keeping the configured ones.
 

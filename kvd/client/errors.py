@@ -305,6 +305,6 @@ class EventIndexCleared(KeysError):
 _BY_CODE = {subclass.CODE: subclass for subclass in KeysError.__subclasses__()}
 
 
-def keys_error(code: int, message: str, cause: str, index: int) -> KeysError:
+def make_keys_error(code: int, message: str, cause: str, index: int) -> KeysError:
     """Create the KeysError subclass that matches an etcd v2 error code."""
     return _BY_CODE.get(code, KeysError)(code, message, cause, index)

@@ -61,7 +61,7 @@ class Failover:
         existed. A watch that starts above it may be waiting for a future revision.
     """
 
-    _wire: HttpTransport
+    _transport: HttpTransport
     _clock: IReactorTime
     endpoints: Endpoints
     _limits: Limits
@@ -71,7 +71,7 @@ class Failover:
     closed: bool = attrs.field(default=False, init=False)
     highest_revision: int = attrs.field(default=0, init=False)
 
-    def note_revision(self, revision: int) -> None:
+    def record_seen_revision(self, revision: int) -> None:
         """Record that the cluster has reached a v3 revision or v2 index."""
         self.highest_revision = max(self.highest_revision, revision)
 
@@ -129,7 +129,7 @@ class Failover:
     ) -> RawResponse:
         attempts: list[Attempt] = []
         may_be_applied = is_overloaded = False
-        for endpoint in only or self.endpoints.in_order:
+        for endpoint in only or self.endpoints.in_retry_order:
             try:
                 response = await self._send_with_backoff(endpoint, request)
             except RequestNotSentError as error:
@@ -142,22 +142,22 @@ class Failover:
                 self.endpoints.mark_failed(endpoint)
                 attempts.append(Attempt(endpoint, str(error)))
             else:
-                if _is_overload(response):
+                if _is_overload_response(response):
                     is_overloaded = True
                     self.endpoints.mark_failed(endpoint)
-                    attempts.append(_failed_attempt(response))
+                    attempts.append(_failed_attempt_from_response(response))
                     continue
                 is_final = response.status < 500 or response.status in request.final
                 if is_final:
                     self.endpoints.mark_responsive(endpoint)
-                    self.note_revision(parse_etcd_index(response))
+                    self.record_seen_revision(parse_etcd_index(response))
                     # An earlier attempt at this write may have been applied, so an
                     # error response to the retry leaves the write's outcome unknown.
                     if response.status == 200 or not may_be_applied:
                         return response
                 else:
                     self.endpoints.mark_failed(endpoint)
-                attempts.append(_failed_attempt(response))
+                attempts.append(_failed_attempt_from_response(response))
                 if is_final:
                     break
             may_be_applied = request.changes
@@ -182,8 +182,8 @@ class Failover:
                 raise Closed("the client is closed")
             if self._observe is not None:
                 self._observe(endpoint, request)
-            response = await self._wire.send(endpoint, request)
-            if not _is_overload(response):
+            response = await self._transport.send(endpoint, request)
+            if not _is_overload_response(response):
                 return response
             retry_after = response.headers.get("retry-after", "")
             delay = max(backoff, float(retry_after) if retry_after.isdecimal() else 0)
@@ -194,7 +194,7 @@ class Failover:
             backoff = min(2 * backoff, _BACKOFF_SECONDS_MAX)
 
 
-def _is_overload(response: RawResponse) -> bool:
+def _is_overload_response(response: RawResponse) -> bool:
     """
     Return whether a member rejected a request because it is temporarily overloaded.
 
@@ -208,6 +208,6 @@ def _is_overload(response: RawResponse) -> bool:
     )
 
 
-def _failed_attempt(response: RawResponse) -> Attempt:
+def _failed_attempt_from_response(response: RawResponse) -> Attempt:
     body = response.body[:200].decode(errors="replace").strip()
     return Attempt(response.endpoint, f"status {response.status}: {body}")

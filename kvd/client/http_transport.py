@@ -80,7 +80,7 @@ class Request:
     )
 
     @idempotent.default
-    def _is_read_only(self) -> bool:
+    def _default_idempotent(self) -> bool:
         return self.method == "GET"
 
 
@@ -111,7 +111,7 @@ class HttpClientLike(Protocol):
     ) -> Deferred[IResponse]: ...
 
 
-class _Url(EncodedURL):
+class _Ipv6CapableUrl(EncodedURL):
     """A URL that allows an IPv6 host, which hyperlink rejects as an invalid name."""
 
     def to_uri(self) -> EncodedURL:
@@ -120,10 +120,10 @@ class _Url(EncodedURL):
         return self.replace(host="name").to_uri().replace(host=self.host)
 
 
-class _HttpClient(HTTPClient):
+class _Ipv6CapableHttpClient(HTTPClient):
     # Any stands for treq's own types, which this method only passes through.
     def request(self, method: str, url: Any, **more: Any) -> Any:  # noqa: ANN401
-        return super().request(method, _Url.from_text(url), **more)
+        return super().request(method, _Ipv6CapableUrl.from_text(url), **more)
 
 
 @implementer(IAgentEndpointFactory)
@@ -191,7 +191,8 @@ class HttpTransport:
         )
         agent = Agent.usingEndpointFactory(reactor, endpoints, pool)
         return cast(
-            HttpClientLike, _HttpClient(agent, data_to_body_producer=BytesProducer)
+            HttpClientLike,
+            _Ipv6CapableHttpClient(agent, data_to_body_producer=BytesProducer),
         )
 
     async def send(self, endpoint: str, request: Request) -> RawResponse:
@@ -223,7 +224,7 @@ class HttpTransport:
             reading = request.read_body(response)
         else:
             reading = collect_body(response, bytes_max=self._limits.body_bytes_max)
-        fields = _header_dict(response)
+        fields = _response_headers_as_dict(response)
         if request.wants_body is not None and not request.wants_body(fields):
             reading.addErrback(lambda _: None).cancel()
             return RawResponse(endpoint, response.code, fields, b"")
@@ -248,7 +249,7 @@ class HttpTransport:
         return cast("Deferred[None]", closing.addCallback(lambda _: None))
 
 
-def _header_dict(response: IResponse) -> dict[str, str]:
+def _response_headers_as_dict(response: IResponse) -> dict[str, str]:
     return {
         name.decode("latin-1").lower(): values[-1].decode("latin-1")
         for name, values in response.headers.getAllRawHeaders()

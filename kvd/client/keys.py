@@ -14,7 +14,7 @@ Field: TypeAlias = str | bytes | int | bool | None
 """The value of a form field. A field whose value is None is omitted."""
 
 
-def key_target(key: Text) -> str:
+def key_url_path(key: Text) -> str:
     """
     Return the percent-encoded URL path of a v2 key.
 
@@ -28,34 +28,36 @@ def key_target(key: Text) -> str:
     return "/v2/keys/" + "/".join(quote_from_bytes(part, safe="") for part in parts)
 
 
-def get_request(key: Text, **fields: Field) -> Request:
+def build_get_request(key: Text, **fields: Field) -> Request:
     """Build a GET of a key."""
-    return Request("GET", _target_with_query(key, **fields))
+    return Request("GET", _key_url_with_query(key, **fields))
 
 
-def watch_request(key: Text, *, recursive: bool, index: int) -> Request:
+def build_watch_request(key: Text, *, recursive: bool, index: int) -> Request:
     """Build a long-poll GET for the first event at or after an index."""
-    target = _target_with_query(key, wait=True, waitIndex=index, recursive=recursive)
+    target = _key_url_with_query(key, wait=True, waitIndex=index, recursive=recursive)
     return Request("GET", target, long_poll=True)
 
 
-def delete_request(key: Text, **fields: Field) -> Request:
+def build_delete_request(key: Text, **fields: Field) -> Request:
     """Build a DELETE of a key."""
-    return Request("DELETE", _target_with_query(key, **fields))
+    return Request("DELETE", _key_url_with_query(key, **fields))
 
 
-def write_request(key: Text, *, method: str = "PUT", **fields: Field) -> Request:
+def build_write_request(key: Text, *, method: str = "PUT", **fields: Field) -> Request:
     """
     Build a PUT or POST of a key.
 
     All fields go in the body, which has a higher size limit than the request line.
     """
-    return Request(method, key_target(key), _encode_form(fields).encode("ascii"), FORM)
+    return Request(
+        method, key_url_path(key), _encode_form(fields).encode("ascii"), FORM
+    )
 
 
-def import_request(key: Text, **fields: Field) -> Request:
+def build_import_request(key: Text, **fields: Field) -> Request:
     """Build a PUT to ``/v2/import``, which only kvd serves."""
-    target = key_target(key).replace("/v2/keys/", "/v2/import/", 1)
+    target = key_url_path(key).replace("/v2/keys/", "/v2/import/", 1)
     return Request("PUT", target, _encode_form(fields).encode("ascii"), FORM)
 
 
@@ -67,16 +69,16 @@ def is_visible_to_watch(watched: Text, key: str) -> bool:
     hidden keys, and for directories whose name is merely a string prefix of the watched
     key.
     """
-    above, path = _path_components(watched), _path_components(key)
-    if any("\ufffd" in component for component in (*path, *above)):
+    watched_path, path = _path_components(watched), _path_components(key)
+    if any("\ufffd" in component for component in (*path, *watched_path)):
         # Assume that the event's key is under the watched key. The server replaced
         # non-UTF-8 bytes with U+FFFD, so the paths cannot be compared.
         return True
-    if above[: len(path)] == path:
+    if watched_path[: len(path)] == path:
         return True
-    below = path[len(above) :]
+    below = path[len(watched_path) :]
     is_hidden = any(component.startswith("_") for component in below)
-    return path[: len(above)] == above and not is_hidden
+    return path[: len(watched_path)] == watched_path and not is_hidden
 
 
 def _path_components(key: Text) -> tuple[str, ...]:
@@ -84,12 +86,12 @@ def _path_components(key: Text) -> tuple[str, ...]:
     return tuple(component for component in text.split("/") if component)
 
 
-def _target_with_query(key: Text, **fields: Field) -> str:
+def _key_url_with_query(key: Text, **fields: Field) -> str:
     """Return a key's URL path with a query string, omitting flags that are False."""
     form = _encode_form(
         {name: value for name, value in fields.items() if value is not False}
     )
-    return f"{key_target(key)}?{form}" if form else key_target(key)
+    return f"{key_url_path(key)}?{form}" if form else key_url_path(key)
 
 
 def _encode_form(fields: dict[str, Field]) -> str:

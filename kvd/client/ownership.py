@@ -28,11 +28,11 @@ class Waiters(Generic[T]):
     def add(self) -> Deferred[T]:
         """Return a Deferred that fires at the next call to :meth:`fire`."""
 
-        def forget(waiter: Deferred[T]) -> None:
+        def remove_canceled_waiter(waiter: Deferred[T]) -> None:
             if waiter in self._waiting:
                 self._waiting.remove(waiter)
 
-        waiter: Deferred[T] = Deferred(forget)
+        waiter: Deferred[T] = Deferred(remove_canceled_waiter)
         self._waiting.append(waiter)
         return waiter
 
@@ -61,11 +61,11 @@ def with_cleanup(
     it discards a suspended coroutine.
     """
 
-    def clean_up(result: T) -> T:
+    def run_cleanup(result: T) -> T:
         close()
         return result
 
-    return ensureDeferred(used).addBoth(clean_up)
+    return ensureDeferred(used).addBoth(run_cleanup)
 
 
 @attrs.define(eq=False, repr=False)
@@ -91,7 +91,7 @@ class Ownership:
         This property checks the clock, so it is correct even if the process was just
         resumed and :meth:`when_lost` has not fired yet.
         """
-        self._renewal.check()
+        self._renewal.check_deadline()
         return self._loss_reason is None
 
     def peek_loss(self) -> str:
@@ -106,7 +106,7 @@ class Ownership:
 
     def when_lost(self) -> Deferred[str]:
         """Fire with the reason when the lock, claim or lease is lost or released."""
-        self._renewal.check()
+        self._renewal.check_deadline()
         if self._loss_reason is not None:
             return succeed(self._loss_reason)
         return self._listeners.add()
@@ -120,9 +120,9 @@ class Ownership:
         expires or the client is closed. It fires immediately if the client is closed or
         permission is denied. Canceling the Deferred does not stop the release.
         """
-        self._renewal.check()
+        self._renewal.check_deadline()
         self.end("released by this client")
-        return run_shielded(self._renewal.withdraw())
+        return run_shielded(self._renewal.stop_and_remove())
 
     def end(self, why: str) -> None:
         """

@@ -6,7 +6,7 @@ import json
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, TypeVar
 
-from kvd.client.errors import BadResponse, KeysError, RequestRejected, keys_error
+from kvd.client.errors import BadResponse, KeysError, RequestRejected, make_keys_error
 from kvd.client.http_transport import RawResponse
 from kvd.client.values import Event, Member, Node, Response, Role, User, Version
 
@@ -78,7 +78,7 @@ def _parse_json(response: RawResponse, parse: Callable[[_Document], T]) -> T:
 def _parse_error(response: RawResponse) -> KeysError | RequestRejected:
     try:
         document = json.loads(response.body)
-        return keys_error(
+        return make_keys_error(
             int(document["errorCode"]),
             _require_str(document["message"]),
             _require_str(document.get("cause", "")),
@@ -170,27 +170,31 @@ def _require_str(document: object) -> str:
     return document
 
 
-def _make_parser(parse: Callable[[_Document], T]) -> Callable[[RawResponse], T]:
+def _make_response_parser(
+    parse: Callable[[_Document], T],
+) -> Callable[[RawResponse], T]:
     """Build a response parser that checks the status and then parses the JSON body."""
     return lambda response: _parse_json(check_status(response), parse)
 
 
-def _make_list_parser(
+def _make_list_response_parser(
     name: str, parse: Callable[[_Document], T]
 ) -> Callable[[RawResponse], tuple[T, ...]]:
-    return _make_parser(lambda document: _parse_list(parse, document[name]))
+    return _make_response_parser(lambda document: _parse_list(parse, document[name]))
 
 
-parse_document: Final = _make_parser(dict[str, Any])
+parse_document: Final = _make_response_parser(dict[str, Any])
 """Parses a response into a plain dictionary, as used for statistics."""
-parse_member: Final = _make_parser(_member_from_json)
-parse_members: Final = _make_list_parser("members", _member_from_json)
-parse_user: Final = _make_parser(_user_from_json)
-parse_users: Final = _make_list_parser("users", _user_from_json)
-parse_role: Final = _make_parser(_role_from_json)
-parse_roles: Final = _make_list_parser("roles", _role_from_json)
-parse_auth_enabled: Final = _make_parser(lambda document: document["enabled"] is True)
-parse_version: Final = _make_parser(
+parse_member: Final = _make_response_parser(_member_from_json)
+parse_members: Final = _make_list_response_parser("members", _member_from_json)
+parse_user: Final = _make_response_parser(_user_from_json)
+parse_users: Final = _make_list_response_parser("users", _user_from_json)
+parse_role: Final = _make_response_parser(_role_from_json)
+parse_roles: Final = _make_list_response_parser("roles", _role_from_json)
+parse_auth_enabled: Final = _make_response_parser(
+    lambda document: document["enabled"] is True
+)
+parse_version: Final = _make_response_parser(
     lambda document: Version(
         _require_str(document["etcdserver"]), _require_str(document["etcdcluster"])
     )

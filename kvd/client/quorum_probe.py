@@ -30,7 +30,7 @@ class QuorumProbe:
         self._last_success = _NO_SUCCESS
         self._probed_seconds: float | None = None
 
-    def is_due(self, seconds: float) -> bool:
+    def is_probe_due(self, seconds: float) -> bool:
         """
         Return True if the next health probe is due, ``seconds`` after the last one.
 
@@ -41,7 +41,7 @@ class QuorumProbe:
             self._probed_seconds = now
         return now - self._probed_seconds >= seconds
 
-    def last_success_seconds(self, endpoint: str) -> float | None:
+    def last_success_time(self, endpoint: str) -> float | None:
         """Return when the last successful probe of this endpoint started, or None."""
         probed, seconds = self._last_success
         return seconds if probed == endpoint else None

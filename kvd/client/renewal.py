@@ -70,7 +70,7 @@ class Renewal:
     """The loss reason to report when the key or lease no longer exists."""
 
     _retries: Retries
-    _times: TtlSettings
+    _ttl_settings: TtlSettings
     loss_reason: str = attrs.field(default="", init=False)
     on_lost: Callable[[str], object] = attrs.field(default=lambda _: None, init=False)
     _valid_until_seconds: float = attrs.field(default=0.0, init=False)
@@ -94,7 +94,7 @@ class Renewal:
             self._mark_lost, lambda failure: failure.trap(CancelledError)
         )
 
-    def check(self) -> None:
+    def check_deadline(self) -> None:
         """
         Mark the key or lease as lost if its renewal is overdue.
 
@@ -112,16 +112,16 @@ class Renewal:
         is_overdue = self._retries.clock.seconds() >= self._valid_until_seconds
         return self.loss_reason or (_NOT_RENEWED if is_overdue else "")
 
-    async def withdraw(self) -> None:
+    async def stop_and_remove(self) -> None:
         """
         Stop renewing and remove the key or lease, waiting up to ``release_seconds``.
         """
-        self._stop()
-        removing = Deferred.fromCoroutine(self._remove_until_expired())
+        self._stop_renewing()
+        removing = Deferred.fromCoroutine(self._remove_with_retries())
         await self._retries.with_release_deadline(removing)
 
-    async def _remove_until_expired(self) -> None:
-        await remove_with_retries(self._retries, self._times.ttl, self._remove)
+    async def _remove_with_retries(self) -> None:
+        await remove_with_retries(self._retries, self._ttl_settings.ttl, self._remove)
 
     async def _renew(self) -> bool:
         """Renew the key or lease once. Return False if it no longer exists."""
@@ -133,7 +133,7 @@ class Renewal:
 
     async def _renew_until_lost(self, start_seconds: float) -> str:
         """Renew periodically until the key or lease is lost, and return the reason."""
-        due_seconds = start_seconds + self._times.ttl / 3
+        due_seconds = start_seconds + self._ttl_settings.ttl / 3
         while True:
             now = self._retries.clock.seconds()
             await deferLater(self._retries.clock, max(0.0, due_seconds - now))
@@ -146,13 +146,13 @@ class Renewal:
             except ClientError:
                 due_seconds = self._retries.clock.seconds() + RETRY_DELAY_SECONDS
                 continue
-            due_seconds = start_seconds + self._times.ttl / 3
+            due_seconds = start_seconds + self._ttl_settings.ttl / 3
             self._extend_deadline(start_seconds)
 
     def _extend_deadline(self, start_seconds: float) -> None:
         clock = self._retries.clock
         self._valid_until_seconds = (
-            start_seconds + self._times.ttl - self._times.margin_seconds
+            start_seconds + self._ttl_settings.ttl - self._ttl_settings.margin_seconds
         )
         if self._deadline is not None:
             self._deadline.cancel()
@@ -160,11 +160,11 @@ class Renewal:
         self._deadline = clock.callLater(seconds_left, self._mark_lost, _NOT_RENEWED)
 
     def _mark_lost(self, loss_reason: str) -> None:
-        self._stop()
+        self._stop_renewing()
         self.loss_reason = loss_reason
         self.on_lost(loss_reason)
 
-    def _stop(self) -> None:
+    def _stop_renewing(self) -> None:
         deadline, self._deadline = self._deadline, None
         if deadline is not None and deadline.active():
             deadline.cancel()

@@ -130,21 +130,21 @@ class Retries:
         :meta private:
         """
         waiter: Deferred[None] = Deferred()
-        ended: Deferred[None] = Deferred()
-        self._releases.add(ended)
-        ended.addCallback(lambda _: self._releases.discard(ended))
+        settled: Deferred[None] = Deferred()
+        self._releases.add(settled)
+        settled.addCallback(lambda _: self._releases.discard(settled))
 
-        def on_deadline() -> None:
+        def on_release_deadline() -> None:
             self._overdue.add(releasing)
             self._is_unreachable = True
             waiter.callback(None)
-            ended.callback(None)
+            settled.callback(None)
 
-        def on_completed(result: Failure | None) -> Failure | None:
+        def on_release_completed(result: Failure | None) -> Failure | None:
             if deadline.active():
                 deadline.cancel()
                 waiter.callback(result)
-                ended.callback(None)
+                settled.callback(None)
                 return None
             self._overdue.discard(releasing)
             self._is_unreachable &= bool(self._overdue)
@@ -152,8 +152,8 @@ class Retries:
             return None if is_cancelled else result
 
         seconds = 0.0 if self._is_unreachable else self._release_seconds
-        deadline = self.clock.callLater(seconds, on_deadline)
-        releasing.addBoth(on_completed)
+        deadline = self.clock.callLater(seconds, on_release_deadline)
+        releasing.addBoth(on_release_completed)
         return waiter
 
     def when_released(self) -> Deferred[None]:
@@ -166,7 +166,7 @@ class Retries:
         DeferredList(self._releases).addCallback(lambda _: waiter.callback(None))
         return waiter
 
-    def cancel_overdue(self) -> None:
+    def cancel_overdue_releases(self) -> None:
         """
         Stop retrying the lock and lease releases that missed their deadline.
 

@@ -50,7 +50,7 @@ class Stream(Generic[Item]):
         If the callback returns an awaitable, it is awaited before the next item. The
         Deferred fails if the callback or the stream raises an exception.
         """
-        return Deferred.fromCoroutine(self._each(callback))
+        return Deferred.fromCoroutine(self._call_for_each_item(callback))
 
     def close(self) -> None:
         """
@@ -72,7 +72,9 @@ class Stream(Generic[Item]):
         except Closed:
             raise StopAsyncIteration from None
 
-    async def _each(self, callback: Callable[[Item], Awaitable[object] | None]) -> None:
+    async def _call_for_each_item(
+        self, callback: Callable[[Item], Awaitable[object] | None]
+    ) -> None:
         async for item in self:
             done = callback(item)
             if done is not None:
@@ -83,13 +85,13 @@ class Stream(Generic[Item]):
         running = Deferred.fromCoroutine(coroutine)
         self._running.add(running)
 
-        def on_finished(result: T | Failure) -> T | Failure:
+        def on_call_finished(result: T | Failure) -> T | Failure:
             self._running.discard(running)
             if isinstance(result, Failure) and result.check(CancelledError, Closed):
                 self._check_open()
             return result
 
-        return running.addBoth(on_finished)
+        return running.addBoth(on_call_finished)
 
     def _is_closed(self) -> bool:
         return self._closed

@@ -164,7 +164,7 @@ class Version:
 
 
 @attrs.frozen
-class LastEvent(Event):
+class LastEventOfTransaction(Event):
     """
     The last of several events that one v3 transaction produced.
 

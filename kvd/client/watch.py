@@ -24,7 +24,12 @@ from kvd.client.errors import (
 )
 from kvd.client.failover import Failover
 from kvd.client.http_transport import RawResponse, Request
-from kvd.client.keys import Text, get_request, is_visible_to_watch, watch_request
+from kvd.client.keys import (
+    Text,
+    build_get_request,
+    build_watch_request,
+    is_visible_to_watch,
+)
 from kvd.client.ownership import with_cleanup
 from kvd.client.parsers import parse_etcd_index, parse_event, parse_response
 from kvd.client.quorum_probe import QuorumProbe
@@ -124,9 +129,9 @@ class Watch(Stream[Change]):
         :raises KeysError: the server rejected the request.
         :raises Closed: the watch or its client was closed.
         """
-        return self._until_closed(self._start())
+        return self._until_closed(self._resolve_start_index())
 
-    def assume_reached(self) -> None:
+    def assume_start_index_reached(self) -> None:
         """
         Declare that the cluster has already reached ``after_index``.
 
@@ -134,7 +139,7 @@ class Watch(Stream[Change]):
 
         :meta private:
         """
-        self._failover.note_revision(self.index or 0)
+        self._failover.record_seen_revision(self.index or 0)
 
     def next(self) -> Deferred[Change]:
         """
@@ -148,41 +153,43 @@ class Watch(Stream[Change]):
             raise RuntimeError(
                 "another call is already waiting for this watch's next change"
             )
-        self._waiting = self._until_closed(self._next())
+        self._waiting = self._until_closed(self._next_change())
         return self._waiting
 
     def _is_closed(self) -> bool:
         return self._closed or self._failover.closed
 
-    async def _start(self) -> int:
+    async def _resolve_start_index(self) -> int:
         while self.index is None:
             self._check_open()
             try:
-                _, self.index = await self._read_nodes(quorum=False)
+                _, self.index = await self._read_watched_node(quorum=False)
             except (NoResponse, Unacknowledged) as problem:
                 await self._backoff.wait(problem)
         return self.index
 
-    async def _next(self) -> Change:
+    async def _next_change(self) -> Change:
         while True:
-            change = await self._poll_once(await self._start())
+            change = await self._poll_once(await self._resolve_start_index())
             if change is not None:
                 return change
 
     async def _poll_once(self, index: int) -> Change | None:
         """Send one long poll. Return the change, or None if another poll is needed."""
         self._check_open()
-        request = watch_request(self._key, recursive=self._recursive, index=index + 1)
-        request = attrs.evolve(request, wants_body=self._continues_history)
-        accepted, endpoint = 0, self._failover.endpoints.in_order[0]
+        request = build_watch_request(
+            self._key, recursive=self._recursive, index=index + 1
+        )
+        request = attrs.evolve(request, wants_body=self._is_same_cluster_and_not_behind)
+        accepted, endpoint = 0, self._failover.endpoints.in_retry_order[0]
         error: ClientError | None = None
         try:
             http_response = await self._long_poll(request, endpoint)
-            if self._continues_history(http_response.headers):
+            if self._is_same_cluster_and_not_behind(http_response.headers):
                 event = parse_event(http_response)
                 accepted = parse_etcd_index(http_response)
             else:
-                await self._check_not_restored(http_response, index)
+                await self._check_cluster_not_restored(http_response, index)
                 event = None
         except EventIndexCleared:
             if not self._relists:
@@ -198,14 +205,14 @@ class Watch(Stream[Change]):
             return None
         self._backoff.reset()
         self.index = event.index
-        self._failover.note_revision(event.index)
+        self._failover.record_seen_revision(event.index)
         if 0 < accepted <= event.index:
             # The event is live rather than from the history, so the watch has caught
             # up.
             self._mark_up_to_date(endpoint)
         return event if is_visible_to_watch(self._key, event.node.key) else None
 
-    def _continues_history(self, headers: dict[str, str]) -> bool:
+    def _is_same_cluster_and_not_behind(self, headers: dict[str, str]) -> bool:
         """
         Return False if the responding member is in another cluster or behind the watch.
         """
@@ -217,7 +224,9 @@ class Watch(Stream[Change]):
         reached = min(self.index or 0, self._failover.highest_revision)
         return not index.isdecimal() or int(index) >= reached
 
-    async def _check_not_restored(self, http_response: RawResponse, index: int) -> None:
+    async def _check_cluster_not_restored(
+        self, http_response: RawResponse, index: int
+    ) -> None:
         """
         Use a linearizable read to distinguish a lagging member from a restore.
 
@@ -226,7 +235,9 @@ class Watch(Stream[Change]):
         current = parse_etcd_index(http_response)
         if http_response.headers.get(_CLUSTER_ID) in {None, self._cluster_id}:
             try:
-                found = await self._failover.send(get_request(self._key, quorum=True))
+                found = await self._failover.send(
+                    build_get_request(self._key, quorum=True)
+                )
                 current = parse_response(found).etcd_index
             except (KeyNotFound, NotADirectory) as absent:
                 current = absent.index
@@ -238,7 +249,7 @@ class Watch(Stream[Change]):
     async def _relist(self) -> Relisted | None:
         before_seconds = self.current_seconds
         try:
-            node, index = await self._read_nodes(quorum=True)
+            node, index = await self._read_watched_node(quorum=True)
         except (NoResponse, Unacknowledged) as problem:
             await self._backoff.wait(problem)
             return None
@@ -248,12 +259,12 @@ class Watch(Stream[Change]):
             return Relisted(node, index)
         return Relisted(node, index, self._clock.seconds() - before_seconds)
 
-    async def _read_nodes(self, *, quorum: bool) -> tuple[Node | None, int]:
+    async def _read_watched_node(self, *, quorum: bool) -> tuple[Node | None, int]:
         """Read the watched node, and return it with the store's index."""
         found: tuple[Node | None, int]
         start_seconds = self._clock.seconds()
         is_deep = self._recursive and quorum
-        request = get_request(
+        request = build_get_request(
             self._key, quorum=quorum, recursive=is_deep, sorted=is_deep
         )
         try:
@@ -274,7 +285,7 @@ class Watch(Stream[Change]):
         member is probed periodically for a quorum.
         """
         failures: list[Attempt] = []
-        if self._quorum_probe.is_due(self._watch_idle_seconds / 2):
+        if self._quorum_probe.is_probe_due(self._watch_idle_seconds / 2):
             # A busy watch never reaches the idle timer that triggers a health probe, so
             # probe the member here.
             failures.extend(await self._quorum_probe.probe(endpoint))
@@ -311,7 +322,7 @@ class Watch(Stream[Change]):
         A live watch reports every event up to that time. Without a successful probe,
         the member may be arbitrarily stale.
         """
-        seconds = self._quorum_probe.last_success_seconds(endpoint)
+        seconds = self._quorum_probe.last_success_time(endpoint)
         if seconds is not None:
             self._backoff.reset()
             self.current_seconds = max(self.current_seconds or seconds, seconds)

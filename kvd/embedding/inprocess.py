@@ -88,7 +88,7 @@ class InProcess:
         )
         response = InProcessResponse(request, self._clock)
         self._port.submit(response.call)
-        response.enable_delivery()
+        response.mark_request_submitted()
         return response.outcome
 
 
@@ -122,13 +122,13 @@ class InProcessResponse:
         self.length: object = UNKNOWN_LENGTH
         self.headers = Headers()
 
-    def enable_delivery(self) -> None:
+    def mark_request_submitted(self) -> None:
         """
         Record that the request was submitted, so the response's Deferred may now fire.
         """
         self._in_request_call = False
         if self._result is not None:
-            self._clock.callLater(0, self._fire_deferred)
+            self._clock.callLater(0, self._fire_response_deferred)
 
     # -- ResponseSink ------------------------------------------------------------------
 
@@ -139,12 +139,12 @@ class InProcessResponse:
         if response.body and not self._bodiless:
             self._chunks.append(response.body)
         self._reason = Failure(ResponseDone())
-        self._set_outcome(self)
+        self._resolve_response(self)
 
     def write_headers(self, status: int, headers: bytes, cors: bytes) -> None:  # noqa: ARG002 -- no CORS
         """Deliver the status and headers of a streamed response."""
         self._set_headers(status, headers)
-        self._set_outcome(self)
+        self._resolve_response(self)
 
     def write_chunk(self, chunk: bytes) -> None:
         """Deliver a chunk of a streamed response body."""
@@ -158,12 +158,12 @@ class InProcessResponse:
 
     def reject(self, why: str) -> None:
         """Fail a request that the member has not started to process."""
-        self._set_outcome(Failure(RequestNotSentError(why)))
+        self._resolve_response(Failure(RequestNotSentError(why)))
 
     def abort(self) -> None:
         """Fail the response, or its body, because the member has stopped."""
         if self._result is None:
-            self._set_outcome(Failure(ResponseLostError(STOPPED)))
+            self._resolve_response(Failure(ResponseLostError(STOPPED)))
         else:
             self._reason = Failure(ConnectionLost(STOPPED))
             self._deliver_body_chunks()
@@ -209,16 +209,16 @@ class InProcessResponse:
         for name, value in header_lines(headers):
             self.headers.addRawHeader(name, value)
 
-    def _set_outcome(self, result: Failure | InProcessResponse) -> None:
+    def _resolve_response(self, result: Failure | InProcessResponse) -> None:
         """
         Fire the response's Deferred, or postpone that if the request is still being
         submitted to the member.
         """
         self._result = result
         if not self._in_request_call:
-            self._fire_deferred()
+            self._fire_response_deferred()
 
-    def _fire_deferred(self) -> None:
+    def _fire_response_deferred(self) -> None:
         if not self.outcome.called:
             # The result may be a Failure, which makes the Deferred fail.
             self.outcome.callback(cast(Any, self._result))

@@ -75,8 +75,8 @@ class MemberResource(Resource):
         """Submit a request with any HTTP method to the member."""
         names = peer_names(request.transport) if self._client_cert_auth else ()
         client = Client(getattr(request.getClientAddress(), "host", ""), names)
-        mounted = MountedCall(request)
-        mounted.call = call = Call(_to_call_request(request, client), mounted)
+        writer = WebRequestResponseWriter(request)
+        writer.call = call = Call(_convert_web_request(request, client), writer)
         # Cancel the member's work when the client disconnects, or when a route finishes
         # the request itself.
         request.notifyFinish().addBoth(lambda _: call.cancel())
@@ -85,7 +85,7 @@ class MemberResource(Resource):
 
 
 @implementer(IPushProducer)
-class MountedCall:
+class WebRequestResponseWriter:
     """Writes the member's response to a ``twisted.web`` request."""
 
     call: Call
@@ -163,7 +163,7 @@ class MountedCall:
             response_headers.addRawHeader(name, value)
 
 
-def _to_call_request(request: Request, client: Client) -> CallRequest:
+def _convert_web_request(request: Request, client: Client) -> CallRequest:
     """
     Convert a ``twisted.web`` request, making its path relative to the mount point.
     """
@@ -172,7 +172,7 @@ def _to_call_request(request: Request, client: Client) -> CallRequest:
     prefix_length = max(0, len(names) - len(request.postpath or ()))
     content = cast(BinaryIO, request.content)
 
-    def body(bytes_max: int) -> bytes | None:
+    def read_body(bytes_max: int) -> bytes | None:
         size = content.seek(0, SEEK_END)
         content.seek(0)
         return None if size > bytes_max else content.read()
@@ -190,7 +190,7 @@ def _to_call_request(request: Request, client: Client) -> CallRequest:
         method=request.method,
         target=b"/" + b"/".join(names[prefix_length:]) + mark + query,
         fields=fields,
-        body=body,
+        body=read_body,
         client=client,
         prefix=b"".join(b"/" + name for name in names[:prefix_length]),
         is_http10=request.clientproto == b"HTTP/1.0",

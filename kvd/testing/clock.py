@@ -58,12 +58,12 @@ class Timer:
     def reset(self, secondsFromNow: float) -> None:
         self._check_pending()
         self.time = self._timeline.now + secondsFromNow
-        self._timeline.push(self)
+        self._timeline.schedule_timer(self)
 
     def delay(self, secondsLater: float) -> None:
         self._check_pending()
         self.time += secondsLater
-        self._timeline.push(self)
+        self._timeline.schedule_timer(self)
 
     def _check_pending(self) -> None:
         if self.state == _CANCELLED:
@@ -88,10 +88,10 @@ class Timeline:
         self, seconds: float, function: _Function, *args: object, **kwargs: object
     ) -> Timer:
         timer = Timer(self, self.now + seconds, function, args, kwargs)
-        self.push(timer)
+        self.schedule_timer(timer)
         return timer
 
-    def push(self, timer: Timer) -> None:
+    def schedule_timer(self, timer: Timer) -> None:
         """
         Schedule or reschedule a timer. Earlier entries for it in the timer heap are
         then ignored.
@@ -110,7 +110,7 @@ class Timeline:
                 continue
             process = timer.process
             if process is not None and process.paused:
-                process.hold(timer)
+                process.postpone_timer(timer)
                 continue
             self.now = time
             timer.state = _CALLED
@@ -134,11 +134,11 @@ class Timeline:
             timer.state == _PENDING
             and timer.sequence == sequence
             and not timer.requested_delay_seconds
-            and (timer.process is None or timer.process.runs)
+            and (timer.process is None or timer.process.is_running)
             for _, sequence, timer in self._heap
         )
 
-    def pending(self) -> tuple[Timer, ...]:
+    def pending_timers(self) -> tuple[Timer, ...]:
         return tuple(
             timer
             for _, sequence, timer in sorted(self._heap)
@@ -195,7 +195,7 @@ class SimulatedProcess:
     _deferred_timers: list[tuple[Timer, int]] = attrs.field(factory=list, init=False)
 
     @property
-    def runs(self) -> bool:
+    def is_running(self) -> bool:
         """True if the process is alive and not paused."""
         return self.alive and not self.paused
 
@@ -221,7 +221,7 @@ class SimulatedProcess:
     def getDelayedCalls(self) -> tuple[Timer, ...]:
         return tuple(
             timer
-            for timer in self.timeline.pending()
+            for timer in self.timeline.pending_timers()
             if timer.process is self and timer.requested_delay_seconds is not None
         )
 
@@ -252,7 +252,7 @@ class SimulatedProcess:
     def pause(self) -> None:
         self.paused = True
 
-    def hold(self, timer: Timer) -> None:
+    def postpone_timer(self, timer: Timer) -> None:
         """
         Postpone a timer that became due while the process is paused, until it resumes.
         """

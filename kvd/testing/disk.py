@@ -94,7 +94,7 @@ class SimulatedDisk:
         return SimulatedOpenFile(self, self._find_inode(path))
 
     def read_from(self, inode: Inode, offset: int, size: int) -> bytes:
-        self._check_alive()
+        self._raise_if_powered_off()
         return inode.read(offset, size)
 
     def truncate(self, path: str, size: int) -> None:
@@ -118,7 +118,7 @@ class SimulatedDisk:
             _split_path(old),
             _split_path(new),
         )
-        target = self._directory(new_directory, new)
+        target = self._find_directory(new_directory, new)
         if old_directory == new_directory:
             target.change({old_name: None, new_name: inode})
         else:
@@ -127,19 +127,19 @@ class SimulatedDisk:
 
     def _rename_directory(self, old: str, new: str) -> None:
         """Rename a directory. Like creating one, this is immediately durable."""
-        self._start_mutation()
-        self._check_empty(new)
+        self._begin_write_or_crash()
+        self._check_directory_empty(new)
         for path in list(self._directories):
             if path == old or path.startswith(old + "/"):
                 moved = self._directories.pop(path)
                 self._directories[new + path.removeprefix(old)] = moved
 
     def remove_directory(self, path: str) -> None:
-        self._start_mutation()
-        self._check_empty(path)
+        self._begin_write_or_crash()
+        self._check_directory_empty(path)
         del self._directories[path]
 
-    def _check_empty(self, path: str) -> None:
+    def _check_directory_empty(self, path: str) -> None:
         if path in self._directories and self.list(path):
             raise OSError(errno.ENOTEMPTY, "directory not empty", path)
 
@@ -149,7 +149,7 @@ class SimulatedDisk:
         self._directories[directory].change({name: None})
 
     def exists(self, path: str) -> bool:
-        self._check_alive()
+        self._raise_if_powered_off()
         directory, name = _split_path(path)
         return path in self._directories or (
             directory in self._directories
@@ -157,8 +157,8 @@ class SimulatedDisk:
         )
 
     def list(self, directory: str) -> list[str]:
-        self._check_alive()
-        files = list(self._directory(directory, directory).names)
+        self._raise_if_powered_off()
+        files = list(self._find_directory(directory, directory).names)
         prefix = directory.rstrip("/") + "/"
         inner = [
             path[len(prefix) :]
@@ -170,40 +170,40 @@ class SimulatedDisk:
         return sorted(files + inner)
 
     def make_directory(self, path: str, mode: int = 0o700) -> None:  # noqa: ARG002 -- permissions are not simulated
-        self._start_mutation()
+        self._begin_write_or_crash()
         parts = path.strip("/").split("/")
         for depth in range(1, len(parts) + 1):
             self._directories.setdefault("/" + "/".join(parts[:depth]), Directory())
 
     def sync_directory(self, path: str) -> None:
-        self._check_alive()
-        directory = self._directory(path, path)
-        self._start_mutation()
+        self._raise_if_powered_off()
+        directory = self._find_directory(path, path)
+        self._begin_write_or_crash()
         self.syncs += 1
         directory.sync()
 
     def lock(self, path: str) -> SimulatedLock:
-        self._check_alive()
+        self._raise_if_powered_off()
         directory, name = _split_path(path)
         if path in self.locked:
             raise BlockingIOError(errno.EAGAIN, "locked", path)
-        parent = self._directory(directory, path)
+        parent = self._find_directory(directory, path)
         if name not in parent.names:
             parent.change({name: Inode()})
         self.locked.add(path)
         return SimulatedLock(self, path)
 
     def free_bytes(self, directory: str) -> int:
-        self._check_alive()
-        self._directory(directory, directory)
+        self._raise_if_powered_off()
+        self._find_directory(directory, directory)
         return _FREE_BYTES
 
     # -- Operations on open files ------------------------------------------------------
 
     def append(self, inode: Inode, data: bytes) -> None:
-        self._check_alive()
+        self._raise_if_powered_off()
         try:
-            self._start_mutation()
+            self._begin_write_or_crash()
         except SimulatedCrash:
             # The power fails during the write, so only part of it is stored.
             written = self._random.randint(0, len(data))
@@ -215,9 +215,9 @@ class SimulatedDisk:
 
     def preallocate(self, inode: Inode, size: int) -> bool:
         """Preallocate zeros in a file. A power loss may allocate only some of them."""
-        self._check_alive()
+        self._raise_if_powered_off()
         try:
-            self._start_mutation()
+            self._begin_write_or_crash()
         except SimulatedCrash:
             inode.preallocated += self._random.randint(0, size)
             raise
@@ -225,7 +225,7 @@ class SimulatedDisk:
         return True
 
     def truncate_preallocated(self, inode: Inode) -> None:
-        self._start_mutation()
+        self._begin_write_or_crash()
         self._truncate_and_sync(inode, len(inode.data))
 
     def _truncate_and_sync(self, inode: Inode, size: int) -> None:
@@ -233,7 +233,7 @@ class SimulatedDisk:
         self.sync(inode)
 
     def sync(self, inode: Inode) -> None:
-        self._start_mutation()
+        self._begin_write_or_crash()
         self.syncs += 1
         if not inode.unsyncable:
             self._mark_durable(inode)
@@ -249,7 +249,7 @@ class SimulatedDisk:
         """
         Lose some or all data that was not fsynced, and invalidate handles and locks.
         """
-        self._interrupt_job()
+        self._crash_during_pending_job()
         random = self._random
         undone = False
         for directory in self._directories.values():
@@ -263,7 +263,7 @@ class SimulatedDisk:
         self.undone += undone
         tears = list(map(self._tear_unsynced_data, self._all_inodes()))
         self.torn += any(tears)
-        self._restart()
+        self._reboot()
 
     def process_exit(self) -> None:
         """
@@ -272,10 +272,10 @@ class SimulatedDisk:
         Data whose fsync failed stays readable from the page cache until
         :meth:`drop_cache`.
         """
-        self._interrupt_job()
-        self._restart()
+        self._crash_during_pending_job()
+        self._reboot()
 
-    def _interrupt_job(self) -> None:
+    def _crash_during_pending_job(self) -> None:
         """
         Run the storage worker's pending job, and crash at a random disk operation.
         """
@@ -287,7 +287,7 @@ class SimulatedDisk:
             with suppress(Exception, SimulatedCrash):
                 job()
 
-    def _restart(self) -> None:
+    def _reboot(self) -> None:
         self.boot += 1
         self.locked.clear()
         self._dead = False
@@ -339,22 +339,22 @@ class SimulatedDisk:
 
     # -- Helpers -----------------------------------------------------------------------
 
-    def _check_alive(self) -> None:
+    def _raise_if_powered_off(self) -> None:
         if self._dead:
             raise SimulatedCrash
 
-    def _start_mutation(self) -> None:
+    def _begin_write_or_crash(self) -> None:
         """
         Count a disk-modifying operation, and raise SimulatedCrash if power fails now.
         """
-        self._check_alive()
+        self._raise_if_powered_off()
         if self.crash_after >= 0:
             if self.crash_after == 0:
                 self._dead = True
                 raise SimulatedCrash
             self.crash_after -= 1
 
-    def _directory(self, directory: str, path: str) -> Directory:
+    def _find_directory(self, directory: str, path: str) -> Directory:
         found = self._directories.get(directory)
         if found is None:
             raise FileNotFoundError(errno.ENOENT, "no such file or directory", path)
@@ -363,11 +363,11 @@ class SimulatedDisk:
     def _resolve_parent(
         self, path: str, *, changes: bool = False
     ) -> tuple[Directory, str]:
-        self._check_alive()
+        self._raise_if_powered_off()
         if changes:
-            self._start_mutation()
+            self._begin_write_or_crash()
         directory, name = _split_path(path)
-        return self._directory(directory, path), name
+        return self._find_directory(directory, path), name
 
     def _find_inode(self, path: str, *, changes: bool = False) -> Inode:
         directory, name = self._resolve_parent(path, changes=changes)

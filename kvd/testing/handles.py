@@ -27,22 +27,22 @@ class SimulatedFile:
         self._open = True
 
     def append(self, data: bytes) -> None:
-        self._disk_if_open().append(self._inode, data)
+        self._get_disk_or_raise_if_closed().append(self._inode, data)
 
     def preallocate(self, size: int) -> bool:
-        return self._disk_if_open().preallocate(self._inode, size)
+        return self._get_disk_or_raise_if_closed().preallocate(self._inode, size)
 
     def truncate_preallocated(self) -> None:
-        self._disk_if_open().truncate_preallocated(self._inode)
+        self._get_disk_or_raise_if_closed().truncate_preallocated(self._inode)
 
     def sync(self) -> None:
-        self._disk_if_open().sync(self._inode)
+        self._get_disk_or_raise_if_closed().sync(self._inode)
 
     def close(self) -> None:
         if self._boot == self._disk.boot:
             self._open = False
 
-    def _disk_if_open(self) -> SimulatedDisk:
+    def _get_disk_or_raise_if_closed(self) -> SimulatedDisk:
         """Return the disk, or raise if the file is closed or predates a restart."""
         if self._boot != self._disk.boot:
             raise SimulatedCrash

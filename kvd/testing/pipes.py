@@ -43,7 +43,7 @@ class OrderedLink:
         ] = []
 
     @property
-    def held(self) -> int:
+    def held_back_count(self) -> int:
         """The number of deliveries that are held back because the link is cut."""
         return len(self._held)
 
@@ -58,8 +58,8 @@ class OrderedLink:
 
     def heal(self) -> None:
         self.cut = False
-        held, self._held = self._held, []
-        for process, function, args in held:
+        held_back_count, self._held = self._held, []
+        for process, function, args in held_back_count:
             self.carry(process, function, *args)
 
 
@@ -193,7 +193,7 @@ class Pipe:
     def abortConnection(self) -> None:
         if not self.disconnected:
             self.disconnecting = self._sent_eof = True
-            self._reset_peer()
+            self._send_reset_to_peer()
             self.process.after(0, self.end, ConnectionAborted())
 
     def on_reset(self) -> None:
@@ -206,9 +206,9 @@ class Pipe:
         """
         if not self.disconnected:
             self.disconnected = True
-            self._reset_peer()
+            self._send_reset_to_peer()
 
-    def _reset_peer(self) -> None:
+    def _send_reset_to_peer(self) -> None:
         self._line.carry(self.other.process, self.other.on_reset)
 
     def end(self, reason: Exception) -> None:
@@ -233,7 +233,7 @@ class Pipe:
         """Receive bytes from the peer, or None for EOF."""
         if self.disconnected:
             if data:
-                self._reset_peer()  # a closed socket responds with RST
+                self._send_reset_to_peer()  # a closed socket responds with RST
         elif self._unread or not self._reading:
             self._unread.append(data)
         else:
@@ -258,12 +258,12 @@ class Pipe:
     def resumeProducing(self) -> None:
         self._reading = True
         if self._unread:
-            self.process.after(0, self._deliver_unread)
+            self.process.after(0, self._deliver_buffered_data)
 
     def stopProducing(self) -> None:
         self.loseConnection()
 
-    def _deliver_unread(self) -> None:
+    def _deliver_buffered_data(self) -> None:
         while self._unread and self._reading and not self.disconnected:
             self._read(self._unread.popleft())
 

@@ -66,7 +66,7 @@ class MemberProcess:
 
         :raises ServerFailed: the member has not been started or is closed.
         """
-        return self._started_server().url
+        return self._require_started_server().url
 
     @property
     def host(self) -> str:
@@ -80,7 +80,7 @@ class MemberProcess:
 
         :raises ServerFailed: the member has not been started or is closed.
         """
-        return self._started_server().port
+        return self._require_started_server().port
 
     @property
     def is_running(self) -> bool:
@@ -135,7 +135,7 @@ class MemberProcess:
         )
         removed = directory if self._directory is None else None
         self._finalizer = weakref.finalize(
-            self, _clean_up, server, removed, os.getpid()
+            self, _kill_and_remove_directory, server, removed, os.getpid()
         )
         self._server = server
         try:
@@ -152,11 +152,11 @@ class MemberProcess:
 
         :raises ServerFailed: the member did not exit in time and was killed.
         """
-        self._started_server().stop()
+        self._require_started_server().stop()
 
     def kill(self) -> None:
         """Send SIGKILL and wait for the exit."""
-        self._started_server().kill()
+        self._require_started_server().kill()
 
     def restart(self) -> None:
         """Kill and start the member, and wait until it is serving."""
@@ -175,7 +175,7 @@ class MemberProcess:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def _started_server(self) -> Server:
+    def _require_started_server(self) -> Server:
         if self._server is None:
             raise ServerFailed("the member was not started")
         return self._server
@@ -192,7 +192,7 @@ class MemberProcess:
         :raises ServerFailed: the member rejected a request, for example because
             authentication is enabled.
         """
-        status, _, body = self._started_server().fetch(_KEYS)
+        status, _, body = self._require_started_server().fetch(_KEYS)
         if status != HTTPStatus.OK:
             raise ServerFailed(f"the keys cannot be listed: {status} {body!r}")
         for node in json.loads(body)["node"].get("nodes", []):
@@ -205,7 +205,7 @@ class MemberProcess:
         """
         Call a v3 method through the JSON gateway, and return the decoded response.
         """
-        status, _, body = self._started_server().fetch(
+        status, _, body = self._require_started_server().fetch(
             f"/v3/{method}", "POST", json.dumps(request)
         )
         if status == HTTPStatus.NOT_FOUND:
@@ -218,7 +218,7 @@ class MemberProcess:
 
     def _delete_v2_key(self, key: str) -> None:
         path = f"{_KEYS}{quote(key.strip('/'))}?recursive=true"
-        status, _, body = self._started_server().fetch(path, "DELETE")
+        status, _, body = self._require_started_server().fetch(path, "DELETE")
         if status not in {HTTPStatus.OK, HTTPStatus.NOT_FOUND}:
             raise ServerFailed(f"{key} cannot be removed: {status} {body!r}")
 
@@ -245,7 +245,9 @@ def _check_server_identity(server: Server) -> None:
         raise ServerFailed(f"port {server.port} is {_IN_USE} by another process")
 
 
-def _clean_up(server: Server, directory: Path | None, pid: int) -> None:
+def _kill_and_remove_directory(
+    server: Server, directory: Path | None, pid: int
+) -> None:
     """Kill the server and remove its directory, except in a forked child process."""
     if pid == os.getpid():
         server.kill()

@@ -294,7 +294,9 @@ def test_messages_that_expired_are_reported_as_missed_even_via_a_rejoining_membe
 
 
 def test_checker_finds_topic_that_never_reports_missed_messages(monkeypatch):
-    monkeypatch.setattr(Retention, "may_have_dropped", lambda *_, **__: False)
+    monkeypatch.setattr(
+        Retention, "may_have_dropped_unread_messages", lambda *_, **__: False
+    )
     with InMemoryCluster(3, seed=0) as cluster:
         _, _, dozing = run(cluster, 0, retain_seconds=RETAIN_SECONDS)
     assert any(

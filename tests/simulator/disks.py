@@ -95,12 +95,12 @@ class FaultyDisk(SimulatedDisk):
 
     def preallocate(self, inode: Inode, size: int) -> bool:
         if size > self.capacity - self.used:
-            self._start_mutation()
+            self._begin_write_or_crash()
             return False
         return super().preallocate(inode, size)
 
     def read_from(self, inode: Inode, offset: int, size: int) -> bytes:
-        self._check_alive()
+        self._raise_if_powered_off()
         if self.failing_reads > 0:
             self.failing_reads -= 1
             raise OSError(errno.EIO, "input/output error")
@@ -108,7 +108,7 @@ class FaultyDisk(SimulatedDisk):
 
     def sync(self, inode: Inode) -> None:
         if self.failing_syncs > 0:
-            self._start_mutation()
+            self._begin_write_or_crash()
             self.syncs += 1
             self.failing_syncs -= 1
             inode.unsyncable = True
@@ -116,7 +116,7 @@ class FaultyDisk(SimulatedDisk):
         super().sync(inode)
 
     def sync_directory(self, path: str) -> None:
-        self._check_alive()
+        self._raise_if_powered_off()
         if self.crash_in_directory and self._directory(path, path).steps:
             self.crash_after = 0
         super().sync_directory(path)

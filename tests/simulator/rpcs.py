@@ -76,7 +76,7 @@ class SimulatedRpc:
 
     def _check_connection(self) -> None:
         broken = self._is_lost or self._there.cut or self._back.cut
-        if broken or not self._target.process.runs:
+        if broken or not self._target.process.is_running:
             self._end(None)
         elif not self._is_finished:
             self._process.after(SILENCE_SECONDS, self._check_connection)

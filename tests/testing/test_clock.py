@@ -42,7 +42,7 @@ def test_timer_can_be_canceled_reset_and_delayed(timeline):
     moved.reset(3)
     delayed.delay(1)
     assert verifyObject(IDelayedCall, moved)
-    assert set(timeline.pending()) == {moved, delayed}
+    assert set(timeline.pending_timers()) == {moved, delayed}
     timeline.run(2)
     assert calls == ["delayed"]
     timeline.run(3)

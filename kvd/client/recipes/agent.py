@@ -151,14 +151,14 @@ class ServiceAgent:
     ) -> IResponse:
         parts = URI.fromBytes(uri)
         name = parts.netloc.decode("ascii")
-        service = await self._get_ready_service(name)
-        repeatable_body = None if body is None else RepeatableBody(body)
+        service = await self._get_service_when_loaded(name)
+        repeatable_body = None if body is None else StartTrackingBodyProducer(body)
         tried: list[Load] = []
         while (load := service.balancer.pick(tried)) is not None:
             tried.append(load)
             url = _base_url(load.instance) + parts.originForm
             try:
-                return await self._request_instance(
+                return await self._send_to_instance(
                     load, method, url, headers, repeatable_body
                 )
             except Exception:
@@ -171,7 +171,7 @@ class ServiceAgent:
             problem.raiseException()
         raise NoInstance(f"no instance of {name} is registered")
 
-    async def _request_instance(
+    async def _send_to_instance(
         self,
         load: Load,
         method: bytes,
@@ -184,7 +184,9 @@ class ServiceAgent:
             pending = cancellable(self._agent.request(method, url, headers, body))
             if self._response_seconds is not None:
                 pending.addTimeout(
-                    self._response_seconds, self._registry.clock, _response_timeout
+                    self._response_seconds,
+                    self._registry.clock,
+                    _response_timeout_failure,
                 )
             response = await pending
         except Exception as problem:
@@ -198,7 +200,7 @@ class ServiceAgent:
             load.succeeded()
         return CompletionTrackingResponse(response, url, load.end)
 
-    async def _get_ready_service(self, name: str) -> _TrackedService:
+    async def _get_service_when_loaded(self, name: str) -> _TrackedService:
         """Wait for the service's first list of instances."""
         service = self._services.get(name)
         if service is None:
@@ -234,7 +236,7 @@ class _TrackedService:
     _waiting: Waiters[None] = attrs.field(factory=Waiters, init=False)
 
     def __attrs_post_init__(self) -> None:
-        self.instances.start().addBoth(self._on_started)
+        self.instances.start().addBoth(self._on_instance_list_loaded)
 
     def when_ready(self, seconds: float) -> Deferred[None]:
         """
@@ -254,7 +256,7 @@ class _TrackedService:
 
         return self._waiting.add().addTimeout(seconds, self._clock, on_timeout)
 
-    def _on_started(self, result: Failure | None) -> None:
+    def _on_instance_list_loaded(self, result: Failure | None) -> None:
         if isinstance(result, Failure):
             self.problem = result
         self._waiting.fire(result)
@@ -265,7 +267,7 @@ def _base_url(instance: Instance) -> bytes:
     return f"{scheme}{instance.address}".rstrip("/").encode()
 
 
-def _response_timeout(_: object, seconds: float) -> Failure:
+def _response_timeout_failure(_: object, seconds: float) -> Failure:
     return Failure(DeferredTimeout(f"no response within {seconds:g} s"))
 
 
@@ -294,10 +296,10 @@ class CompletionTrackingResponse(proxyForInterface(IResponse)):  # type: ignore[
             self.on_complete()
 
     def deliverBody(self, protocol: IProtocol) -> None:
-        self.original.deliverBody(_BodyRelay(protocol, self))
+        self.original.deliverBody(_CompletionTrackingBodyProtocol(protocol, self))
 
 
-class _BodyRelay(proxyForInterface(IProtocol)):  # type: ignore[misc]
+class _CompletionTrackingBodyProtocol(proxyForInterface(IProtocol)):  # type: ignore[misc]
     """
     Forwards a response body to the caller's protocol, and reports when it ends.
 
@@ -305,17 +307,17 @@ class _BodyRelay(proxyForInterface(IProtocol)):  # type: ignore[misc]
     """
 
     def __init__(
-        self, protocol: IProtocol, counted: CompletionTrackingResponse
+        self, protocol: IProtocol, response: CompletionTrackingResponse
     ) -> None:
         super().__init__(protocol)
-        self._counted = counted
+        self._response = response
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        self._counted.on_complete()
+        self._response.on_complete()
         self.original.connectionLost(reason)
 
 
-class RepeatableBody(proxyForInterface(IBodyProducer)):  # type: ignore[misc]
+class StartTrackingBodyProducer(proxyForInterface(IBodyProducer)):  # type: ignore[misc]
     """
     A request body that can be sent to another instance until it is first read.
 

@@ -46,11 +46,12 @@ class Outliers:
 
     def seconds(self, failures: int) -> float:
         """Return the ejection time after this many consecutive failures, or 0."""
-        beyond = failures - self.failures_max
-        if beyond < 0:
+        excess_failures = failures - self.failures_max
+        if excess_failures < 0:
             return 0.0
         return min(
-            self.ejection_seconds * 2.0 ** min(beyond, 64), self.ejection_seconds_max
+            self.ejection_seconds * 2.0 ** min(excess_failures, 64),
+            self.ejection_seconds_max,
         )
 
 
@@ -181,11 +182,11 @@ class Balancer:
         If all candidates are ejected, the choice is among all of them, since one may
         have recovered.
         """
-        loads = [load for load in self._current_loads() if load not in tried]
+        loads = [load for load in self._current_instance_loads() if load not in tried]
         healthy = [load for load in loads if not load.is_ejected]
         return self._picker.pick(healthy or loads) if loads else None
 
-    def _current_loads(self) -> list[Load]:
+    def _current_instance_loads(self) -> list[Load]:
         """
         Return the request and failure counts of the registered instances.
 

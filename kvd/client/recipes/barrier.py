@@ -11,9 +11,14 @@ from twisted.internet.defer import Deferred
 
 from kvd.client.ownership import Held, with_cleanup
 from kvd.client.recipes.directory import DirectoryView
-from kvd.client.recipes.keys import Tree, key_interface_of, wait_for_change
-from kvd.client.recipes.lock import Ticket, TicketedDirectory
-from kvd.client.recipes.register import ABSENT, AmbiguousWrite, KeyState, Register
+from kvd.client.recipes.keys import Tree, v2_style_key_api, wait_for_change
+from kvd.client.recipes.lock import WaiterKey, WaitQueueRecipe
+from kvd.client.recipes.register import (
+    ABSENT,
+    AmbiguousWrite,
+    CompareAndSwapRegister,
+    KeyState,
+)
 from kvd.client.recipes.renewed_key import KeyLost, random_unique_string
 from kvd.client.values import Node
 
@@ -45,13 +50,13 @@ class Barrier:
     .. versionadded:: 1.0
     """
 
-    _client: Tree = attrs.field(converter=key_interface_of)
+    _client: Tree = attrs.field(converter=v2_style_key_api)
     _key: str
     _unique: Callable[[], str] = attrs.field(default=random_unique_string, kw_only=True)
-    _register: Register = attrs.field(init=False)
+    _register: CompareAndSwapRegister = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        self._register = Register(self._client, self._key)
+        self._register = CompareAndSwapRegister(self._client, self._key)
 
     def block(self) -> Deferred[None]:
         """Block the barrier, retrying until that succeeds."""
@@ -67,7 +72,7 @@ class Barrier:
 
     def wait(self) -> Deferred[None]:
         """Wait until the barrier is open. Cancel the Deferred to stop waiting."""
-        return Deferred.fromCoroutine(self._wait())
+        return Deferred.fromCoroutine(self._wait_until_open())
 
     async def _set_state(self, wanted: str) -> None:
         """
@@ -79,7 +84,7 @@ class Barrier:
         while True:
             seen = await self._register.read()
             try:
-                written = await self._register.change(
+                written = await self._register.compare_and_swap(
                     seen, f"{wanted} {self._unique()}"
                 )
             except AmbiguousWrite:
@@ -90,20 +95,20 @@ class Barrier:
                 return
 
     async def _is_blocked(self) -> bool:
-        return _is_blocking_value((await self._register.read()).value)
+        return _value_means_blocked((await self._register.read()).value)
 
-    async def _wait(self) -> None:
+    async def _wait_until_open(self) -> None:
         seen = await self._register.read()
-        if _is_blocking_value(seen.value):
+        if _value_means_blocked(seen.value):
             await wait_for_change(
                 self._client.watch(self._key, after_index=seen.etcd_index),
                 lambda change: (
-                    change.node is None or not _is_blocking_value(change.node.value)
+                    change.node is None or not _value_means_blocked(change.node.value)
                 ),
             )
 
 
-def _is_blocking_value(value: str | None) -> bool:
+def _value_means_blocked(value: str | None) -> bool:
     """Return True if the key's value means blocked. Any other value means open."""
     return (value or "").partition(" ")[0] == _BLOCKED
 
@@ -135,15 +140,15 @@ class Entered(Held):
 
         If you cancel the Deferred, this client still counts as having left.
         """
-        return Deferred.fromCoroutine(self._leave())
+        return Deferred.fromCoroutine(self._leave_and_wait_for_others())
 
-    async def _leave(self) -> None:
+    async def _leave_and_wait_for_others(self) -> None:
         await self.release()
         await self._wait_all_left()
 
 
 @attrs.define(eq=False, repr=False)
-class DoubleBarrier(TicketedDirectory):
+class DoubleBarrier(WaitQueueRecipe):
     """
     A reusable barrier that makes ``size`` processes start and finish together.
 
@@ -172,7 +177,7 @@ class DoubleBarrier(TicketedDirectory):
     _size: int = attrs.field()
 
     @_size.validator
-    def _check_size(self, _: object, size: int) -> None:
+    def _validate_barrier_size(self, _: object, size: int) -> None:
         if size < 1:
             raise ValueError("the barrier size must be at least 1")
 
@@ -185,14 +190,14 @@ class DoubleBarrier(TicketedDirectory):
         """
         directory = f"{self._path}/present"
         return self._wait_in_queue(
-            directory, self._unique, self._wait_for_round, self._make_entered
+            directory, self._unique, self._wait_for_round, self._make_round_handle
         )
 
-    def _make_entered(self, ticket: Ticket, node: Node) -> Entered:
-        left = partial(self._wait_until_left, _round_participants(node))
-        return Entered(ticket, ticket.token, node.modified_index, left)
+    def _make_round_handle(self, waiter: WaiterKey, node: Node) -> Entered:
+        left = partial(self._wait_until_all_have_left, _round_participants(node))
+        return Entered(waiter, waiter.token, node.modified_index, left)
 
-    async def _wait_for_round(self, ticket: Ticket) -> Node:
+    async def _wait_for_round(self, waiter: WaiterKey) -> Node:
         """
         Wait until this client is in a round, and return the node that lists its
         members.
@@ -204,39 +209,41 @@ class DoubleBarrier(TicketedDirectory):
         :raises KeyLost: this client's key at the barrier no longer exists.
         """
         view = DirectoryView(self._client, self._path, deep=True)
-        return await with_cleanup(view.close, self._join_round(ticket, view))
+        return await with_cleanup(view.close, self._join_round(waiter, view))
 
-    async def _join_round(self, ticket: Ticket, view: DirectoryView) -> Node:
+    async def _join_round(self, waiter: WaiterKey, view: DirectoryView) -> Node:
         await view.load()
         while True:
             node = view.nodes.get(f"{self._path}/round")
             participants = _round_participants(node)
-            if node is not None and ticket.name in participants:
+            if node is not None and waiter.name in participants:
                 return node
-            present = self._present_clients(view.nodes)
-            if ticket.name not in present:
+            present = self._clients_at_barrier(view.nodes)
+            if waiter.name not in present:
                 raise KeyLost("this client's barrier key expired or was deleted")
             oldest = present[: self._size]
-            is_complete = len(oldest) == self._size and ticket.name in oldest
+            is_complete = len(oldest) == self._size and waiter.name in oldest
             if is_complete and participants.isdisjoint(present):
                 await self._start_round(node, oldest)
-            await view.change()
+            await view.next_change()
 
     async def _start_round(self, node: Node | None, names: list[str]) -> None:
         seen = ABSENT if node is None else KeyState.from_node(node)
-        register = Register(self._client, f"{self._path}/round")
+        register = CompareAndSwapRegister(self._client, f"{self._path}/round")
         # It does not matter whether this write to the barrier's ``round`` key was
         # applied, because the caller reads that key next.
         with suppress(AmbiguousWrite):
-            await register.change(seen, " ".join([self._unique(), *names]))
+            await register.compare_and_swap(seen, " ".join([self._unique(), *names]))
 
-    async def _wait_until_left(self, participants: frozenset[str]) -> None:
+    async def _wait_until_all_have_left(self, participants: frozenset[str]) -> None:
         """Wait until all participants of the round have left."""
         await DirectoryView(self._client, self._path, deep=True).wait_for(
-            lambda nodes: participants.isdisjoint(self._present_clients(nodes)) or None
+            lambda nodes: (
+                participants.isdisjoint(self._clients_at_barrier(nodes)) or None
+            )
         )
 
-    def _present_clients(self, nodes: Mapping[str, Node]) -> list[str]:
+    def _clients_at_barrier(self, nodes: Mapping[str, Node]) -> list[str]:
         """Return the names of the clients that are at the barrier, oldest first."""
         directory = f"{self._path}/present/"
         found = [node for key, node in nodes.items() if key.startswith(directory)]

@@ -13,7 +13,7 @@ from twisted.logger import Logger
 from kvd.base.deprecation import renamed
 from kvd.client.recipes.directory import DirectoryView, LiveDirectory, call_listener
 from kvd.client.recipes.keys import ClientOrTree
-from kvd.client.values import Event, LastEvent, Node
+from kvd.client.values import Event, LastEventOfTransaction, Node
 from kvd.client.watch import Change
 
 T = TypeVar("T")
@@ -148,19 +148,19 @@ class ConfigWatcher(LiveDirectory, Mapping[str, T]):
         """Update all settings from the directory view, and then call the listeners."""
         before, self._nodes = self._nodes, dict(view.nodes)
         keys: Iterable[str] = before.keys() | self._nodes.keys()
-        if isinstance(change, Event) and not isinstance(change, LastEvent):
+        if isinstance(change, Event) and not isinstance(change, LastEventOfTransaction):
             keys = [change.node.key] if change.node.key in self._nodes else keys
         names = []
         for key in sorted(keys):
             node = self._nodes.get(key)
-            if _last_write(node) == _last_write(before.get(key)):
+            if _last_write_identity(node) == _last_write_identity(before.get(key)):
                 continue
             names.append(self._setting_name(key))
             self._update_setting(names[-1], node)
-        self._publish_settings(names, view.index)
+        self._replace_settings_and_notify(names, view.index)
         for name in names:
             if name in self._rejected:
-                self._report_rejected(name)
+                self._report_rejected_setting(name)
 
     def _update_setting(self, name: str, node: Node | None) -> None:
         self._rejected.pop(name, None)
@@ -176,7 +176,7 @@ class ConfigWatcher(LiveDirectory, Mapping[str, T]):
         else:
             self._valid[name] = value
 
-    def _publish_settings(self, names: Iterable[str], index: int) -> None:
+    def _replace_settings_and_notify(self, names: Iterable[str], index: int) -> None:
         values = self.settings.values
         changes = [
             Changed(name, values.get(name, Absent.ABSENT), new)
@@ -192,7 +192,7 @@ class ConfigWatcher(LiveDirectory, Mapping[str, T]):
     def _value_or_default(self, name: str) -> T | Absent:
         return self._valid.get(name, self._defaults.get(name, Absent.ABSENT))
 
-    def _report_rejected(self, name: str) -> None:
+    def _report_rejected_setting(self, name: str) -> None:
         if self._on_rejected is not None:
             call_listener(self._on_rejected, name, self._rejected[name])
         else:
@@ -206,7 +206,7 @@ class ConfigWatcher(LiveDirectory, Mapping[str, T]):
         return key[len(self._path.rstrip("/")) + 1 :]
 
 
-def _last_write(node: Node | None) -> tuple[int, str | None] | None:
+def _last_write_identity(node: Node | None) -> tuple[int, str | None] | None:
     """
     Return a value that identifies a key's last write.
 

@@ -9,8 +9,8 @@ from twisted.internet.defer import Deferred
 
 from kvd.base.deprecation import renamed
 from kvd.client.errors import ClientError
-from kvd.client.recipes.keys import Tree, key_interface_of
-from kvd.client.recipes.register import AmbiguousWrite, Register
+from kvd.client.recipes.keys import Tree, v2_style_key_api
+from kvd.client.recipes.register import AmbiguousWrite, CompareAndSwapRegister
 from kvd.client.recipes.renewed_key import random_unique_string
 
 
@@ -52,17 +52,17 @@ class Counter:
     .. versionadded:: 1.0
     """
 
-    _client: Tree = attrs.field(converter=key_interface_of)
+    _client: Tree = attrs.field(converter=v2_style_key_api)
     _key: str
     _history_max: int = attrs.field(default=32, kw_only=True)
     _retry_seconds: float = attrs.field(default=10.0, kw_only=True)
     _unique: Callable[[], str] = attrs.field(default=random_unique_string, kw_only=True)
-    _register: Register = attrs.field(init=False)
+    _register: CompareAndSwapRegister = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
         if self._history_max < 1:
             raise ValueError("history_max must be at least 1")
-        self._register = Register(self._client, self._key)
+        self._register = CompareAndSwapRegister(self._client, self._key)
 
     def value(self) -> Deferred[int]:
         """
@@ -71,7 +71,7 @@ class Counter:
         :raises kvd.client.NoResponse: no member responded.
         :raises NotANumber: the key does not contain a counter.
         """
-        return Deferred.fromCoroutine(self._value())
+        return Deferred.fromCoroutine(self._read_counter_value())
 
     def add(self, amount: int = 1, *, operation: str | None = None) -> Deferred[int]:
         """
@@ -90,23 +90,25 @@ class Counter:
             raise ValueError(
                 "the operation name must not be empty or contain whitespace"
             )
-        return Deferred.fromCoroutine(self._add(amount, operation or self._unique()))
+        return Deferred.fromCoroutine(
+            self._add_exactly_once(amount, operation or self._unique())
+        )
 
-    async def _value(self) -> int:
+    async def _read_counter_value(self) -> int:
         until = self._client.clock.seconds() + self._retry_seconds
         return _CounterState.parse((await self._register.read(until)).value).number
 
-    async def _add(self, amount: int, operation: str) -> int:
+    async def _add_exactly_once(self, amount: int, operation: str) -> int:
         until = self._client.clock.seconds() + self._retry_seconds
         while True:
             seen = await self._register.read(until)
             before = _CounterState.parse(seen.value)
             if operation in before.operations:
                 return before.number
-            after = before.with_addition(amount, operation, self._history_max)
+            after = before.with_amount_added(amount, operation, self._history_max)
             try:
-                written = await self._register.change(
-                    seen, after.text, until_seconds=until
+                written = await self._register.compare_and_swap(
+                    seen, after.encoded_value, until_seconds=until
                 )
             except AmbiguousWrite as ambiguous:
                 try:
@@ -115,7 +117,7 @@ class Counter:
                     raise ambiguous from problem
                 if operation in now.operations:
                     return after.number
-                if not now.has_all_operations_since(before):
+                if not now.remembers_all_additions_since(before):
                     raise
             else:
                 if written is not None:
@@ -147,14 +149,14 @@ class _CounterState:
             raise NotANumber("the value of the counter's key is not a number") from None
 
     @property
-    def text(self) -> str:
+    def encoded_value(self) -> str:
         return " ".join((str(self.number), str(self.serial), *self.operations))
 
-    def with_addition(
+    def with_amount_added(
         self, amount: int, operation: str, history_max: int
     ) -> _CounterState:
         kept = (*self.operations, operation)[-history_max:]
         return _CounterState(self.number + amount, self.serial + 1, kept)
 
-    def has_all_operations_since(self, before: _CounterState) -> bool:
+    def remembers_all_additions_since(self, before: _CounterState) -> bool:
         return 0 <= self.serial - before.serial <= len(self.operations)

@@ -18,10 +18,10 @@ from kvd.client.ownership import with_cleanup
 from kvd.client.recipes.keys import (
     Tree,
     TreeWatch,
-    key_interface_of,
     normalize_directory,
+    v2_style_key_api,
 )
-from kvd.client.values import Event, LastEvent, Node, Response
+from kvd.client.values import Event, LastEventOfTransaction, Node, Response
 from kvd.client.watch import Change, Relisted
 
 T = TypeVar("T")
@@ -40,7 +40,7 @@ class DirectoryView:
 
         await view.load()
         while not wanted(view.nodes):
-            await view.change()
+            await view.next_change()
 
     The view passes through every state in order. If it falls behind the retained
     history, it skips to the current state.
@@ -101,7 +101,7 @@ class DirectoryView:
         if self._closed:
             self._watch.close()
 
-    def change(self) -> Deferred[Change]:
+    def next_change(self) -> Deferred[Change]:
         """
         Wait for the next change, apply it and fire with it.
 
@@ -123,30 +123,30 @@ class DirectoryView:
             waiting.
         """
 
-        async def search() -> T:
+        async def watch_until_found() -> T:
             await self.load()
             while (result := find(self.nodes)) is None:
-                await self.change()
+                await self.next_change()
             return result
 
-        return await with_cleanup(self.close, search())
+        return await with_cleanup(self.close, watch_until_found())
 
     def close(self) -> None:
-        """Stop watching the directory. A pending :meth:`change` fails."""
+        """Stop watching the directory. A pending :meth:`next_change` fails."""
         self._closed = True
         if self._watch is not None:
             self._watch.close()
 
-    def _apply_change(self, change: Change) -> Change:
-        if isinstance(change, Relisted):
-            self._load_listing(change.node)
-            return change
-        if isinstance(change, LastEvent):
-            for earlier in change.earlier:
+    def _apply_change(self, next_change: Change) -> Change:
+        if isinstance(next_change, Relisted):
+            self._load_listing(next_change.node)
+            return next_change
+        if isinstance(next_change, LastEventOfTransaction):
+            for earlier in next_change.earlier:
                 self._apply_event(earlier)
-        self._apply_event(change)
-        self._check_size()
-        return change
+        self._apply_event(next_change)
+        self._check_key_count_limit()
+        return next_change
 
     def _apply_event(self, event: Event) -> None:
         if event.node.dir and event.action == "update":
@@ -154,7 +154,7 @@ class DirectoryView:
             pass
         elif event.removed or event.node.dir:
             self._remove_subtree(event.node.key)
-        elif self._is_tracked(event.node):
+        elif self._is_within_watched_depth(event.node):
             self.nodes[event.node.key] = event.node
 
     def _remove_subtree(self, key: str) -> None:
@@ -170,17 +170,19 @@ class DirectoryView:
     def _load_listing(self, directory: Node | None) -> None:
         found = directory.walk() if directory is not None else ()
         self.nodes = {
-            node.key: node for node in found if not node.dir and self._is_tracked(node)
+            node.key: node
+            for node in found
+            if not node.dir and self._is_within_watched_depth(node)
         }
-        self._check_size()
+        self._check_key_count_limit()
 
-    def _check_size(self) -> None:
+    def _check_key_count_limit(self) -> None:
         if len(self.nodes) > self._nodes_max:
             raise LimitExceeded(
                 f"the watched directory has more than {self._nodes_max} keys"
             )
 
-    def _is_tracked(self, node: Node) -> bool:
+    def _is_within_watched_depth(self, node: Node) -> bool:
         return self._deep or node.key.rpartition("/")[0] == self._path
 
 
@@ -209,7 +211,7 @@ class LiveDirectory:
     :ivar problem: the error that currently prevents updates, or None.
     """
 
-    _client: Tree = attrs.field(converter=key_interface_of)
+    _client: Tree = attrs.field(converter=v2_style_key_api)
     _path: str
     _deep: bool
     _nodes_max: int
@@ -248,34 +250,34 @@ class LiveDirectory:
         """
         if self._running is not None:
             raise RuntimeError("the directory watch has already been started")
-        ready: Deferred[None] = Deferred(lambda _: self._stop())
+        ready: Deferred[None] = Deferred(lambda _: self._stop_watching())
         self._ready = ready
-        self._running = running = Deferred.fromCoroutine(self._run())
+        self._running = running = Deferred.fromCoroutine(self._watch_with_retries())
         running.addErrback(lambda failure: failure.trap(CancelledError))
         return ready
 
     def close(self) -> None:
         """Stop tracking, and keep the last state. A pending :meth:`start` fails."""
-        self._stop()
-        self._fire_started(Closed("the directory watch is closed"))
+        self._stop_watching()
+        self._fire_start_deferred(Closed("the directory watch is closed"))
 
-    def _apply_change(self, view: DirectoryView, change: Change | None) -> None:
+    def _apply_change(self, view: DirectoryView, next_change: Change | None) -> None:
         """
         Update the subclass's state from the view. Must not raise.
 
-        :param change: the latest change, or None if the directory was just listed,
+        :param next_change: the latest change, or None if the directory was just listed,
             either initially or after an error.
         """
         raise NotImplementedError
 
-    def _stop(self) -> None:
+    def _stop_watching(self) -> None:
         running, self._running = self._running, None
         if self._view is not None:
             self._view.close()
         if running is not None and not self._is_notifying:
             running.cancel()
 
-    def _fire_started(self, problem: ClientError | None) -> None:
+    def _fire_start_deferred(self, problem: ClientError | None) -> None:
         ready, self._ready = self._ready, None
         if ready is not None and not ready.called:
             if problem is None:
@@ -283,7 +285,7 @@ class LiveDirectory:
             else:
                 ready.errback(problem)
 
-    async def _run(self) -> None:
+    async def _watch_with_retries(self) -> None:
         while True:
             self._view = view = DirectoryView(
                 self._client, self._path, deep=self._deep, nodes_max=self._nodes_max
@@ -294,7 +296,7 @@ class LiveDirectory:
                 # Clear the reference to this running task first, or closing the
                 # directory watcher would cancel the task itself.
                 self._running = None
-                self._fire_started(problem)
+                self._fire_start_deferred(problem)
                 return
             except ClientError as problem:
                 view.close()
@@ -302,7 +304,7 @@ class LiveDirectory:
                     self._current_seconds = view.current_seconds
                 if self._ready is not None:
                     self._running = None
-                    self._fire_started(problem)
+                    self._fire_start_deferred(problem)
                     return
                 if self.problem is None:
                     _log.warn(
@@ -317,14 +319,16 @@ class LiveDirectory:
         await view.load()
         self._current_seconds = view.current_seconds
         self.problem = None
-        self._notify_subclass(view, None)
-        self._fire_started(None)
+        self._dispatch_directory_change(view, None)
+        self._fire_start_deferred(None)
         while True:
-            self._notify_subclass(view, await view.change())
+            self._dispatch_directory_change(view, await view.next_change())
 
-    def _notify_subclass(self, view: DirectoryView, change: Change | None) -> None:
+    def _dispatch_directory_change(
+        self, view: DirectoryView, next_change: Change | None
+    ) -> None:
         self._is_notifying = True
         try:
-            self._apply_change(view, change)
+            self._apply_change(view, next_change)
         finally:
             self._is_notifying = False

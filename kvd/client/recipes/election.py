@@ -11,7 +11,7 @@ from twisted.internet.defer import CancelledError, Deferred
 
 from kvd.client.ownership import Held
 from kvd.client.recipes.directory import DirectoryView
-from kvd.client.recipes.keys import Tree, decode_owned_value, list_keys
+from kvd.client.recipes.keys import Tree, list_keys, strip_owner_id
 from kvd.client.recipes.lock import FairLock
 from kvd.client.stream import Stream
 from kvd.client.values import Node
@@ -81,7 +81,9 @@ class Election(FairLock):
             # Deferred, even while the leader's work function is still cleaning up.
             return leading.called
 
-        leading = Deferred.fromCoroutine(self._lead(name, work, is_cancelled))
+        leading = Deferred.fromCoroutine(
+            self._run_work_while_leader(name, work, is_cancelled)
+        )
         return leading
 
     def leader(self) -> Deferred[Leader | None]:
@@ -96,7 +98,7 @@ class Election(FairLock):
         view = DirectoryView(tree, self._path, deep=bool(tree.lease_name))
         return Observer(tree, view)
 
-    async def _lead(
+    async def _run_work_while_leader(
         self,
         name: str,
         work: Callable[[Held], Coroutine[Any, Any, T]],
@@ -105,7 +107,7 @@ class Election(FairLock):
         while True:
             held = await self.campaign(name)
             working = Deferred.fromCoroutine(work(held))
-            held.when_lost().addCallback(_cancel_work, working)
+            held.when_lost().addCallback(_cancel_work_on_lost_leadership, working)
             try:
                 result = await working
             except Exception as problem:
@@ -138,13 +140,13 @@ class Observer(Stream[Leader | None]):
 
         :raises kvd.client.Closed: the observer or its client was closed.
         """
-        return Deferred.fromCoroutine(self._next())
+        return Deferred.fromCoroutine(self._next_leader())
 
     def close(self) -> None:
         """Close the observer. An ``async for`` loop over it exits."""
         self._view.close()
 
-    async def _next(self) -> Leader | None:
+    async def _next_leader(self) -> Leader | None:
         if not self._view.is_started:
             await self._view.load()
         while True:
@@ -152,10 +154,10 @@ class Observer(Stream[Leader | None]):
             if [leader] != self._last_leader:
                 self._last_leader = [leader]
                 return leader
-            await self._view.change()
+            await self._view.next_change()
 
 
-def _cancel_work(_: str, working: Deferred[Any]) -> None:
+def _cancel_work_on_lost_leadership(_: str, working: Deferred[Any]) -> None:
     working.cancel()
 
 
@@ -164,4 +166,4 @@ def _oldest_candidate(tree: Tree, nodes: Iterable[Node]) -> Leader | None:
     if not candidates:
         return None
     first = min(candidates, key=lambda node: node.created_index)
-    return Leader(decode_owned_value(tree, first.value or ""), first.created_index)
+    return Leader(strip_owner_id(tree, first.value or ""), first.created_index)

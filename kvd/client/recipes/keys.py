@@ -18,19 +18,19 @@ if TYPE_CHECKING:
     from kvd.client.watch import Change, Watch
 
 
-Tree: TypeAlias = "Client | v3.Tree"
+Tree: TypeAlias = "Client | v3.V2StyleAdapter"
 """
 The v2-style key interface that recipes use.
 
 The v2 client implements it directly, and the v3 client provides an adapter. A key with
 a trailing slash stands for all keys under it. The v2 API ignores that slash.
 """
-TreeWatch: TypeAlias = "Watch | v3.TreeWatch"
+TreeWatch: TypeAlias = "Watch | v3.V2StyleWatch"
 ClientOrTree: TypeAlias = "Tree | V3Client"
 """A v2 or v3 client, or the v2-style key interface (``Tree``) of one."""
 
 
-def key_interface_of(client: ClientOrTree) -> Tree:
+def v2_style_key_api(client: ClientOrTree) -> Tree:
     """Return the key interface of a v2 or v3 client."""
     return client.tree
 
@@ -47,21 +47,21 @@ def normalize_directory(tree: Tree, path: str) -> str:
     return "/" + "/".join(component for component in path.split("/") if component)
 
 
-def encode_owned_value(tree: Tree, mark: str, text: str) -> str:
+def encode_value_with_owner_id(tree: Tree, owner_id: str, text: str) -> str:
     """
     Build the value of a key that its owner must be able to recognize.
 
-    :param mark: a unique string without spaces. It is omitted with the v3 API, where
+    :param owner_id: a unique string without spaces. It is omitted with the v3 API, where
         the lease identifies the owner and the value must match what other etcd clients
         write.
     """
     if tree.lease_name:
         return text
-    return f"{mark} {text}" if text else mark
+    return f"{owner_id} {text}" if text else owner_id
 
 
-def decode_owned_value(tree: Tree, value: str) -> str:
-    """Extract the text from a value that :func:`encode_owned_value` built."""
+def strip_owner_id(tree: Tree, value: str) -> str:
+    """Extract the text from a value that :func:`encode_value_with_owner_id` built."""
     return value if tree.lease_name else value.partition(" ")[2]
 
 
@@ -100,11 +100,11 @@ async def list_keys(
 async def wait_for_change(watch: TreeWatch, wanted: Callable[[Change], bool]) -> None:
     """Wait for the first change that satisfies ``wanted``, then close the watch."""
 
-    async def wait() -> None:
+    async def wait_until_wanted() -> None:
         while not wanted(await watch.next()):
             pass
 
-    await with_cleanup(watch.close, wait())
+    await with_cleanup(watch.close, wait_until_wanted())
 
 
 async def delete_if_exists(tree: Tree, key: str) -> None:

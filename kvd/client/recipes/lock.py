@@ -20,11 +20,11 @@ from twisted.internet.defer import CancelledError, Deferred, succeed
 from kvd.client.errors import ClientError, KeyNotFound, NoResponse, Unacknowledged
 from kvd.client.ownership import Held, run_shielded
 from kvd.client.recipes.keys import (
-    encode_owned_value,
+    encode_value_with_owner_id,
     read_linearizable,
     wait_for_change,
 )
-from kvd.client.recipes.renewed_key import KeyLost, RenewedDirectory, RenewedKey
+from kvd.client.recipes.renewed_key import KeyLost, RecipeWithRenewedKeys, RenewedKey
 from kvd.client.values import Event, Node
 
 T = TypeVar("T")
@@ -36,7 +36,7 @@ class _LockBusy(ClientError):
 
 
 @attrs.define(eq=False, repr=False)
-class Ticket(RenewedKey):
+class WaiterKey(RenewedKey):
     """
     A renewed key that represents a client's position in a wait queue.
 
@@ -60,7 +60,7 @@ class Ticket(RenewedKey):
         """The last path component of this waiter's key."""
         return self.key.rpartition("/")[2]
 
-    async def enter(self) -> None:
+    async def join_wait_queue(self) -> None:
         """
         Join the end of the wait queue by creating this waiter's key.
 
@@ -72,17 +72,17 @@ class Ticket(RenewedKey):
             self.key = f"{self._directory}/{self.tree.lease_name}"
         try:
             response = await self.tree.create_in_order(
-                self._directory, self._value, ttl=self._times.ttl
+                self._directory, self._value, ttl=self._ttl_settings.ttl
             )
             node: Node | None = response.node
         except Unacknowledged:
-            node = await self._find_own_node()
+            node = await self._find_own_waiter_key()
         if node is None:
             raise KeyLost("the request to create the lock key was not acknowledged")
         self.token = node.created_index
         self.start_renewing(node.key, node.modified_index, start_seconds)
 
-    async def wait_until_first(self, *, waits: bool = True) -> None:
+    async def wait_until_first_in_queue(self, *, waits: bool = True) -> None:
         """
         Wait until this waiter's key is the oldest in the wait queue.
 
@@ -95,7 +95,7 @@ class Ticket(RenewedKey):
             except KeyNotFound:
                 raise KeyLost("the lock's directory was deleted") from None
             nodes = [node for node in listed.node.nodes if not node.dir]
-            if not any(map(self._is_own_node, nodes)):
+            if not any(map(self._is_own_waiter_key, nodes)):
                 raise KeyLost("this client's lock key expired or was deleted")
             before = [node for node in nodes if node.created_index < self.token]
             if not before:
@@ -112,23 +112,25 @@ class Ticket(RenewedKey):
                 ),
             )
 
-    async def _remove_until_expired(self) -> None:
+    async def _remove_with_retries(self) -> None:
         if not self.key:
-            until = self.tree.clock.seconds() + self._times.ttl
+            until = self.tree.clock.seconds() + self._ttl_settings.ttl
             try:
-                node = await self._find_own_node(until)
+                node = await self._find_own_waiter_key(until)
             except ClientError:
                 # This waiter's key cannot be looked up, because the read was rejected
                 # or the client is closed. If the key exists, it will expire.
                 return
             if node is not None:
                 self.key = node.key
-        await super()._remove_until_expired()
+        await super()._remove_with_retries()
 
-    def _is_own_node(self, node: Node) -> bool:
+    def _is_own_waiter_key(self, node: Node) -> bool:
         return node.key == self.key if self.key else node.value == self._value
 
-    async def _find_own_node(self, until_seconds: float = math.inf) -> Node | None:
+    async def _find_own_waiter_key(
+        self, until_seconds: float = math.inf
+    ) -> Node | None:
         """Find this waiter's key in the wait queue's directory, or return None."""
         directory = f"{self._directory}/"
         try:
@@ -137,10 +139,10 @@ class Ticket(RenewedKey):
             )
         except KeyNotFound:
             return None
-        return next(filter(self._is_own_node, found.node.nodes), None)
+        return next(filter(self._is_own_waiter_key, found.node.nodes), None)
 
 
-class TicketedDirectory(RenewedDirectory):
+class WaitQueueRecipe(RecipeWithRenewedKeys):
     """The base class of recipes whose clients wait in line, each with its own key."""
 
     _withdrawal: Deferred[None] | None = None
@@ -158,8 +160,8 @@ class TicketedDirectory(RenewedDirectory):
         self,
         directory: str,
         value: Callable[[], str],
-        wait: Callable[[Ticket], Coroutine[Any, Any, T]],
-        hold: Callable[[Ticket, T], H],
+        wait: Callable[[WaiterKey], Coroutine[Any, Any, T]],
+        hold: Callable[[WaiterKey, T], H],
     ) -> Deferred[H]:
         """
         Wait in the queue, and join it again whenever this waiter's key (ticket) is
@@ -174,51 +176,51 @@ class TicketedDirectory(RenewedDirectory):
         :param hold: builds the result from the ticket and the result of ``wait``.
         """
         queueing = self._client.retries.until_response(
-            lambda: self._wait_with_ticket(directory, value(), wait, hold),
+            lambda: self._join_queue_and_wait(directory, value(), wait, hold),
             retry_if=lambda problem: isinstance(problem, NoResponse | KeyLost),
         )
         return Deferred.fromCoroutine(queueing)
 
-    async def _wait_with_ticket(
+    async def _join_queue_and_wait(
         self,
         directory: str,
         value: str,
-        wait: Callable[[Ticket], Coroutine[Any, Any, T]],
-        hold: Callable[[Ticket, T], H],
+        wait: Callable[[WaiterKey], Coroutine[Any, Any, T]],
+        hold: Callable[[WaiterKey, T], H],
     ) -> H:
         """
         Join the wait queue once, and wait until this client may proceed.
 
         :raises KeyLost: this waiter's key was lost while waiting.
         """
-        ticket = Ticket(
-            self._client.retries, self._times, self._client, value, directory
+        waiter = WaiterKey(
+            self._client.retries, self._ttl_settings, self._client, value, directory
         )
         try:
-            await ticket.enter()
-            waiting = Deferred.fromCoroutine(wait(ticket))
-            ticket.on_lost = lambda _: waiting.cancel()
+            await waiter.join_wait_queue()
+            waiting = Deferred.fromCoroutine(wait(waiter))
+            waiter.on_lost = lambda _: waiting.cancel()
             result = await waiting
-            ticket.check()
-            if ticket.loss_reason:
-                raise KeyLost(ticket.loss_reason)
+            waiter.check_deadline()
+            if waiter.loss_reason:
+                raise KeyLost(waiter.loss_reason)
         # The request to create this waiter's key had no effect, so there is no key to
         # remove.
         except NoResponse:
             raise
         except CancelledError:
-            self._withdrawal = withdrawal = run_shielded(ticket.withdraw())
-            if not ticket.loss_reason:
+            self._withdrawal = withdrawal = run_shielded(waiter.stop_and_remove())
+            if not waiter.loss_reason:
                 raise
             await withdrawal
-            raise KeyLost(ticket.loss_reason) from None
+            raise KeyLost(waiter.loss_reason) from None
         except ClientError:
-            await ticket.withdraw()
+            await waiter.stop_and_remove()
             raise
-        return hold(ticket, result)
+        return hold(waiter, result)
 
 
-class FairLock(TicketedDirectory):
+class FairLock(WaitQueueRecipe):
     """
     The base class of locks and elections, which are acquired in arrival order.
 
@@ -232,13 +234,13 @@ class FairLock(TicketedDirectory):
         Wait for the lock, retrying through failures. Cancel to leave the queue.
 
         :param text: text to store in the key's value for other clients to read.
-        :param waits: see :meth:`Ticket.wait_until_first`.
+        :param waits: see :meth:`WaiterKey.wait_until_first_in_queue`.
         """
         return self._wait_in_queue(
             self._path,
-            lambda: encode_owned_value(self._client, self._unique(), text),
-            lambda ticket: ticket.wait_until_first(waits=waits),
-            lambda ticket, _: Held(ticket, ticket.token),
+            lambda: encode_value_with_owner_id(self._client, self._unique(), text),
+            lambda waiter: waiter.wait_until_first_in_queue(waits=waits),
+            lambda waiter, _: Held(waiter, waiter.token),
         )
 
 

@@ -24,8 +24,13 @@ from kvd.client.errors import (
 from kvd.client.ownership import Held
 from kvd.client.recipes.directory import DirectoryView
 from kvd.client.recipes.keys import Tree, delete_if_exists, list_keys, read_linearizable
-from kvd.client.recipes.register import ABSENT, AmbiguousWrite, KeyState, Register
-from kvd.client.recipes.renewed_key import KeyLost, RenewedDirectory, RenewedKey
+from kvd.client.recipes.register import (
+    ABSENT,
+    AmbiguousWrite,
+    CompareAndSwapRegister,
+    KeyState,
+)
+from kvd.client.recipes.renewed_key import KeyLost, RecipeWithRenewedKeys, RenewedKey
 from kvd.client.retries import is_no_response_error
 from kvd.client.values import Node
 
@@ -72,27 +77,27 @@ class ItemRecord:
     The parsed value of an item's key: ``attempts token mark text``.
 
     :ivar token: the fencing token of the latest claim, or 0 if there was none.
-    :ivar mark: a unique string with which the producer can find its item after a lost
+    :ivar unique_id: a unique string with which the producer can find its item after a lost
         response.
     """
 
     attempts: int
     token: int
-    mark: str
+    unique_id: str
     text: str
 
     @classmethod
-    def read(cls, value: str) -> ItemRecord:
+    def parse(cls, value: str) -> ItemRecord:
         """Parse an item's value. A value in any other format is taken as plain text."""
         found = _ENTRY.fullmatch(value)
         if found is None:
             return cls(0, 0, "-", value)
-        attempts, token, mark, text = found.groups()
-        return cls(int(attempts), int(token), mark, text)
+        attempts, token, unique_id, text = found.groups()
+        return cls(int(attempts), int(token), unique_id, text)
 
     @property
     def value(self) -> str:
-        return f"{self.attempts} {self.token} {self.mark} {self.text}"
+        return f"{self.attempts} {self.token} {self.unique_id} {self.text}"
 
     def item(self, name: str) -> Item:
         return Item(name, self.text, self.attempts)
@@ -127,9 +132,9 @@ class Claim(Held):
         :raises kvd.client.NoResponse: the claim was lost, and the item will be
             delivered again.
         """
-        return Deferred.fromCoroutine(self._done())
+        return Deferred.fromCoroutine(self._complete_item())
 
-    async def _done(self) -> None:
+    async def _complete_item(self) -> None:
         try:
             await self._remove(lambda: self.is_held)
         except ClaimLost:
@@ -139,7 +144,7 @@ class Claim(Held):
             self.end("the queue item was completed")
         finally:
             if not self.is_held:
-                await self._renewal.withdraw()
+                await self._renewal.stop_and_remove()
 
 
 @attrs.define(eq=False)
@@ -174,33 +179,35 @@ class ClaimAttempt:
         :raises KeyLost: the claim was lost during the attempt.
         """
         try:
-            return await self._run()
+            return await self._claim_item()
         except CancelledError:
-            Deferred.fromCoroutine(self._renewed_key.withdraw())
+            Deferred.fromCoroutine(self._renewed_key.stop_and_remove())
             raise
         except ClientError:
-            await self._renewed_key.withdraw()
+            await self._renewed_key.stop_and_remove()
             raise
 
-    async def _run(self) -> Claim | None:
+    async def _claim_item(self) -> Claim | None:
         key = f"{self._path}/claims/{self._node.name}"
         made = await self._renewed_key.create(key)
         if made is None:
             return None
         token = made.created_index
-        counted = await self._record_claim(token)
+        counted = await self._store_claim_in_item(token)
         if counted is None:
-            await self._renewed_key.withdraw()
+            await self._renewed_key.stop_and_remove()
             return None
         entry, index, is_attempt = counted
         if not is_attempt:
-            await self._move_to_failed(entry, index)
+            await self._move_item_to_failed_list(entry, index)
             return None
         remove = partial(self._remove_item, index)
         item = entry.item(self._node.name)
         return Claim(self._renewed_key, token, item, remove)
 
-    async def _record_claim(self, token: int) -> tuple[ItemRecord, int, bool] | None:
+    async def _store_claim_in_item(
+        self, token: int
+    ) -> tuple[ItemRecord, int, bool] | None:
         """
         Store this claim's token in the item, and count the attempt.
 
@@ -209,10 +216,10 @@ class ClaimAttempt:
         :raises KeyLost: a newer claim exists, or this claim was lost.
         """
         node = self._node
-        register = Register(self._client, node.key)
+        register = CompareAndSwapRegister(self._client, node.key)
         seen = KeyState.from_node(node)
         while seen.value is not None:
-            before = ItemRecord.read(seen.value)
+            before = ItemRecord.parse(seen.value)
             # A higher fencing token in the item means that another worker has claimed
             # it since. Ignore a token at or above the item's modified index, which must
             # have been copied from another cluster.
@@ -224,10 +231,10 @@ class ClaimAttempt:
             attempts = before.attempts + is_attempt
             after = attrs.evolve(before, attempts=attempts, token=token)
             try:
-                made = await register.change(seen, after.value)
+                made = await register.compare_and_swap(seen, after.value)
             except AmbiguousWrite:
                 made = None
-            self._renewed_key.check()
+            self._renewed_key.check_deadline()
             if self._renewed_key.loss_reason:
                 raise KeyLost(self._renewed_key.loss_reason)
             if made is not None:
@@ -238,22 +245,24 @@ class ClaimAttempt:
             seen = await register.read()
         return None
 
-    async def _move_to_failed(self, entry: ItemRecord, index: int) -> None:
+    async def _move_item_to_failed_list(self, entry: ItemRecord, index: int) -> None:
         """
         Move an item that has used all its attempts to the ``failed`` directory.
 
         :raises KeyLost: the claim was lost. The next client that claims the item moves
             it.
         """
-        register = Register(self._client, f"{self._path}/failed/{self._node.name}")
+        register = CompareAndSwapRegister(
+            self._client, f"{self._path}/failed/{self._node.name}"
+        )
         try:
-            await register.change(ABSENT, entry.value)
+            await register.compare_and_swap(ABSENT, entry.value)
             await self._remove_item(index, lambda: not self._renewed_key.loss_reason)
         except (ClaimLost, NoResponse, Unacknowledged, AmbiguousWrite):
             raise KeyLost(
                 "lost the claim while moving the item to the list of failed items"
             ) from None
-        await self._renewed_key.withdraw()
+        await self._renewed_key.stop_and_remove()
 
     async def _remove_item(self, index: int, should_retry: Callable[[], bool]) -> None:
         """
@@ -282,7 +291,7 @@ def _validate_limit(_: object, __: object, limit: int | None) -> None:
 
 @renamed(patience_seconds="retry_seconds")
 @attrs.define(eq=False, repr=False)
-class Queue(RenewedDirectory):
+class Queue(RecipeWithRenewedKeys):
     """
     A first-in, first-out work queue with at-least-once delivery.
 
@@ -336,7 +345,7 @@ class Queue(RenewedDirectory):
             be added later or may already have been processed. Retrying can create a
             duplicate.
         """
-        return Deferred.fromCoroutine(self._put(text))
+        return Deferred.fromCoroutine(self._append_item(text))
 
     def take(self) -> Deferred[Claim]:
         """
@@ -345,7 +354,7 @@ class Queue(RenewedDirectory):
         :raises kvd.client.ClientError: an error that cannot be retried, such as a
             denied permission or a closed client.
         """
-        return Deferred.fromCoroutine(self._take())
+        return Deferred.fromCoroutine(self._wait_for_item_and_claim())
 
     def items(self) -> Deferred[tuple[Item, ...]]:
         """List all unfinished items, claimed or not, oldest first."""
@@ -364,7 +373,7 @@ class Queue(RenewedDirectory):
         key = f"{self._subdirectory('failed')}/{item.name}"
         return Deferred.fromCoroutine(delete_if_exists(self._client, key))
 
-    async def _put(self, text: str) -> str:
+    async def _append_item(self, text: str) -> str:
         if self._size_max is not None and await self._count_items() >= self._size_max:
             raise Full(f"the queue is full: it already holds {self._size_max} items")
         entry = ItemRecord(0, 0, self._unique(), text)
@@ -373,7 +382,7 @@ class Queue(RenewedDirectory):
                 self._subdirectory("items"), entry.value
             )
         except Unacknowledged:
-            name = await self._find_by_mark(entry.mark)
+            name = await self._find_item_by_unique_id(entry.unique_id)
             if name is None:
                 raise
             return name
@@ -384,7 +393,7 @@ class Queue(RenewedDirectory):
         nodes = await list_keys(self._client, self._path, recursive=True)
         return sum(node.key.rpartition("/")[0] in directories for node in nodes)
 
-    async def _find_by_mark(self, mark: str) -> str | None:
+    async def _find_item_by_unique_id(self, unique_id: str) -> str | None:
         """
         Find a queue item by the unique string that its producer stored in it. Return
         its name, or None.
@@ -399,15 +408,18 @@ class Queue(RenewedDirectory):
             # unknown outcome. A failed read does not prove that the put had no effect.
             return None
         for node in listed.node.walk():
-            if node.value is not None and ItemRecord.read(node.value).mark == mark:
+            if (
+                node.value is not None
+                and ItemRecord.parse(node.value).unique_id == unique_id
+            ):
                 return node.name
         return None
 
-    async def _take(self) -> Claim:
+    async def _wait_for_item_and_claim(self) -> Claim:
         missed = ""
         while True:
             try:
-                found = await self._claim_oldest()
+                found = await self._claim_oldest_item()
             except KeyLost:
                 await self._client.retries.wait()
                 continue
@@ -419,7 +431,7 @@ class Queue(RenewedDirectory):
                 await self._client.retries.wait()
             missed = found
 
-    async def _claim_oldest(self) -> Claim | str:
+    async def _claim_oldest_item(self) -> Claim | str:
         """
         Claim the oldest unclaimed item, or return its name if another client won.
 
@@ -427,13 +439,13 @@ class Queue(RenewedDirectory):
         again instead of trying the next item.
         """
         view = DirectoryView(self._client, self._path, deep=True)
-        node = await view.wait_for(self._oldest_unclaimed)
+        node = await view.wait_for(self._oldest_unclaimed_item)
         client = self._client
-        key = RenewedKey(client.retries, self._times, client, self._unique())
+        key = RenewedKey(client.retries, self._ttl_settings, client, self._unique())
         claiming = ClaimAttempt(client, self._path, node, key, self._attempts_max)
         return await claiming.run() or node.name
 
-    def _oldest_unclaimed(self, nodes: dict[str, Node]) -> Node | None:
+    def _oldest_unclaimed_item(self, nodes: dict[str, Node]) -> Node | None:
         """Find the oldest item without a known claim."""
         items, claims = self._subdirectory("items/"), self._subdirectory("claims/")
         free = (
@@ -446,7 +458,7 @@ class Queue(RenewedDirectory):
     async def _list_items(self, where: str) -> tuple[Item, ...]:
         nodes = await list_keys(self._client, self._subdirectory(where))
         return tuple(
-            ItemRecord.read(node.value or "").item(node.name) for node in nodes
+            ItemRecord.parse(node.value or "").item(node.name) for node in nodes
         )
 
     def _subdirectory(self, name: str) -> str:

@@ -58,7 +58,7 @@ ABSENT: Final = KeyState(None, 0, 0)
 
 
 @attrs.define(eq=False, repr=False)
-class Register:
+class CompareAndSwapRegister:
     """
     A key that is updated only by compare-and-swap.
 
@@ -90,7 +90,7 @@ class Register:
         except KeyNotFound as absent:
             return attrs.evolve(ABSENT, etcd_index=absent.index)
 
-    async def change(
+    async def compare_and_swap(
         self,
         seen: KeyState,
         value: str,
@@ -112,15 +112,15 @@ class Register:
         """
         unknown_outcome: OutcomeUnknown | None = None
 
-        async def send() -> Response:
+        async def attempt_write() -> Response:
             if unknown_outcome is None:
                 self.unapplied_until_seconds = self._client.clock.seconds()
-            return await self._write_once(seen, value, ttl)
+            return await self._send_conditional_write(seen, value, ttl)
 
         while True:
             try:
                 response = await self._client.retries.until_response(
-                    send,
+                    attempt_write,
                     retry_if=lambda problem: isinstance(problem, NoResponse),
                     deadline_seconds=until_seconds,
                 )
@@ -150,7 +150,7 @@ class Register:
             self.unapplied_until_seconds = read_seconds
             await self._client.retries.wait(unknown_outcome)
 
-    async def _write_once(
+    async def _send_conditional_write(
         self, seen: KeyState, value: str, ttl: int | None
     ) -> Response:
         if seen.value is None:

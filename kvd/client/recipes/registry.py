@@ -18,8 +18,8 @@ from kvd.client.errors import ClientError, Closed
 from kvd.client.ownership import Waiters, run_shielded
 from kvd.client.recipes.directory import DirectoryView, LiveDirectory, call_listener
 from kvd.client.recipes.keys import Tree
-from kvd.client.recipes.register import Register
-from kvd.client.recipes.renewed_key import RenewedDirectory, RenewedKey
+from kvd.client.recipes.register import CompareAndSwapRegister
+from kvd.client.recipes.renewed_key import RecipeWithRenewedKeys, RenewedKey
 from kvd.client.renewal import TtlSettings
 from kvd.client.values import Node
 from kvd.client.watch import Change
@@ -174,7 +174,7 @@ class Registration:
     _key: str
     instance: Instance
     _value: str
-    _times: TtlSettings
+    _ttl_settings: TtlSettings
     _renewed_key: RenewedKey = attrs.field(init=False)
     _loss_reason: str = attrs.field(
         default="the instance is not registered yet", init=False
@@ -187,7 +187,7 @@ class Registration:
     _registration_waiters: Waiters[None] = attrs.field(factory=Waiters, init=False)
 
     def __attrs_post_init__(self) -> None:
-        self._renewed_key = self._new_renewed_key()
+        self._renewed_key = self._new_instance_key()
 
     @property
     def is_finished(self) -> bool:
@@ -222,10 +222,10 @@ class Registration:
         ``release_seconds``. Canceling it does not stop the removal.
         """
         reregistration, self._reregistration = self._reregistration, None
-        self._finish(Closed("the registration was stopped"))
+        self._end_registration(Closed("the registration was stopped"))
         if reregistration is not None:
             reregistration.cancel()
-        return run_shielded(self._renewed_key.withdraw())
+        return run_shielded(self._renewed_key.stop_and_remove())
 
     async def enter(self) -> None:
         """
@@ -238,8 +238,8 @@ class Registration:
             while not await self._try_register(replaces=True):
                 await self._client.retries.wait()
         except CancelledError:
-            self._finish(Closed("the registration was canceled"))
-            Deferred.fromCoroutine(self._renewed_key.withdraw())
+            self._end_registration(Closed("the registration was canceled"))
+            Deferred.fromCoroutine(self._renewed_key.stop_and_remove())
             raise
         self._on_registered()
 
@@ -250,7 +250,7 @@ class Registration:
         The write is conditional on the preceding read, so a delayed write cannot
         overwrite a newer registration.
         """
-        seen = await Register(self._client, self._key).read()
+        seen = await CompareAndSwapRegister(self._client, self._key).read()
         if seen.value not in {None, self._value} and not replaces:
             raise Replaced(f"another instance is registered as {self._key}")
         return await self._renewed_key.create(self._key, seen) is not None
@@ -262,10 +262,10 @@ class Registration:
                 if await self._try_register(replaces=False):
                     break
             except (Replaced, Closed) as problem:
-                # Clear the reference to this re-registration task first, or ``_finish``
+                # Clear the reference to this re-registration task first, or ``_end_registration``
                 # would cancel the task itself.
                 self._reregistration = None
-                self._finish(problem)
+                self._end_registration(problem)
                 return
             except ClientError as problem:
                 # Keep retrying, because a denied permission may be granted later.
@@ -274,10 +274,10 @@ class Registration:
         self._reregistration = None
         self._on_registered()
 
-    def _new_renewed_key(self) -> RenewedKey:
+    def _new_instance_key(self) -> RenewedKey:
         client = self._client
-        made = RenewedKey(client.retries, self._times, client, self._value)
-        made.on_lost = self._on_lost
+        made = RenewedKey(client.retries, self._ttl_settings, client, self._value)
+        made.on_lost = self._on_instance_key_lost
         # Record the instance's key path before the key is written, so that
         # unregistering also removes a key that an earlier attempt wrote.
         made.key = self._key
@@ -287,14 +287,14 @@ class Registration:
         self.is_registered = True
         self._registration_waiters.fire(None)
 
-    def _on_lost(self, reason: str) -> None:
+    def _on_instance_key_lost(self, reason: str) -> None:
         self.is_registered, self._loss_reason = False, reason
-        self._renewed_key = self._new_renewed_key()
+        self._renewed_key = self._new_instance_key()
         self._reregistration = Deferred.fromCoroutine(self._reregister())
         self._reregistration.addErrback(lambda failure: failure.trap(CancelledError))
         self._loss_waiters.fire(self._loss_reason)
 
-    def _finish(self, problem: ClientError) -> None:
+    def _end_registration(self, problem: ClientError) -> None:
         if self._final_error is not None:
             return
         self._final_error, self._loss_reason = problem, str(problem)
@@ -304,7 +304,7 @@ class Registration:
 
 
 @attrs.define(eq=False, repr=False)
-class ServiceRegistry(RenewedDirectory):
+class ServiceRegistry(RecipeWithRenewedKeys):
     """
     A service registry that stores one expiring key for each instance.
 
@@ -366,7 +366,9 @@ class ServiceRegistry(RenewedDirectory):
         key = f"{self._service_path(service)}/{instance_id}"
         instance = Instance(instance_id, address, metadata or {})
         value = instance.encode(self._unique())
-        registration = Registration(self._client, key, instance, value, self._times)
+        registration = Registration(
+            self._client, key, instance, value, self._ttl_settings
+        )
         entered = Deferred.fromCoroutine(registration.enter())
         return entered.addCallback(lambda _: registration)
 

@@ -8,8 +8,13 @@ from collections.abc import Callable
 import attrs
 
 from kvd.client.errors import ClientError, CompareFailed, KeyNotFound, NotAFile
-from kvd.client.recipes.keys import Tree, key_interface_of, normalize_directory
-from kvd.client.recipes.register import ABSENT, AmbiguousWrite, KeyState, Register
+from kvd.client.recipes.keys import Tree, normalize_directory, v2_style_key_api
+from kvd.client.recipes.register import (
+    ABSENT,
+    AmbiguousWrite,
+    CompareAndSwapRegister,
+    KeyState,
+)
 from kvd.client.renewal import KeyRenewal, TtlSettings
 
 
@@ -23,7 +28,7 @@ class KeyLost(ClientError):
 
 
 @attrs.define(eq=False, repr=False)
-class RenewedDirectory:
+class RecipeWithRenewedKeys:
     """
     The base class of recipes that keep renewed keys in their own directory.
 
@@ -33,16 +38,16 @@ class RenewedDirectory:
     :raises ValueError: ``ttl`` is too short for the margin.
     """
 
-    _client: Tree = attrs.field(converter=key_interface_of)
+    _client: Tree = attrs.field(converter=v2_style_key_api)
     _path: str
     _ttl: int = attrs.field(default=30, kw_only=True)
     _margin_seconds: float | None = attrs.field(default=None, kw_only=True)
     _unique: Callable[[], str] = attrs.field(default=random_unique_string, kw_only=True)
-    _times: TtlSettings = attrs.field(init=False)
+    _ttl_settings: TtlSettings = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
         self._path = normalize_directory(self._client, self._path)
-        self._times = TtlSettings.from_ttl(self._ttl, self._margin_seconds)
+        self._ttl_settings = TtlSettings.from_ttl(self._ttl, self._margin_seconds)
 
 
 @attrs.define(eq=False, repr=False)
@@ -60,7 +65,7 @@ class RenewedKey(KeyRenewal):
 
     _missing_reason = "the key expired or was deleted"
 
-    tree: Tree = attrs.field(converter=key_interface_of)
+    tree: Tree = attrs.field(converter=v2_style_key_api)
     _value: str
     # The key's latest known modified index.
     _index: int = attrs.field(default=0, init=False)
@@ -70,12 +75,14 @@ class RenewedKey(KeyRenewal):
         Write the key if it still matches ``seen``, and start renewing it.
 
         :return: the new state, or None if another client changed the key first.
-        :raises ClientError: see :meth:`Register.change`.
+        :raises ClientError: see :meth:`CompareAndSwapRegister.compare_and_swap`.
         """
         self.key = key
-        register = Register(self.tree, key)
+        register = CompareAndSwapRegister(self.tree, key)
         try:
-            made = await register.change(seen, self._value, ttl=self._times.ttl)
+            made = await register.compare_and_swap(
+                seen, self._value, ttl=self._ttl_settings.ttl
+            )
         except AmbiguousWrite:
             return None
         if made is not None:
@@ -99,7 +106,7 @@ class RenewedKey(KeyRenewal):
                 try:
                     made = await self.tree.refresh(
                         self.key,
-                        self._times.ttl,
+                        self._ttl_settings.ttl,
                         prev_value=self._value,
                         prev_index=self._index,
                     )

@@ -93,7 +93,7 @@ class Retention:
                 "least 1"
             )
 
-    def may_have_dropped(
+    def may_have_dropped_unread_messages(
         self, directory: Node | None, *, position: int, unseen_seconds: float | None
     ) -> bool:
         """
@@ -115,7 +115,7 @@ class Retention:
         safe_seconds = self.seconds * SAFE_TTL_FRACTION
         if unseen_seconds is not None and unseen_seconds < safe_seconds:
             return False
-        return not any(_is_far_from_expiry(node, self.seconds) for node in seen)
+        return not any(_is_message_far_from_expiry(node, self.seconds) for node in seen)
 
 
 def encode_message(text: str, unique: str) -> str:
@@ -126,7 +126,7 @@ def encode_message(text: str, unique: str) -> str:
 
 def decode_message(node: Node) -> Message:
     """Decode a message. A value in any other format is taken as plain text."""
-    text = _published_text(node)
+    text = _parse_published_message_text(node)
     return Message(node.created_index, (node.value or "") if text is None else text)
 
 
@@ -137,7 +137,7 @@ def decode_messages(directory: Node | None) -> list[Message]:
     )
 
 
-def _published_text(node: Node) -> str | None:
+def _parse_published_message_text(node: Node) -> str | None:
     """Return the text of a published message, or None if the format differs."""
     try:
         document = json.loads(node.value or "")
@@ -148,7 +148,7 @@ def _published_text(node: Node) -> str | None:
     return None
 
 
-def _is_far_from_expiry(node: Node, seconds: int) -> bool:
+def _is_message_far_from_expiry(node: Node, seconds: int) -> bool:
     """
     Return True if this message is so far from expiry that no newer one can have
     expired.
@@ -156,7 +156,7 @@ def _is_far_from_expiry(node: Node, seconds: int) -> bool:
     This allows for clock skew between the members that stored, expired and read the
     messages.
     """
-    if node.ttl is None or _published_text(node) is None:
+    if node.ttl is None or _parse_published_message_text(node) is None:
         return False
     return node.ttl - 1 > 2 * (1 - SAFE_TTL_FRACTION) * seconds
 
@@ -166,7 +166,9 @@ def _message_nodes(directory: Node | None) -> list[Node]:
     return [node for node in nodes if not node.dir]
 
 
-async def read_node_and_index(client: Client, path: str) -> tuple[Node | None, int]:
+async def read_node_and_etcd_index(
+    client: Client, path: str
+) -> tuple[Node | None, int]:
     """Read a node and the store's index, with retries. A missing node is None."""
     try:
         found = await read_linearizable(client, path)
@@ -230,7 +232,7 @@ class Subscription(Stream[Delivery]):
 
         A subscription starts at this call or at the first call to :meth:`next`.
         """
-        return self._run_exclusively(self._start())
+        return self._run_exclusively(self._resolve_start_offset())
 
     def next(self) -> Deferred[Delivery]:
         """
@@ -241,7 +243,7 @@ class Subscription(Stream[Delivery]):
         :raises kvd.client.Closed: the subscription or its client was closed.
         :raises kvd.client.KeysError: the server rejected the request.
         """
-        return self._run_exclusively(self._next())
+        return self._run_exclusively(self._next_delivery())
 
     def close(self) -> None:
         """Close the subscription. An ``async for`` loop over it exits."""
@@ -256,7 +258,7 @@ class Subscription(Stream[Delivery]):
             raise RuntimeError("another call is already waiting on this subscription")
         return self._until_closed(coroutine)
 
-    async def _next(self) -> Delivery:
+    async def _next_delivery(self) -> Delivery:
         self._check_open()
         watch = self._watch or await self._open_watch()
         while not self._ready:
@@ -265,7 +267,7 @@ class Subscription(Stream[Delivery]):
         self._delivered = item.position
         return item
 
-    async def _start(self) -> int:
+    async def _resolve_start_offset(self) -> int:
         if self._watch is None:
             await self._open_watch()
         return self.position
@@ -278,7 +280,9 @@ class Subscription(Stream[Delivery]):
         position = await self._initial_position()
         start_seconds = self._client.clock.seconds()
         if position == 0:
-            directory, position = await read_node_and_index(self._client, self._path)
+            directory, position = await read_node_and_etcd_index(
+                self._client, self._path
+            )
             self._ready.extend(decode_messages(directory))
             self._start_seconds = start_seconds
         else:
@@ -287,7 +291,7 @@ class Subscription(Stream[Delivery]):
         self._watch = self._client.watch(
             self._path, recursive=True, after_index=position
         )
-        self._watch.assume_reached()
+        self._watch.assume_start_index_reached()
         return self._watch
 
     async def _initial_position(self) -> int:
@@ -296,13 +300,13 @@ class Subscription(Stream[Delivery]):
             return self._after
         # Read a nonexistent key to get the current index without fetching messages.
         start_seconds = self._client.clock.seconds()
-        _, index = await read_node_and_index(self._client, f"{self._path}/_now")
+        _, index = await read_node_and_etcd_index(self._client, f"{self._path}/_now")
         self._start_seconds = start_seconds
         return index
 
     def _apply_change(self, change: Change) -> None:
         if isinstance(change, Relisted):
-            self._apply_relisting(change)
+            self._catch_up_from_full_listing(change)
         elif not change.removed:
             node = change.node
             is_here = node.key.rpartition("/")[0] == self._path.rstrip("/")
@@ -312,7 +316,7 @@ class Subscription(Stream[Delivery]):
                 self._ready.append(decode_message(node))
         self._seen = change.index
 
-    def _apply_relisting(self, relisted: Relisted) -> None:
+    def _catch_up_from_full_listing(self, relisted: Relisted) -> None:
         if relisted.index < self._seen:
             # The index went backward, so the cluster was restored from a backup and
             # reuses offsets. Any retained message may be new.
@@ -323,7 +327,7 @@ class Subscription(Stream[Delivery]):
         unseen_seconds = relisted.unwatched_seconds
         if unseen_seconds is None and self._start_seconds is not None:
             unseen_seconds = self._client.clock.seconds() - self._start_seconds
-        if self._retention.may_have_dropped(
+        if self._retention.may_have_dropped_unread_messages(
             relisted.node, position=self._seen, unseen_seconds=unseen_seconds
         ):
             before = new[0].offset if new else relisted.index + 1
@@ -364,10 +368,10 @@ class DurableSubscription(Subscription):
         :raises kvd.client.ClientError: an error that cannot be retried.
         """
 
-        def save() -> Deferred[None]:
-            return Deferred.fromCoroutine(self._save(item.position))
+        def save_item_position() -> Deferred[None]:
+            return Deferred.fromCoroutine(self._save_position(item.position))
 
-        return self._saving.run(save)
+        return self._saving.run(save_item_position)
 
     async def _initial_position(self) -> int:
         while True:
@@ -376,7 +380,7 @@ class DurableSubscription(Subscription):
                 found = await read_linearizable(self._client, self._key)
             except KeyNotFound as absent:
                 position = 0 if self._oldest else absent.index
-                if not await self._create_position(position):
+                if not await self._create_saved_position_key(position):
                     continue
                 self._start_seconds = start_seconds
             else:
@@ -389,7 +393,7 @@ class DurableSubscription(Subscription):
             self.saved = position
             return position
 
-    async def _create_position(self, position: int) -> bool:
+    async def _create_saved_position_key(self, position: int) -> bool:
         """
         Create the key that stores this subscription's offset. Return True on success.
         """
@@ -402,7 +406,7 @@ class DurableSubscription(Subscription):
             return False
         return True
 
-    async def _save(self, position: int) -> None:
+    async def _save_position(self, position: int) -> None:
         while position > self.saved:
             try:
                 # The compare-and-swap is idempotent, so it is safe to retry.
@@ -412,11 +416,11 @@ class DurableSubscription(Subscription):
                     )
                 )
             except (CompareFailed, KeyNotFound):
-                await self._verify_saved(position)
+                await self._verify_saved_position(position)
             else:
                 self.saved = position
 
-    async def _verify_saved(self, position: int) -> None:
+    async def _verify_saved_position(self, position: int) -> None:
         """
         Find out why the compare-and-swap that saves the subscription's offset failed.
 
@@ -424,7 +428,7 @@ class DurableSubscription(Subscription):
 
         :raises PositionLost: another subscription has changed the offset.
         """
-        node, _ = await read_node_and_index(self._client, self._key)
+        node, _ = await read_node_and_etcd_index(self._client, self._key)
         found = None if node is None else node.value
         if found == str(position):
             self.saved = position

@@ -19,7 +19,7 @@ from kvd.client.recipes.subscription import (
     Retention,
     Subscription,
     encode_message,
-    read_node_and_index,
+    read_node_and_etcd_index,
 )
 
 
@@ -127,7 +127,7 @@ class Topic:
             self._client,
             self._path,
             self._retention,
-            key=self._position_key(name),
+            key=self._subscriber_position_key(name),
             oldest=oldest,
         )
 
@@ -138,10 +138,10 @@ class Topic:
         :raises kvd.client.ClientError: the deletion failed.
         """
         return Deferred.fromCoroutine(
-            delete_if_exists(self._client, self._position_key(name))
+            delete_if_exists(self._client, self._subscriber_position_key(name))
         )
 
-    def _position_key(self, name: str) -> str:
+    def _subscriber_position_key(self, name: str) -> str:
         return f"{self._path}/_subscribers/{validate_name(name)}"
 
     async def _publish(self, text: str) -> int:
@@ -151,18 +151,18 @@ class Topic:
                 self._path, value, ttl=self._retention.seconds
             )
         except Unacknowledged:
-            offset = await self._find_offset(value)
+            offset = await self._find_message_offset(value)
             if offset is None:
                 raise
         else:
             offset = response.node.created_index
-        await self._trim_if_due()
+        await self._trim_old_messages_if_due()
         return offset
 
-    async def _find_offset(self, value: str) -> int | None:
+    async def _find_message_offset(self, value: str) -> int | None:
         """Return the offset of the message with this value, or None if not found."""
         try:
-            directory, _ = await read_node_and_index(self._client, self._path)
+            directory, _ = await read_node_and_etcd_index(self._client, self._path)
         except ClientError:
             # Treat the message as not found, so that the publish is reported as having
             # an unknown outcome. A failed read does not prove that it was not
@@ -171,7 +171,7 @@ class Topic:
         nodes = () if directory is None else directory.nodes
         return next((node.created_index for node in nodes if node.value == value), None)
 
-    async def _trim_if_due(self) -> None:
+    async def _trim_old_messages_if_due(self) -> None:
         """
         Delete the oldest messages once enough have been published since the last trim.
 
@@ -189,10 +189,10 @@ class Topic:
                     # The message is already published, so ignore errors. The next
                     # publish trims again.
                     with suppress(ClientError):
-                        await self._trim(count)
+                        await self._trim_old_messages(count)
                         self._untrimmed = 0
 
-    async def _trim(self, count: int) -> None:
+    async def _trim_old_messages(self, count: int) -> None:
         messages = await list_keys(self._client, self._path)
         for message in messages[:-count]:
             # Delete the oldest first and one at a time, so that the remaining messages

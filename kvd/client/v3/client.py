@@ -15,7 +15,6 @@ from kvd.client.retries import Backoff
 from kvd.client.v3.gateway import Gateway, Message
 from kvd.client.v3.lease import Lease, grant_lease
 from kvd.client.v3.messages import (
-    AnyLease,
     Compare,
     Delete,
     Get,
@@ -23,16 +22,17 @@ from kvd.client.v3.messages import (
     Keys,
     Keyspace,
     KeyValue,
+    LeaseLike,
     Listing,
     Operation,
     Put,
     Txn,
     TxnResult,
-    first_key,
+    range_start_key,
     require_single_key,
 )
-from kvd.client.v3.streams import Streams
-from kvd.client.v3.tree import Tree
+from kvd.client.v3.streams import StreamHealthMonitor
+from kvd.client.v3.tree import V2StyleAdapter
 from kvd.client.v3.watch import Watch
 from kvd.client.values import Member
 
@@ -78,19 +78,19 @@ class Client(ClusterClient):
 
     def __attrs_post_init__(self) -> None:
         super().__attrs_post_init__()
-        streams = Streams(self._failover, self.clock, self._limits)
+        streams = StreamHealthMonitor(self._failover, self.clock, self._limits)
         self._gateway = Gateway(self._failover, streams, self._auth)
         self._keyspace = Keyspace(self._namespace)
 
     @property
-    def tree(self) -> Tree:
+    def tree(self) -> V2StyleAdapter:
         """
         The v2-style key interface through which recipes, such as locks, use this
         client.
 
         :meta private:
         """
-        return Tree(self, self._gateway)
+        return V2StyleAdapter(self, self._gateway)
 
     # -- keys --------------------------------------------------------------------------
 
@@ -155,7 +155,7 @@ class Client(ClusterClient):
         key: Text,
         value: Text,
         *,
-        lease: AnyLease | None = None,
+        lease: LeaseLike | None = None,
         when: Sequence[Compare] = (),
     ) -> Deferred[int]:
         """
@@ -166,7 +166,7 @@ class Client(ClusterClient):
         :raises kvd.client.CompareFailed: a condition is false. Nothing was changed.
         :raises LeaseNotFound: the lease has expired or was revoked.
         """
-        return self._write(Put(key, value, lease=lease), key, when)
+        return self._put_or_delete(Put(key, value, lease=lease), key, when)
 
     def delete(self, keys: Keys, *, when: Sequence[Compare] = ()) -> Deferred[int]:
         """
@@ -175,7 +175,7 @@ class Client(ClusterClient):
         :param when: conditions that must all be true.
         :raises kvd.client.CompareFailed: a condition is false. Nothing was changed.
         """
-        return self._write(Delete(keys), keys, when)
+        return self._put_or_delete(Delete(keys), keys, when)
 
     def txn(
         self,
@@ -293,24 +293,24 @@ class Client(ClusterClient):
         :param options: passed to :meth:`Gateway.call`.
         """
 
-        async def send() -> T:
-            await self._sync_if_due()
+        async def sync_endpoints_and_send() -> T:
+            await self._sync_endpoints_if_due()
             return await self._gateway.call(method, message, read, **options)
 
-        return Deferred.fromCoroutine(send())
+        return Deferred.fromCoroutine(sync_endpoints_and_send())
 
-    def _write(
+    def _put_or_delete(
         self, operation: Put | Delete, keys: Keys, when: Sequence[Compare]
     ) -> Deferred[int]:
-        def result(done: TxnResult) -> int:
+        def parse_write_result(done: TxnResult) -> int:
             if not done.succeeded:
                 code, message = CompareFailed.CODE, "Compare failed"
-                name = first_key(keys).decode(errors="replace")
+                name = range_start_key(keys).decode(errors="replace")
                 raise CompareFailed(code, message, name, done.revision)
             (number,) = done.results
             return int(number)
 
-        return self.txn(when=when, then=[operation]).addCallback(result)
+        return self.txn(when=when, then=[operation]).addCallback(parse_write_result)
 
     async def pages(self, keys: Keys, page: int) -> AsyncIterator[Listing]:
         """

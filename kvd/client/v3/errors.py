@@ -70,13 +70,13 @@ _HINTS: Final = {
 """Hints for plain-text errors, which mean that the JSON gateway was not reached."""
 
 
-def make_rejection(status: int, message: str, code: int = 0) -> RequestRejected:
+def make_request_error(status: int, message: str, code: int = 0) -> RequestRejected:
     """Create the RequestRejected subclass that matches an error message."""
     kinds = (kind for text, kind in _ERROR_CLASSES.items() if text in message)
     return next(kinds, RequestRejected)(status, message, code)
 
 
-def parse_rejection(response: RawResponse) -> RequestRejected:
+def parse_error_response(response: RawResponse) -> RequestRejected:
     """
     Parse an error response, which is JSON or plain text.
 
@@ -87,7 +87,7 @@ def parse_rejection(response: RawResponse) -> RequestRejected:
         if isinstance(document.get("error"), dict):
             document = document["error"]
         code = document.get("grpc_code") or document["code"]
-        return make_rejection(response.status, str(document["message"]), int(code))
+        return make_request_error(response.status, str(document["message"]), int(code))
     except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
         message = response.body[:200].decode(errors="replace").strip()
     hints = [f" ({hint})" for text, hint in _HINTS.items() if text in message]
@@ -101,7 +101,7 @@ def is_token_error(problem: RequestRejected) -> bool:
     )
 
 
-def is_stream_token_error(problem: RequestRejected) -> bool:
+def is_token_error_on_stream_start(problem: RequestRejected) -> bool:
     """
     Return True if a new auth token may fix a stream that was rejected at its start.
 

@@ -18,8 +18,12 @@ from twisted.internet.defer import DeferredLock
 from kvd.client.errors import Attempt, BadResponse, NoResponse, RequestRejected
 from kvd.client.failover import Failover
 from kvd.client.http_transport import JSON, RawResponse, Request
-from kvd.client.v3.errors import is_stream_token_error, is_token_error, parse_rejection
-from kvd.client.v3.streams import ResponseStream, Streams
+from kvd.client.v3.errors import (
+    is_token_error,
+    is_token_error_on_stream_start,
+    parse_error_response,
+)
+from kvd.client.v3.streams import ResponseStream, StreamHealthMonitor
 
 T = TypeVar("T")
 Message: TypeAlias = Mapping[str, Any]
@@ -69,7 +73,7 @@ class Gateway:
     """
 
     _failover: Failover
-    _streams: Streams
+    _streams: StreamHealthMonitor
     _auth: tuple[str, str] | None
 
     def __attrs_post_init__(self) -> None:
@@ -85,8 +89,10 @@ class Gateway:
         """The highest store revision that any response has reported so far."""
         return self._failover.highest_revision
 
-    def _note_revision(self, document: Message) -> None:
-        self._failover.note_revision(int(document.get("header", {}).get("revision", 0)))
+    def _record_response_revision(self, document: Message) -> None:
+        self._failover.record_seen_revision(
+            int(document.get("header", {}).get("revision", 0))
+        )
 
     async def call(
         self,
@@ -104,18 +110,18 @@ class Gateway:
         :raises ClientError: the call failed.
         """
 
-        def handle(document: Message) -> T:
-            self._note_revision(document)
+        def parse_document(document: Message) -> T:
+            self._record_response_revision(document)
             return read(document)
 
-        async def send(request: Request) -> T:
-            return _parse_response(await self._failover.send(request), handle)
+        async def send_and_parse(request: Request) -> T:
+            return _parse_response(await self._failover.send(request), parse_document)
 
         return await self._send_with_token(
-            _build_request(method, message, **options), send
+            _build_request(method, message, **options), send_and_parse
         )
 
-    async def open(
+    async def stream_responses(
         self,
         method: str,
         message: Message,
@@ -134,18 +140,18 @@ class Gateway:
         """
         has_started = False
 
-        def handle(document: Message, responses: ResponseStream) -> None:
+        def on_stream_response(document: Message, responses: ResponseStream) -> None:
             nonlocal has_started
-            self._note_revision(document)
+            self._record_response_revision(document)
             received(document, responses)
             has_started = True
 
-        async def send(request: Request) -> None:
-            endpoint = self._failover.endpoints.in_order[0]
+        async def open_stream(request: Request) -> None:
+            endpoint = self._failover.endpoints.in_retry_order[0]
             request = attrs.evolve(
                 request,
                 read_body=lambda response: self._streams.read(
-                    endpoint, response, handle, confirmed
+                    endpoint, response, on_stream_response, confirmed
                 ),
             )
             try:
@@ -157,10 +163,12 @@ class Gateway:
                 # start revision is outdated. The caller must build a new one.
                 await self._tokens.get(rejected=request.authorization)
                 raise NoResponse([Attempt(endpoint, str(problem))]) from None
-            raise parse_rejection(http_response)
+            raise parse_error_response(http_response)
 
         request = _build_request(method, message, long_poll=True, idempotent=True)
-        await self._send_with_token(request, send, is_stream_token_error)
+        await self._send_with_token(
+            request, open_stream, is_token_error_on_stream_start
+        )
 
     async def _send_with_token(
         self,
@@ -200,7 +208,7 @@ def _build_request(method: str, message: Message, **options: Any) -> Request:  #
 def _parse_response(http_response: RawResponse, read: Callable[[Message], T]) -> T:
     """Parse a JSON response. Streaming methods wrap it in a ``result`` object."""
     if http_response.status != 200:
-        raise parse_rejection(http_response)
+        raise parse_error_response(http_response)
     try:
         document = json.loads(http_response.body)
         return read(document.get("result", document))

@@ -30,7 +30,7 @@ class _LeaseRenewal(Renewal):
     _lease_id: int
 
     async def _renew(self) -> bool:
-        return await keep_alive(self._gateway, self._lease_id, self._times.ttl)
+        return await keep_alive(self._gateway, self._lease_id, self._ttl_settings.ttl)
 
     async def _remove(self) -> None:
         await revoke(self._gateway, self._lease_id)

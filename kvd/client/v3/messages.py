@@ -12,14 +12,14 @@ from kvd.client.keys import Text
 from kvd.client.v3.gateway import Message
 
 
-class AnyLease(Protocol):
+class LeaseLike(Protocol):
     """A lease of the Twisted, blocking or asyncio client."""
 
     @property
     def id(self) -> int: ...
 
 
-class AnyHeld(Protocol):
+class HeldLockLike(Protocol):
     """A lock, leadership or claim of the Twisted, blocking or asyncio client."""
 
     @property
@@ -69,7 +69,7 @@ def require_single_key(key: Text) -> bytes:
     return _to_bytes(key)
 
 
-def first_key(keys: Keys) -> bytes:
+def range_start_key(keys: Keys) -> bytes:
     """Return the key itself, or the first key of an interval."""
     return keys.first if isinstance(keys, Interval) else _to_bytes(keys)
 
@@ -151,13 +151,13 @@ _RESULTS: Final = {"=": "EQUAL", "!=": "NOT_EQUAL", ">": "GREATER", "<": "LESS"}
 def _choice_validator(
     words: Mapping[str, str],
 ) -> Callable[[Compare, attrs.Attribute[str], str], None]:
-    def check(_: Compare, field: attrs.Attribute[str], value: str) -> None:
+    def validate_choice(_: Compare, field: attrs.Attribute[str], value: str) -> None:
         if value not in words:
             raise ValueError(
                 f"{field.name} is {value!r}, not one of: {' '.join(words)}"
             )
 
-    return check
+    return validate_choice
 
 
 @attrs.frozen
@@ -202,7 +202,7 @@ def unchanged(kv: KeyValue) -> Compare:
     return Compare(kv.key, "mod_revision", "=", kv.mod_revision)
 
 
-def owned(held: AnyHeld) -> Compare:
+def owned(held: HeldLockLike) -> Compare:
     """
     Build the condition that a lock, leadership or queue claim is still held.
 
@@ -229,7 +229,7 @@ class Put:
 
     key: Text
     value: Text = attrs.field(repr=False)
-    lease: AnyLease | int | None = attrs.field(default=None, kw_only=True)
+    lease: LeaseLike | int | None = attrs.field(default=None, kw_only=True)
 
 
 @attrs.frozen
@@ -316,7 +316,7 @@ class Keyspace:
 
         :raises ValueError: the key is empty.
         """
-        first = first_key(keys)
+        first = range_start_key(keys)
         if not first:
             raise ValueError("a key cannot be empty")
         message = {"key": self._namespace + first}

@@ -68,7 +68,7 @@ class ResponseStream(Protocol):
             problem = (
                 f"the response exceeds {self._bytes_max} bytes (Limits.body_bytes_max)"
             )
-            self.end(BadResponse(self.endpoint, problem))
+            self.close_with_error(BadResponse(self.endpoint, problem))
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         if not self.finished.called:
@@ -84,7 +84,7 @@ class ResponseStream(Protocol):
         if self.transport is not None:
             cast(IPushProducer, self.transport).resumeProducing()
 
-    def end(self, problem: KvdError) -> None:
+    def close_with_error(self, problem: KvdError) -> None:
         """Close the stream with an error, unless it is already closed."""
         if not self.finished.called:
             self.finished.errback(problem)
@@ -101,10 +101,10 @@ class ResponseStream(Protocol):
                 )
             self._received(document["result"], self)
         except KvdError as problem:
-            self.end(problem)
+            self.close_with_error(problem)
         except (ValueError, TypeError, LookupError, AttributeError, RecursionError):
             why = "the response is not a valid v3 API response"
-            self.end(BadResponse(self.endpoint, why))
+            self.close_with_error(BadResponse(self.endpoint, why))
 
     def _disconnect(self) -> None:
         if self.transport is not None:
@@ -114,7 +114,7 @@ class ResponseStream(Protocol):
 
 
 @attrs.define(eq=False)
-class Streams:
+class StreamHealthMonitor:
     """
     Tracks a client's open streams, and closes those whose member is unhealthy.
 
@@ -148,39 +148,41 @@ class Streams:
         responses = ResponseStream(endpoint, received, self._limits.body_bytes_max)
         self._open[responses] = confirmed
         if self._probing is None:
-            self._probe_later()
+            self._schedule_health_probe()
 
-        def finished(result: Any) -> Any:  # noqa: ANN401 -- passed through unchanged
+        def on_stream_closed(result: Any) -> Any:  # noqa: ANN401 -- passed through unchanged
             del self._open[responses]
             if not self._open and self._probing is not None:
                 self._probing.cancel()
                 self._probing = None
             return result
 
-        responses.finished.addBoth(finished)
+        responses.finished.addBoth(on_stream_closed)
         response.deliverBody(cast(IProtocol, responses))
         return responses.finished
 
-    def _probe_later(self) -> None:
+    def _schedule_health_probe(self) -> None:
         seconds = self._limits.watch_idle_seconds
-        self._probing = self._clock.callLater(seconds, self._probe_all)
+        self._probing = self._clock.callLater(seconds, self._probe_all_endpoints)
 
-    def _probe_all(self) -> None:
-        self._probe_later()
+    def _probe_all_endpoints(self) -> None:
+        self._schedule_health_probe()
         for endpoint in {stream.endpoint for stream in self._open}:
-            probing = Deferred.fromCoroutine(self._probe(endpoint))
+            probing = Deferred.fromCoroutine(self._probe_endpoint(endpoint))
             probing.addErrback(lambda failure: failure.trap(ClientError))
 
-    async def _probe(self, endpoint: str) -> None:
+    async def _probe_endpoint(self, endpoint: str) -> None:
         streams = [it for it in self._open.items() if it[0].endpoint == endpoint]
         probe = QuorumProbe(self._failover, self._clock)
         problems = await probe.probe(endpoint)
-        known_seconds = probe.last_success_seconds(endpoint)
+        known_seconds = probe.last_success_time(endpoint)
         for responses, confirmed in streams:
             responses.silent_probes += 1
             if problems:
-                responses.end(ResponseLostError(problems[0].problem))
+                responses.close_with_error(ResponseLostError(problems[0].problem))
             elif responses.silent_probes >= _IDLE_PROBES_MAX:
-                responses.end(ResponseLostError("the stream was idle for too long"))
+                responses.close_with_error(
+                    ResponseLostError("the stream was idle for too long")
+                )
             elif known_seconds is not None and not responses.finished.called:
                 confirmed(known_seconds)

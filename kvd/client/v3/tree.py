@@ -36,12 +36,12 @@ from kvd.client.v3.messages import (
     prefix,
 )
 from kvd.client.v3.watch import Change, Relisted, Watch
-from kvd.client.values import Event, LastEvent, Node, Response
+from kvd.client.values import Event, LastEventOfTransaction, Node, Response
 from kvd.client.watch import Change as TreeChange
 from kvd.client.watch import Relisted as TreeRelisted
 
 
-class _Client(Protocol):
+class _V3ClientLike(Protocol):
     """
     The v3 client methods that this adapter uses, declared to avoid an import cycle.
     """
@@ -72,7 +72,7 @@ class _Client(Protocol):
 
 
 @attrs.define(eq=False, repr=False)
-class Tree:
+class V2StyleAdapter:
     """
     A v2-style view of v3 keys, with one lease for the keys that have a TTL.
 
@@ -81,15 +81,15 @@ class Tree:
     identifies the writer.
     """
 
-    _client: _Client
+    _client: _V3ClientLike
     _gateway: Gateway
     _lease_id: int = attrs.field(factory=new_lease_id, init=False)
     _has_lease: bool = attrs.field(default=False, init=False)
 
     @property
-    def tree(self) -> Tree:
+    def tree(self) -> V2StyleAdapter:
         """A new v2-style adapter for the same client, with its own lease."""
-        return Tree(self._client, self._gateway)
+        return V2StyleAdapter(self._client, self._gateway)
 
     @property
     def lease_name(self) -> str:
@@ -111,13 +111,15 @@ class Tree:
         # recursive and linearizable.
         del recursive, quorum
         listing = await self._client.range(_key_range(key))
-        node = _to_node_or_directory(key, listing.kvs)
+        node = _to_v2_key_or_directory(key, listing.kvs)
         if node is None:
-            raise _keys_error(KeyNotFound, key, listing.revision)
-        return _to_response(node, listing.revision)
+            raise _make_v2_error(KeyNotFound, key, listing.revision)
+        return _to_v2_response(node, listing.revision)
 
     async def create(self, key: str, value: str, *, ttl: int | None = None) -> Response:
-        return await self._write(absent(key), key, value, ttl, KeyExists)
+        return await self._put_with_optional_lease(
+            absent(key), key, value, ttl, KeyExists
+        )
 
     async def create_in_order(
         self, directory: str, value: str, *, ttl: int | None = None
@@ -132,7 +134,9 @@ class Tree:
         self, key: str, value: str, *, prev_index: int, ttl: int | None = None
     ) -> Response:
         condition = Compare(key, "mod_revision", "=", prev_index)
-        return await self._write(condition, key, value, ttl, CompareFailed)
+        return await self._put_with_optional_lease(
+            condition, key, value, ttl, CompareFailed
+        )
 
     async def refresh(
         self, key: str, ttl: int, *, prev_value: str, prev_index: int
@@ -148,8 +152,8 @@ class Tree:
         is_alive = await keep_alive(self._gateway, self._lease_id, ttl)
         listing = await self._client.range(key)
         if not is_alive or [record.lease for record in listing.kvs] != [self._lease_id]:
-            raise _keys_error(KeyNotFound, key, listing.revision)
-        return _to_response(_to_node(listing.kvs[0]), listing.revision)
+            raise _make_v2_error(KeyNotFound, key, listing.revision)
+        return _to_v2_response(_to_v2_node(listing.kvs[0]), listing.revision)
 
     async def compare_and_delete(
         self, key: str, *, prev_value: str | None = None, prev_index: int | None = None
@@ -162,24 +166,24 @@ class Tree:
         """
         if self._has_lease:
             await self._revoke_lease()
-            return _to_response(Node(key))
+            return _to_v2_response(Node(key))
         condition = Compare(key, "value", "=", prev_value or "")
         if prev_index is not None:
             condition = Compare(key, "mod_revision", "=", prev_index)
-        return await self._write_if(condition, Delete(key), CompareFailed)
+        return await self._conditional_write(condition, Delete(key), CompareFailed)
 
     async def delete(self, key: str) -> Response:
         if not await self._client.delete(key):
-            raise _keys_error(KeyNotFound, key)
-        return _to_response(Node(key))
+            raise _make_v2_error(KeyNotFound, key)
+        return _to_v2_response(Node(key))
 
     def watch(
         self, key: str, *, recursive: bool = False, after_index: int | None = None
-    ) -> TreeWatch:
+    ) -> V2StyleWatch:
         del recursive  # a watch of a directory is always recursive
-        return TreeWatch(self._client.watch(_key_range(key), after=after_index), key)
+        return V2StyleWatch(self._client.watch(_key_range(key), after=after_index), key)
 
-    async def _write(
+    async def _put_with_optional_lease(
         self,
         condition: Compare,
         key: str,
@@ -188,7 +192,9 @@ class Tree:
         error_class: type[KeysError],
     ) -> Response:
         if not ttl:
-            return await self._write_if(condition, Put(key, value), error_class)
+            return await self._conditional_write(
+                condition, Put(key, value), error_class
+            )
         # If an earlier attempt was granted a lease, that lease may be about to expire,
         # so renew it first.
         if not (
@@ -198,7 +204,7 @@ class Tree:
             await grant(self._gateway, self._lease_id, ttl)
         put = Put(key, value, lease=self._lease_id)
         try:
-            return await self._write_if(condition, put, error_class)
+            return await self._conditional_write(condition, put, error_class)
         except LeaseNotFound:
             late = Attempt(
                 self._client.endpoints[0], "the lease expired before the write arrived"
@@ -214,7 +220,7 @@ class Tree:
             await revoke(self._gateway, self._lease_id)
         self._has_lease = False
 
-    async def _write_if(
+    async def _conditional_write(
         self, condition: Compare, operation: Put | Delete, error_class: type[KeysError]
     ) -> Response:
         """Apply a conditional write. Also succeed if an earlier attempt applied it."""
@@ -228,12 +234,14 @@ class Tree:
         )
         kvs = done.results[-1].kvs
         if not done.succeeded and (not kvs or kvs[0].lease != lease_id):
-            raise _keys_error(error_class if kvs else KeyNotFound, key, done.revision)
-        return _to_response(_to_node(kvs[0]) if kvs else Node(key), done.revision)
+            raise _make_v2_error(
+                error_class if kvs else KeyNotFound, key, done.revision
+            )
+        return _to_v2_response(_to_v2_node(kvs[0]) if kvs else Node(key), done.revision)
 
 
 @attrs.define(eq=False, repr=False)
-class TreeWatch:
+class V2StyleWatch:
     """Presents a v3 watch as v2 events, with one event for each revision."""
 
     _watch: Watch
@@ -248,25 +256,25 @@ class TreeWatch:
         return self._watch.current_seconds
 
     def next(self) -> Deferred[TreeChange]:
-        return self._watch.next().addCallback(self._convert_change)
+        return self._watch.next().addCallback(self._to_v2_change)
 
     def close(self) -> None:
         self._watch.close()
 
-    def _convert_change(self, change: Change) -> TreeChange:
+    def _to_v2_change(self, change: Change) -> TreeChange:
         if isinstance(change, Relisted):
-            node = _to_node_or_directory(self._key, change.kvs)
+            node = _to_v2_key_or_directory(self._key, change.kvs)
             return TreeRelisted(node, change.revision, change.unwatched_seconds)
         *earlier, last = (
-            Event("delete" if event.removed else "update", _to_node(event.kv))
+            Event("delete" if event.removed else "update", _to_v2_node(event.kv))
             for event in change.events
         )
         if not earlier:
             return last
-        return LastEvent(last.action, last.node, earlier=tuple(earlier))
+        return LastEventOfTransaction(last.action, last.node, earlier=tuple(earlier))
 
 
-def _to_node(kv: KeyValue) -> Node:
+def _to_v2_node(kv: KeyValue) -> Node:
     return Node(
         # Preserve non-UTF-8 bytes, because a lock may have to watch this exact key.
         kv.key.decode(errors="surrogateescape"),
@@ -280,17 +288,17 @@ def _key_range(key: str) -> Keys:
     return prefix(key) if key.endswith("/") else key
 
 
-def _to_node_or_directory(key: str, kvs: Sequence[KeyValue]) -> Node | None:
+def _to_v2_key_or_directory(key: str, kvs: Sequence[KeyValue]) -> Node | None:
     """Convert v3 keys to a v2 key or directory node. Return None if there are none."""
-    nodes = tuple(map(_to_node, kvs))
+    nodes = tuple(map(_to_v2_node, kvs))
     if nodes and key.endswith("/"):
         return Node(key, dir=True, nodes=nodes)
     return nodes[0] if nodes else None
 
 
-def _to_response(node: Node, index: int = 0) -> Response:
+def _to_v2_response(node: Node, index: int = 0) -> Response:
     return Response(Event("get", node), False, index, 0, 0, "", "")
 
 
-def _keys_error(kind: type[KeysError], key: str, index: int = 0) -> KeysError:
+def _make_v2_error(kind: type[KeysError], key: str, index: int = 0) -> KeysError:
     return kind(kind.CODE, "refused", key, index)

@@ -17,7 +17,7 @@ from twisted.python.failure import Failure
 from kvd.client.errors import ClientError, NoResponse, Unacknowledged
 from kvd.client.retries import Backoff
 from kvd.client.stream import Stream
-from kvd.client.v3.errors import Compacted, make_rejection
+from kvd.client.v3.errors import Compacted, make_request_error
 from kvd.client.v3.gateway import Gateway, Message
 from kvd.client.v3.messages import Keys, Keyspace, KeyValue, Listing
 from kvd.client.v3.streams import ResponseStream
@@ -166,7 +166,7 @@ class Watch(Stream[Change]):
         :raises kvd.client.RequestRejected: the server rejected the request.
         :raises kvd.client.Closed: the watch or its client was closed.
         """
-        return self._until_closed(self._start())
+        return self._until_closed(self._resolve_start_revision())
 
     def next(self) -> Deferred[Change]:
         """
@@ -178,12 +178,12 @@ class Watch(Stream[Change]):
         :raises Compacted: the watch fell behind a compaction and ``relist`` is false.
         :raises kvd.client.LimitExceeded: the client has too many waiting watches.
         """
-        return self._until_closed(self._next())
+        return self._until_closed(self._next_change())
 
     def _is_closed(self) -> bool:
         return self._closed or self._gateway.is_closed
 
-    async def _start(self) -> int:
+    async def _resolve_start_revision(self) -> int:
         while self._received is None:
             self._check_open()
             try:
@@ -196,7 +196,7 @@ class Watch(Stream[Change]):
                     self._received = self._delivered = listing.revision
         return self._received
 
-    async def _next(self) -> Change:
+    async def _next_change(self) -> Change:
         self._check_open()
         if self._following is None and not self._changes.pending:
             self._following = self._until_closed(self._watch_with_retries())
@@ -221,7 +221,7 @@ class Watch(Stream[Change]):
         """
         Keep reopening the watch stream, resuming after the last received revision.
         """
-        await self._start()
+        await self._resolve_start_revision()
         while True:
             self._check_open()
             try:
@@ -244,35 +244,35 @@ class Watch(Stream[Change]):
             **self._options,
         }
         try:
-            await self._stream(request)
+            await self._run_watch_stream(request)
         except Compacted:
             if not self._relists:
                 raise
             await self._relist()
 
-    async def _stream(self, request: Message) -> None:
+    async def _run_watch_stream(self, request: Message) -> None:
         """
         Run one watch stream until it closes.
 
         :raises Compacted: the cluster lacks the history that the watch needs.
         """
         try:
-            await self._gateway.open(
+            await self._gateway.stream_responses(
                 "watch",
                 {"create_request": request},
                 self._on_response,
-                self._on_probe_succeeded,
+                self._on_health_probe_succeeded,
             )
         except _MemberBehind:
             # A linearizable read distinguishes a lagging member from a restored
             # cluster.
             listing = await anext(self._pages(self._keys, 1))
-            if listing.revision < self._confirmed_revision:
+            if listing.revision < self._resume_revision_known_to_exist:
                 raise Compacted(200, "the cluster is behind the watch") from None
             await self._backoff.wait()
 
     @property
-    def _confirmed_revision(self) -> int:
+    def _resume_revision_known_to_exist(self) -> int:
         """
         The watch's resume revision, limited to the highest revision that any response
         has reported.
@@ -281,7 +281,7 @@ class Watch(Stream[Change]):
         """
         return min(self._received or 0, self._gateway.highest_revision)
 
-    def _check_member(self, header: Message) -> None:
+    def _check_same_cluster_and_not_behind(self, header: Message) -> None:
         """
         Check that a reconnected member is in the same cluster and not behind the watch.
         """
@@ -289,7 +289,7 @@ class Watch(Stream[Change]):
         if self._cluster_id not in {None, cluster_id}:
             raise Compacted(200, "the cluster ID has changed")
         self._cluster_id = cluster_id
-        if int(header["revision"]) < self._confirmed_revision:
+        if int(header["revision"]) < self._resume_revision_known_to_exist:
             raise _MemberBehind
 
     def _on_response(self, message: Message, responses: ResponseStream) -> None:
@@ -305,11 +305,11 @@ class Watch(Stream[Change]):
                 raise Compacted(
                     200, "the revision that the watch needs has been compacted"
                 )
-            raise make_rejection(
+            raise make_request_error(
                 200, message.get("cancel_reason") or "the watch was canceled"
             )
         if message.get("created"):
-            self._check_member(message["header"])
+            self._check_same_cluster_and_not_behind(message["header"])
         parsed = map(self._parse_event, message.get("events", ()))
         events = [*self._partial_events, *parsed]
         changes = [
@@ -344,7 +344,7 @@ class Watch(Stream[Change]):
             self._received = change.revision
             self._changes.put(change)
 
-    def _on_probe_succeeded(self, seconds: float) -> None:
+    def _on_health_probe_succeeded(self, seconds: float) -> None:
         """
         Record that a health probe found the watch's member up to date at the given
         time.

@@ -61,7 +61,7 @@ class InMemory:
         self.members = tuple(Member(world, host) for host in world.hosts)
         for host in world.hosts:
             host.start()
-        world.wait(
+        world.run_until(
             "the members to start serving",
             lambda: all(member.is_serving for member in self.members),
             SERVING_SECONDS,
@@ -94,11 +94,11 @@ class InMemory:
 
         :param options: arguments for the client, such as ``auth`` and ``limits``.
         """
-        return self._connect(Client, members, options)
+        return self._create_client(Client, members, options)
 
     def v3_client(self, *members: Member, **options: Any) -> V3Client:  # noqa: ANN401
         """Create a :class:`kvd.client.v3.Client`. See :meth:`client`."""
-        return self._connect(V3Client, members, options)
+        return self._create_client(V3Client, members, options)
 
     @cached_property
     def http(self) -> HTTPClient:
@@ -132,7 +132,7 @@ class InMemory:
             raise ValueError(
                 f"cannot advance the clock by a negative time ({seconds} s)"
             )
-        self._world.pass_time(seconds)
+        self._world.advance_time(seconds)
 
     def settle(self, seconds: float = 10.0) -> None:
         """
@@ -146,7 +146,7 @@ class InMemory:
         """
         self._check_open()
         world = self._world
-        world.wait(
+        world.run_until(
             "the cluster to become idle",
             lambda: not world.timeline.has_work_in_flight(),
             seconds,
@@ -212,11 +212,13 @@ class InMemory:
             for host in world.hosts:
                 host.kill()
         unmet = [str(item) for item in world.plan.planned if not item.triggered]
-        _warn_leftovers("injected faults that matched no request", unmet)
-        _warn_leftovers("watches that were not closed", watches)
-        _warn_leftovers("client connections that were not closed", connections)
-        _warn_leftovers("ports that were not closed", ports)
-        _warn_leftovers("timers that were not canceled", timers)
+        _warn_about_leaked_resources("injected faults that matched no request", unmet)
+        _warn_about_leaked_resources("watches that were not closed", watches)
+        _warn_about_leaked_resources(
+            "client connections that were not closed", connections
+        )
+        _warn_about_leaked_resources("ports that were not closed", ports)
+        _warn_about_leaked_resources("timers that were not canceled", timers)
 
     def __enter__(self) -> Self:
         return self
@@ -224,7 +226,7 @@ class InMemory:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def _connect(
+    def _create_client(
         self, kind: type[AnyClient], members: Sequence[Member], options: dict[str, Any]
     ) -> AnyClient:
         self._check_open()
@@ -293,7 +295,7 @@ class InMemoryCluster(InMemory, Faults):
             leader = self.leader
             return leader is not None and leader is not other_than
 
-        self._world.wait("a leader", has_leader, seconds)
+        self._world.run_until("a leader", has_leader, seconds)
         leader = self.leader
         assert leader is not None  # noqa: S101 -- for the type checker
         return leader
@@ -312,9 +314,9 @@ class InMemoryCluster(InMemory, Faults):
         """Partition the given members from the others until :meth:`heal` is called."""
         names = {member.name for member in members}
         for host in self._world.hosts:
-            for other, line in self._world.peer_links(host).items():
+            for other, link in self._world.peer_links(host).items():
                 if (host.name in names) is not (other.name in names):
-                    line.cut = True
+                    link.cut = True
 
     def heal(self) -> None:
         """
@@ -357,7 +359,7 @@ class InMemoryMember(InMemory, Member):
         self._start_members(world)
 
 
-def _warn_leftovers(what: str, leftovers: Sequence[str]) -> None:
+def _warn_about_leaked_resources(what: str, leftovers: Sequence[str]) -> None:
     if leftovers:
         shown = ", ".join(leftovers[:_SHOWN_MAX])
         more = len(leftovers) - _SHOWN_MAX

@@ -74,7 +74,9 @@ class FaultPlan:
             raise ValueError(f"at most {PLANNED_MAX} injected faults can be pending")
         self.planned.append(planned)
 
-    def take(self, member: str, method: str, path: str) -> PlannedFault | None:
+    def take_matching_fault(
+        self, member: str, method: str, path: str
+    ) -> PlannedFault | None:
         """Consume and return the first fault that matches a request, or return None."""
         for position, planned in enumerate(self.planned):
             if planned.matches(member, method, path):

@@ -36,7 +36,7 @@ _BCRYPT_COST = 4  # the lowest cost that bcrypt accepts
 _HEARTBEAT_MS = 200
 
 
-class _InlineThreads(LowPriorityThreads):
+class _ReactorBackedThreadPool(LowPriorityThreads):
     """A thread pool replacement that runs each call in a later reactor iteration."""
 
     def run(self, call: Callable[[], T]) -> Deferred[T]:
@@ -77,7 +77,7 @@ class MemoryService(KvdService):
             randbelow=random.randrange,
             random=random.random,
             secret=random.randbytes(32),
-            threads=_InlineThreads,
+            threads=_ReactorBackedThreadPool,
             client_port=partial(MemorySite, self._host.world.plan),
         )
 
@@ -133,9 +133,9 @@ class Host:
         return None if self.service is None else self.service.parts
 
     @property
-    def is_awake(self) -> bool:
+    def is_running_and_not_paused(self) -> bool:
         """True if the member's process is running and not paused."""
-        return self.process is not None and self.process.runs
+        return self.process is not None and self.process.is_running
 
     @property
     def is_serving(self) -> bool:

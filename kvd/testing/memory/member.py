@@ -91,12 +91,12 @@ class Member(Faults):
         One virtual millisecond passes, during which its clients are disconnected.
         """
         self._host.kill()
-        self._world.deliver_disconnects()
+        self._world.let_clients_notice_exit()
 
     def power_cut(self) -> None:
         """Kill the member, and lose some or all writes that were not fsynced."""
         self._host.kill(loses_power=True)
-        self._world.deliver_disconnects()
+        self._world.let_clients_notice_exit()
 
     def stop(self, seconds: float = 30.0) -> None:
         """
@@ -110,7 +110,7 @@ class Member(Faults):
         if service is None:
             return
         stopping = service.stopService()
-        self._world.wait(
+        self._world.run_until(
             f"{self.name} to stop",
             lambda: stopping.called or not self.is_running,
             seconds,
@@ -133,7 +133,7 @@ class Member(Faults):
 
         :raises WaitTimeout: it is not serving after ``seconds`` of virtual time.
         """
-        self._world.wait(
+        self._world.run_until(
             f"{self.name} to start serving", lambda: self.is_serving, seconds
         )
 
@@ -157,8 +157,8 @@ class Member(Faults):
         """
         if members:
             self._host.is_isolated = True
-            for line in self._world.peer_links(self._host).values():
-                line.cut = True
+            for link in self._world.peer_links(self._host).values():
+                link.cut = True
         if clients:
             self._world.client_link(self._host).cut = True
 
@@ -170,9 +170,9 @@ class Member(Faults):
         isolated.
         """
         self._host.is_isolated = False
-        for other, line in self._world.peer_links(self._host).items():
+        for other, link in self._world.peer_links(self._host).items():
             if not other.is_isolated:
-                line.heal()
+                link.heal()
         self._world.client_link(self._host).heal()
         self._host.disk.heal()
         if self._host.process is not None:

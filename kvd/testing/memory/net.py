@@ -53,55 +53,55 @@ class MemoryNetwork:
         )
         self.hosts = {"localhost": LOCALHOST, LOCALHOST: LOCALHOST}
         self.ports: dict[tuple[str, int], ListeningPort] = {}
-        self._lines: dict[frozenset[str], OrderedLink] = {}
+        self._links: dict[frozenset[str], OrderedLink] = {}
         self.unused_ports = cycle(_EPHEMERAL_PORTS)
 
     def add_host(self, name: str, address: str) -> None:
         """Add a host that can be reached from all others."""
         self.hosts[name] = self.hosts[address] = address
 
-    def line(self, one: str, other: str) -> OrderedLink:
+    def link_between(self, one: str, other: str) -> OrderedLink:
         """Return the bidirectional link between two addresses."""
-        return self._lines.setdefault(frozenset((one, other)), OrderedLink())
+        return self._links.setdefault(frozenset((one, other)), OrderedLink())
 
     def start_connection(self, connector: Connector) -> None:
         """Send a connection request to the connector's destination."""
-        line = self.line(connector.process.address, connector.host)
+        link = self.link_between(connector.process.address, connector.host)
         if connector.host in self.hosts:
-            line.carry(self.kernel, self._on_connection_request, connector, line)
+            link.carry(self.kernel, self._on_connection_request, connector, link)
         else:
-            self.kernel.after(0, self._refuse_connection, connector, line)
+            self.kernel.after(0, self._refuse_connection, connector, link)
 
-    def _refuse_connection(self, connector: Connector, line: OrderedLink) -> None:
+    def _refuse_connection(self, connector: Connector, link: OrderedLink) -> None:
         refused = error.ConnectionRefusedError(111, "Connection refused")
-        line.carry(connector.process, connector.failed, refused)
+        link.carry(connector.process, connector.on_connect_failed, refused)
 
-    def _on_connection_request(self, connector: Connector, line: OrderedLink) -> None:
+    def _on_connection_request(self, connector: Connector, link: OrderedLink) -> None:
         listening = self.ports.get((connector.host, connector.port))
         if listening is None:
-            self._refuse_connection(connector, line)
+            self._refuse_connection(connector, link)
             return
         server_address = IPv4Address("TCP", connector.host, connector.port)
         client_address = IPv4Address(
             "TCP", connector.process.address, next(self.unused_ports)
         )
         accepted = Pipe(
-            line,
+            link,
             listening.process,
             own=server_address,
             peer=client_address,
             lost=lambda pipe, _: listening.pipes.discard(pipe),
         )
         connected = Pipe(
-            line,
+            link,
             connector.process,
             own=client_address,
             peer=server_address,
-            lost=connector.lost,
+            lost=connector.on_connection_lost,
         )
         accepted.other, connected.other = connected, accepted
         listening.pipes.add(accepted)
-        line.carry(connector.process, connector.succeeded, connected)
+        link.carry(connector.process, connector.on_connected, connected)
         listening.process.after(0, listening.accept, accepted)
 
 
@@ -136,25 +136,27 @@ class Connector:
         self._net.start_connection(self)
         if self._timeout is not None:
             late = error.TimeoutError()
-            self._timer = self.process.callLater(self._timeout, self.failed, late)
+            self._timer = self.process.callLater(
+                self._timeout, self.on_connect_failed, late
+            )
         self.factory.startedConnecting(self)
 
     def stopConnecting(self) -> None:
         if self.state != "connecting":
             raise error.NotConnectingError(f"the connector is {self.state}")
-        self.failed(error.UserError())
+        self.on_connect_failed(error.UserError())
 
     def disconnect(self) -> None:
         if self.transport is not None:
             self.transport.loseConnection()
-        self.failed(error.UserError())
+        self.on_connect_failed(error.UserError())
 
-    def failed(self, reason: Exception) -> None:
+    def on_connect_failed(self, reason: Exception) -> None:
         """Fail the connection attempt, if one is in progress."""
         if self.state == "connecting":
             self._on_disconnected(self.factory.clientConnectionFailed, Failure(reason))
 
-    def succeeded(self, pipe: Pipe) -> None:
+    def on_connected(self, pipe: Pipe) -> None:
         """Handle an established connection, or drop it if the attempt was canceled."""
         protocol = None
         if self.state == "connecting":
@@ -166,7 +168,7 @@ class Connector:
         self.process.pipes.add(pipe)
         pipe.open(protocol)
 
-    def lost(self, pipe: Pipe, reason: Failure) -> None:
+    def on_connection_lost(self, pipe: Pipe, reason: Failure) -> None:
         """Notify the factory that the connection has closed."""
         self.process.pipes.discard(pipe)
         self._on_disconnected(self.factory.clientConnectionLost, reason)

@@ -27,7 +27,7 @@ from kvd.testing.memory.fault_plan import FaultKind, FaultPlan
 from kvd.testing.pipes import Pipe
 
 
-class _PipeClient(Client):
+class _ClientWithConnection(Client):
     """
     An HTTP client's identity, plus its connection, which an injected fault may drop.
 
@@ -77,7 +77,7 @@ class MemorySite(ClientPort):
         self._plan = plan
 
     def identify(self, client: Client, transport: Any) -> Client:  # noqa: ANN401 -- always a Pipe
-        return _PipeClient(super().identify(client, transport), transport)
+        return _ClientWithConnection(super().identify(client, transport), transport)
 
     def route(self, line: RequestLine, fields: HeaderBlock) -> tuple[str, Handler, int]:
         path, handler, limit = super().route(line, fields)
@@ -86,9 +86,11 @@ class MemorySite(ClientPort):
     def _handle_with_faults(
         self, handler: Handler, request: Request
     ) -> AnyResponse | Deferred[AnyResponse] | PendingResponse:
-        client = cast(_PipeClient, request.client)
+        client = cast(_ClientWithConnection, request.client)
         client.start_seconds = self.clock.seconds()
-        planned = self._plan.take(self._name, request.method, request.path)
+        planned = self._plan.take_matching_fault(
+            self._name, request.method, request.path
+        )
         if planned is None:
             return handler(request)
         match planned.kind:
@@ -116,12 +118,14 @@ class MemorySite(ClientPort):
         result = as_chainable(handler(request))
         return await result if isinstance(result, Deferred) else result
 
-    def pending(self) -> Iterator[PendingRequest]:
+    def pending_requests(self) -> Iterator[PendingRequest]:
         """Yield the requests that are still waiting for a response."""
         for connection in self.connections:
             request: Request | None = getattr(connection, "_request", None)
             if request is not None:
-                start_seconds = cast(_PipeClient, request.client).start_seconds
+                start_seconds = cast(
+                    _ClientWithConnection, request.client
+                ).start_seconds
                 query = f"?{request.query}" if request.query else ""
                 target = request.path + query
                 yield PendingRequest(start_seconds, request.method, target, self._name)

@@ -106,7 +106,7 @@ class TimelineRunner:
         """Run a few more timers, and name the functions that are called most often."""
         calls: Counter[str] = Counter()
         for _ in range(_SAMPLED_CALLS):
-            pending = self._timeline.pending()
+            pending = self._timeline.pending_timers()
             if not pending:
                 break
             calls[describe_timer(pending[0])] += 1

@@ -61,12 +61,12 @@ class World:
 
     def client_link(self, host: Host) -> OrderedLink:
         """Return the link between a member and its clients."""
-        return self.net.line(LOCALHOST, host.address)
+        return self.net.link_between(LOCALHOST, host.address)
 
     def peer_links(self, host: Host) -> dict[Host, OrderedLink]:
         """Return the links from a member to each of its peers."""
         return {
-            other: self.net.line(host.address, other.address)
+            other: self.net.link_between(host.address, other.address)
             for other in self.hosts
             if other is not host
         }
@@ -81,29 +81,33 @@ class World:
         """Advance virtual time while a condition holds, for at most ``seconds``."""
         return self._runner.run_while(condition, self.timeline.now + seconds)
 
-    def pass_time(self, seconds: float) -> None:
+    def advance_time(self, seconds: float) -> None:
         """
         Advance virtual time, then finish the key expiry and other work that is due.
         """
-        has_due_work = self._has_expired_keys_after(seconds)
+        has_keys_to_expire = self._make_pending_expiry_check(seconds)
         self.run_while(lambda: True, seconds + 1e-6)
-        self.run_while(has_due_work, _EXPIRY_SECONDS_MAX)
+        self.run_while(has_keys_to_expire, _EXPIRY_SECONDS_MAX)
         self.run_while(self.timeline.has_work_in_flight, _SETTLE_SECONDS_MAX)
 
-    def _has_expired_keys_after(self, seconds: float) -> Callable[[], bool]:
+    def _make_pending_expiry_check(self, seconds: float) -> Callable[[], bool]:
         until = self.timeline.now + seconds
 
-        def has_due_work() -> bool:
+        def has_keys_to_expire() -> bool:
             leader = self.leader()
-            if leader is None or leader.parts is None or not leader.is_awake:
+            if (
+                leader is None
+                or leader.parts is None
+                or not leader.is_running_and_not_paused
+            ):
                 return False
             late_ns = int((self.timeline.now - until) * 1_000_000_000)
             then_ns = leader.clock.wall_time_ns() - late_ns
             return bool(leader.parts.v2.due_requests(time_ns=then_ns))
 
-        return has_due_work
+        return has_keys_to_expire
 
-    def deliver_disconnects(self) -> None:
+    def let_clients_notice_exit(self) -> None:
         """
         Advance virtual time briefly, so that clients notice a member's exit.
 
@@ -112,7 +116,7 @@ class World:
         if not self._runner.is_running:
             self.run_while(lambda: True, 2 * HOP_SECONDS)
 
-    def wait(
+    def run_until(
         self, for_what: str, condition: Callable[[], bool], seconds: float
     ) -> None:
         """
@@ -129,7 +133,9 @@ class World:
     def pending_requests(self) -> list[PendingRequest]:
         """Return the requests that are waiting for a response, oldest first."""
         sites = [host.parts.site for host in self.hosts if host.parts is not None]
-        pending = (site.pending() for site in sites if isinstance(site, MemorySite))
+        pending = (
+            site.pending_requests() for site in sites if isinstance(site, MemorySite)
+        )
         return sorted(chain.from_iterable(pending))
 
     # -- Diagnostics -------------------------------------------------------------------
@@ -145,7 +151,7 @@ class World:
         ]
         lines = [
             _format_list("requests in flight", requests),
-            _format_list("undelivered", self._describe_undelivered()),
+            _format_list("undelivered", self._describe_undelivered_packets()),
             _format_list("pending timers", describe_delayed_calls(self.reactor)),
             _format_list("injected faults", [str(item) for item in self.plan.planned]),
         ]
@@ -159,20 +165,20 @@ class World:
         lines.append(", ".join([f"leader: {leads}", *states]))
         return "; ".join(item for item in lines if item)
 
-    def _describe_undelivered(self) -> list[str]:
+    def _describe_undelivered_packets(self) -> list[str]:
         return [
             f"{held} packets between the clients and {host.name}"
             for host in self.hosts
-            if (held := self.client_link(host).held)
+            if (held := self.client_link(host).held_back_count)
         ]
 
     def _describe_host(self, host: Host) -> str:
         if host.process is None:
             return "is down"
         words = []
-        if not host.is_awake:
+        if not host.is_running_and_not_paused:
             words.append("is paused")
-        cut = [other.name for other, line in self.peer_links(host).items() if line.cut]
+        cut = [other.name for other, link in self.peer_links(host).items() if link.cut]
         if cut:
             words.append(f"is partitioned from {' and '.join(cut)}")
         if self.client_link(host).cut:

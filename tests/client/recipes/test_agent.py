@@ -322,7 +322,7 @@ def test_discarded_response_no_longer_counts_as_in_flight(cluster, registry, net
     del pending
     network.sent.clear()
     gc.collect()
-    loads = agent._services["web"].balancer._current_loads()
+    loads = agent._services["web"].balancer._current_instance_loads()
     assert [load.in_flight for load in loads] == [0, 0]
 
 
@@ -333,7 +333,7 @@ def test_response_without_a_body_completes_immediately(cluster, registry, networ
     response.length = 0
     network.last.outcome.callback(response)
     reply = result(pending)
-    loads = agent._services["web"].balancer._current_loads()
+    loads = agent._services["web"].balancer._current_instance_loads()
     assert (reply.code, loads[0].in_flight) == (204, 0)
 
 

@@ -30,7 +30,9 @@ class Service:
 
     def load(self, name):
         return next(
-            load for load in self.balancer._current_loads() if load.instance.id == name
+            load
+            for load in self.balancer._current_instance_loads()
+            if load.instance.id == name
         )
 
     def start_request(self, name):

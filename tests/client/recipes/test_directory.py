@@ -36,7 +36,7 @@ def loaded_view(cluster, *, deep=True):
 
 
 def send_change(cluster, view, document, status=200):
-    changing = view.change()
+    changing = view.next_change()
     cluster.last.reply_with(status, document)
     return changing
 
@@ -86,12 +86,12 @@ def test_shallow_view_tracks_only_direct_children(cluster):
 
 def test_waiting_for_a_change_before_the_view_is_loaded_raises_runtime_error(cluster):
     with pytest.raises(RuntimeError, match="not been started"):
-        DirectoryView(cluster.client(A), "/d").change()
+        DirectoryView(cluster.client(A), "/d").next_change()
 
 
 def test_closing_the_directory_view_fails_a_pending_wait_for_a_change(cluster):
     view = loaded_view(cluster)
-    changing = view.change()
+    changing = view.next_change()
     view.close()
     with pytest.raises(Closed):
         result(changing)

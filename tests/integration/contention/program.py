@@ -163,8 +163,8 @@ def main(settings: dict) -> None:
     history = WorkerLog(Path(settings["folder"]), settings["who"])
     client = Client(reactor, settings["urls"], limits=LIMITS)
     rng = random.Random(f"{settings['seed']} {settings['who']} answers")
-    client._wire._http = LossyHttpClient(
-        client._wire._http, rng, settings["lost_share"]
+    client._transport._http = LossyHttpClient(
+        client._transport._http, rng, settings["lost_share"]
     )
     works = [RoleContext(client, history, settings, role) for role in settings["roles"]]
     ended = []

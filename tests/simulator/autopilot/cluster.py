@@ -231,7 +231,7 @@ class AutopilotCluster(World):
     def partition(self, side) -> None:
         """Cut the links between some machines and the rest, and repair all others."""
         for one, other in combinations(self.hosts, 2):
-            line = self.net.line(one.address, other.address)
+            line = self.net.link_between(one.address, other.address)
             if (one in side) != (other in side):
                 line.cut = True
             else:
@@ -340,7 +340,7 @@ class AutopilotCluster(World):
         now = self.timeline.now
         running = {m.parts.identity.member_id: m for m in self.hosts if m.parts}
         for one, other in combinations(self.directory_ids, 2):
-            is_reachable = {one, other} <= running.keys() and not self.net.line(
+            is_reachable = {one, other} <= running.keys() and not self.net.link_between(
                 running[one].address, running[other].address
             ).cut
             times = self._reachable_at if is_reachable else self._unreachable_at
