@@ -51,9 +51,9 @@ def encode_value_with_owner_id(tree: Tree, owner_id: str, text: str) -> str:
     """
     Build the value of a key that its owner must be able to recognize.
 
-    :param owner_id: a unique string without spaces. It is omitted with the v3 API, where
-        the lease identifies the owner and the value must match what other etcd clients
-        write.
+    :param owner_id: a unique string without spaces. It is omitted with the v3 API,
+        where the lease identifies the owner and the value must match what other etcd
+        clients write.
     """
     if tree.lease_name:
         return text

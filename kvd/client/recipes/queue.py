@@ -77,8 +77,8 @@ class ItemRecord:
     The parsed value of an item's key: ``attempts token mark text``.
 
     :ivar token: the fencing token of the latest claim, or 0 if there was none.
-    :ivar unique_id: a unique string with which the producer can find its item after a lost
-        response.
+    :ivar unique_id: a unique string with which the producer can find its item after a
+        lost response.
     """
 
     attempts: int

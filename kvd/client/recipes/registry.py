@@ -262,8 +262,8 @@ class Registration:
                 if await self._try_register(replaces=False):
                     break
             except (Replaced, Closed) as problem:
-                # Clear the reference to this re-registration task first, or ``_end_registration``
-                # would cancel the task itself.
+                # Clear the reference to this re-registration task first, or
+                # ``_end_registration`` would cancel the task itself.
                 self._reregistration = None
                 self._end_registration(problem)
                 return
