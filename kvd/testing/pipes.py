@@ -58,8 +58,8 @@ class OrderedLink:
 
     def heal(self) -> None:
         self.cut = False
-        held_back_count, self._held = self._held, []
-        for process, function, args in held_back_count:
+        held, self._held = self._held, []
+        for process, function, args in held:
             self.carry(process, function, *args)
 
 

@@ -74,8 +74,8 @@ class FaultyDisk(SimulatedDisk):
         """The total size of all files in bytes."""
         return sum(inode.size for inode in self._all_inodes())
 
-    def _restart(self) -> None:
-        super()._restart()
+    def _reboot(self) -> None:
+        super()._reboot()
         self.crash_in_directory = False
 
     def create(self, path: str) -> SimulatedFile:
@@ -117,7 +117,7 @@ class FaultyDisk(SimulatedDisk):
 
     def sync_directory(self, path: str) -> None:
         self._raise_if_powered_off()
-        if self.crash_in_directory and self._directory(path, path).steps:
+        if self.crash_in_directory and self._find_directory(path, path).steps:
             self.crash_after = 0
         super().sync_directory(path)
 
@@ -131,4 +131,4 @@ def copy_disk(disk: SimulatedDisk, other: SimulatedDisk) -> None:
                 bytearray(inode.data), inode.preallocated, len(inode.data), inode.size
             )
         mine.durable = dict(mine.names)
-    disk._restart()
+    disk._reboot()

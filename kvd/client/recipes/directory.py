@@ -137,16 +137,16 @@ class DirectoryView:
         if self._watch is not None:
             self._watch.close()
 
-    def _apply_change(self, next_change: Change) -> Change:
-        if isinstance(next_change, Relisted):
-            self._load_listing(next_change.node)
-            return next_change
-        if isinstance(next_change, LastEventOfTransaction):
-            for earlier in next_change.earlier:
+    def _apply_change(self, change: Change) -> Change:
+        if isinstance(change, Relisted):
+            self._load_listing(change.node)
+            return change
+        if isinstance(change, LastEventOfTransaction):
+            for earlier in change.earlier:
                 self._apply_event(earlier)
-        self._apply_event(next_change)
+        self._apply_event(change)
         self._check_key_count_limit()
-        return next_change
+        return change
 
     def _apply_event(self, event: Event) -> None:
         if event.node.dir and event.action == "update":
@@ -261,11 +261,11 @@ class LiveDirectory:
         self._stop_watching()
         self._fire_start_deferred(Closed("the directory watch is closed"))
 
-    def _apply_change(self, view: DirectoryView, next_change: Change | None) -> None:
+    def _apply_change(self, view: DirectoryView, change: Change | None) -> None:
         """
         Update the subclass's state from the view. Must not raise.
 
-        :param next_change: the latest change, or None if the directory was just listed,
+        :param change: the latest change, or None if the directory was just listed,
             either initially or after an error.
         """
         raise NotImplementedError
@@ -325,10 +325,10 @@ class LiveDirectory:
             self._dispatch_directory_change(view, await view.next_change())
 
     def _dispatch_directory_change(
-        self, view: DirectoryView, next_change: Change | None
+        self, view: DirectoryView, change: Change | None
     ) -> None:
         self._is_notifying = True
         try:
-            self._apply_change(view, next_change)
+            self._apply_change(view, change)
         finally:
             self._is_notifying = False

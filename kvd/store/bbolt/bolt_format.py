@@ -7,8 +7,8 @@ Integers are little-endian. A page has 4096 bytes, or a multiple for long values
     other pages  for each bucket, its leaf pages and then its branch pages
 
     page            id:8 flags:2 count:2 overflow:4, elements, keys and values
-    leaf element    flags:4 key_offset:4 total_key_bytes:4 value_bytes:4
-    branch element  key_offset:4 total_key_bytes:4 page:8
+    leaf element    flags:4 key_offset:4 key_bytes:4 value_bytes:4
+    branch element  key_offset:4 key_bytes:4 page:8
 
 The root bucket maps the name of each bucket to its root page.
 """

@@ -145,8 +145,8 @@ def encode_history(
     for lease_id, ttl in leases.items():
         yield _encode_item(_LEASE_KIND, _LEASE.pack(lease_id, ttl, 0))
     for kind, items in ((_USER_KIND, users), (_ROLE_KIND, roles)):
-        for read_item in items:
-            yield _encode_item(kind, read_item)
+        for item in items:
+            yield _encode_item(kind, item)
     for sub_revision, record in records:
         yield _encode_item(_RECORD_KIND, _COUNT.pack(sub_revision) + record)
     for revision_changes in changes:
@@ -181,7 +181,7 @@ def _encode_items(
         yield [_encode_lease_item(id_, lease) for id_, lease in lease_batch]
     for kind, items in accounts:
         while item_batch := list(islice(items, _STEP_ITEMS)):
-            yield [_encode_item(kind, read_item) for read_item in item_batch]
+            yield [_encode_item(kind, item) for item in item_batch]
     first = store.log.first
     if first > 2:
         for batch in iter_record_batches(store, first - 1, EVERYTHING):

@@ -200,10 +200,10 @@ class Directory:
         """
         Create a path of nested directories under this one, and return the innermost.
         """
-        first_directory, *nested_names = names
+        first, *nested_names = names
         last = Directory(created=index, modified=index, epoch=self.epoch)
         self.put(
-            first_directory,
+            first,
             DirectoryChain("/".join(nested_names), 0, index, last)
             if nested_names
             else last,
@@ -357,11 +357,9 @@ class DirectoryChain(NamedTuple):
         end = path.find("/", at)
         if end < 0:
             end = len(path)
-        first_directory = Directory(created=made, modified=made, epoch=TRANSIENT_EPOCH)
-        first_directory.items = {
-            path[at:end]: _remaining_directory_chain(path, end, made, last)
-        }
-        return first_directory
+        first = Directory(created=made, modified=made, epoch=TRANSIENT_EPOCH)
+        first.items = {path[at:end]: _remaining_directory_chain(path, end, made, last)}
+        return first
 
 
 StoredNode: TypeAlias = File | Directory | DirectoryChain
@@ -498,12 +496,10 @@ class _BucketTable:
         for name, node in bucket.items.items():
             bucket_number = _name_crc32(name) >> shift & (1 << _SPLIT_BITS) - 1
             new_buckets[bucket_number][name] = node
-        first_directory = checksum & ((1 << shift) - 1)
+        first = checksum & ((1 << shift) - 1)
         for bucket_number, items in enumerate(new_buckets):
             divided = _Bucket(items, shift + _SPLIT_BITS, bucket.epoch)
-            self._point_slots_at_bucket(
-                divided, bucket_number << shift | first_directory
-            )
+            self._point_slots_at_bucket(divided, bucket_number << shift | first)
 
     def _get_bucket_for_write(self, checksum: int, epoch: int) -> _Bucket:
         bucket = self.slots[checksum & self.mask]
@@ -512,8 +508,8 @@ class _BucketTable:
             self._point_slots_at_bucket(bucket, checksum & ((1 << bucket.depth) - 1))
         return bucket
 
-    def _point_slots_at_bucket(self, bucket: _Bucket, first_directory: int) -> None:
-        for at in range(first_directory, len(self.slots), 1 << bucket.depth):
+    def _point_slots_at_bucket(self, bucket: _Bucket, first: int) -> None:
+        for at in range(first, len(self.slots), 1 << bucket.depth):
             self.slots[at] = bucket
 
 
