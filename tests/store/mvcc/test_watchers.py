@@ -296,12 +296,13 @@ def test_changes_are_delivered_even_if_every_step_ends_inside_a_revision():
     assert recorder.received == ["+a2", "+b2", "+c2", "+d2", "+e2"]
 
 
+@pytest.mark.parametrize("ends", ["bbbbb", "bcdef"])
 @pytest.mark.parametrize(("count", "size"), [(100, 0), (1, 100_000)])
 def test_each_batch_of_watch_deliveries_is_limited_in_changes_and_bytes(
-    subject, monkeypatch, count, size
+    subject, monkeypatch, count, size, ends
 ):
     monkeypatch.setattr(watchers, "DELIVERY_BUDGET", 190)
-    recorders = [RecordingWatcher(subject, b"a", b"b") for _ in range(5)]
+    recorders = [RecordingWatcher(subject, b"a", end.encode()) for end in ends]
     puts = [pb.PutRequest(key=b"a%d" % at, value=b"x" * size) for at in range(count)]
     subject.txn(success=[pb.RequestOp(request_put=put) for put in puts])
     received = []
