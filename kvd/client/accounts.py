@@ -65,10 +65,10 @@ class Auth:
         """
         Create a user. Fail if the user already exists.
 
-        This is atomic only if ``roles`` is not empty. Otherwise the v2 API treats the
-        request as a password change, so the client first checks that the user does not
-        exist. If two clients then create the same user concurrently, the later password
-        wins.
+        This is atomic only if ``roles`` is not empty. The v2 API treats a request
+        without roles as a password change if the user exists, so the client first
+        checks that it does not. If two clients then create the same user concurrently,
+        the later password wins.
         """
         if roles:
             return self._put_user(name, password=password, roles=list(roles))
@@ -79,7 +79,8 @@ class Auth:
         """
         Change a user's password. Fail if the user does not exist.
 
-        The client checks this first, because the server would create the user.
+        The client first checks that the user exists, because the server would otherwise
+        create it.
         """
         changing = self._set_password(self.user(name), name, password, must_exist=True)
         return Deferred.fromCoroutine(changing)
@@ -117,13 +118,13 @@ class Auth:
     def grant_permissions(
         self, name: str, read: Sequence[str] = (), write: Sequence[str] = ()
     ) -> Deferred[Role]:
-        """Add key patterns to a role."""
+        """Grant a role read or write access to more key patterns."""
         return self._put_role(name, "grant", read, write)
 
     def revoke_permissions(
         self, name: str, read: Sequence[str] = (), write: Sequence[str] = ()
     ) -> Deferred[Role]:
-        """Remove key patterns from a role."""
+        """Revoke a role's read or write access to key patterns."""
         return self._put_role(name, "revoke", read, write)
 
     def remove_role(self, name: str) -> Deferred[None]:
@@ -165,9 +166,10 @@ class Auth:
 
 async def _user_exists(lookup: Deferred[User]) -> bool:
     """
-    Check whether a user lookup found the user.
+    Return True if the response to a user lookup shows that the user exists.
 
-    The server also returns 404 for an existing user that has a nonexistent role.
+    A 404 does not always mean that the user is missing. The server also returns it for
+    an existing user that has a nonexistent role.
     """
     try:
         await lookup

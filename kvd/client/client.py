@@ -68,10 +68,11 @@ class Client(ClusterClient):
 
     lease_name: str = ""
     """
-    Always empty, because the v2 API has no leases. Locks and other recipes read it.
+    Always empty, because the v2 API has no leases.
 
-    With v3, a recipe names its key after its lease. With v2, the server chooses the
-    name, and the recipe recognizes its own key by a unique value.
+    Locks and other recipes read this attribute to tell the APIs apart. With v3, a
+    recipe names its key after its lease. With v2, the server chooses the name, and the
+    recipe recognizes its own key by a unique value.
     """
 
     def __attrs_post_init__(self) -> None:
@@ -82,8 +83,10 @@ class Client(ClusterClient):
     @property
     def tree(self) -> Client:
         """
-        The object through which locks and other recipes access keys: for v2, this
-        client.
+        The v2-style key interface that locks and other recipes use.
+
+        The v2 client provides that interface itself, whereas the v3 client returns an
+        adapter.
 
         :meta private:
         """
@@ -232,7 +235,10 @@ class Client(ClusterClient):
     def create_in_order(
         self, directory: Text, value: Text, *, ttl: int | None = None
     ) -> Deferred[Response]:
-        """Create a key whose name sorts after all earlier in-order keys."""
+        """
+        Create a key in a directory, with a generated name that sorts after earlier
+        ones.
+        """
         return self._send(
             build_write_request(directory, method="POST", value=value, ttl=ttl)
         )
@@ -343,8 +349,11 @@ class Client(ClusterClient):
         return self._query_endpoint(request, parse_health, endpoint)
 
     def stats(
-        self, what: str = "self", endpoint: str | None = None
-    ) -> Deferred[dict[str, Any]]:  # a JSON object
+        self,
+        what: str = "self",
+        endpoint: str | None = None,
+        # Any, because the result is an arbitrary JSON object.
+    ) -> Deferred[dict[str, Any]]:
         """
         Get the statistics of a member.
 

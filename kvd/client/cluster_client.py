@@ -29,7 +29,7 @@ def _limits_or_default(limits: Limits | None) -> Limits:
 @attrs.define(eq=False, repr=False, slots=False)
 class ClusterClient:
     """
-    The base class of both clients, which manages endpoints and connections.
+    The base class of the v2 and v3 clients, which manages endpoints and connections.
 
     The subclasses document the parameters.
 

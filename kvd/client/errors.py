@@ -39,8 +39,8 @@ class _ErrorWithAttempts(KvdError):
     """
     A mixin for errors that list the endpoints that were tried.
 
-    It does not derive from ClientError, because all subclasses of ClientError are
-    public.
+    It does not derive from ClientError, because every subclass of ClientError must be
+    exported and this mixin is private.
     """
 
     def __init__(self, attempts: Sequence[Attempt]) -> None:
@@ -184,7 +184,9 @@ class KeyNotFound(KeysError):
 
 class CompareFailed(KeysError):
     """
-    The condition of a write was false. In v2, ``cause`` shows both values.
+    The condition of a conditional write was false.
+
+    With the v2 API, ``cause`` shows the expected and the actual value or index.
 
     .. versionadded:: 1.0
     """
@@ -234,7 +236,7 @@ class RootReadOnly(KeysError):
 
 class DirectoryNotEmpty(KeysError):
     """
-    The directory is not empty. It may contain hidden keys.
+    The directory cannot be deleted because it has children, possibly only hidden ones.
 
     .. versionadded:: 1.0
     """

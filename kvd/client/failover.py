@@ -1,4 +1,4 @@
-"""Fails a request over to other endpoints while retrying is safe."""
+"""Sends a request to one endpoint after another, for as long as a retry is safe."""
 
 from __future__ import annotations
 
@@ -198,9 +198,9 @@ def _is_overload_response(response: RawResponse) -> bool:
     """
     Return whether a member rejected a request because it is temporarily overloaded.
 
-    The status alone does not tell, because 429 also reports lasting conditions, such as
-    a full store or a response that is too large. A member never uses 429 for a write
-    that it has applied.
+    Status 429 alone is not enough, because it also reports conditions that a retry
+    cannot fix, such as a full store or a response that is too large. Retrying is always
+    safe, because a member never returns 429 for a write that it has applied.
     """
     return response.status == 429 and (
         "retry-after" in response.headers

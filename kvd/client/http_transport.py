@@ -1,4 +1,8 @@
-"""Sends one request to one endpoint with treq, and reports whether it was sent."""
+"""
+Sends one HTTP request to one endpoint with treq.
+
+Its errors distinguish a request that was never sent from one whose response was lost.
+"""
 
 # Twisted has no type annotations for Failure and parts of its HTTP client.
 # mypy: allow-untyped-calls
@@ -121,7 +125,8 @@ class _Ipv6CapableUrl(EncodedURL):
 
 
 class _Ipv6CapableHttpClient(HTTPClient):
-    # Any stands for treq's own types, which this method only passes through.
+    # The URL, options and result are typed as Any, because they only pass through to
+    # treq.
     def request(self, method: str, url: Any, **more: Any) -> Any:  # noqa: ANN401
         return super().request(method, _Ipv6CapableUrl.from_text(url), **more)
 
@@ -182,7 +187,8 @@ class HttpTransport:
 
     def _make_treq_client(self, reactor: Reactor, tls: TLS) -> HttpClientLike:
         pool = self._pool = connection_pool(reactor)
-        # Only ``Failover`` decides whether a request is safe to retry.
+        # Disable Twisted's automatic retries, because only ``Failover`` knows whether a
+        # request is safe to send again.
         pool.retryAutomatically = False
         pool.maxPersistentPerHost = self._limits.idle_max
         pool.cachedConnectionTimeout = cast(int, self._limits.idle_seconds)
@@ -199,8 +205,9 @@ class HttpTransport:
         """
         Send a request to one endpoint, without retrying.
 
-        :raises NotSent: the request did not reach the server.
-        :raises Lost: the response is missing, truncated, late or too large.
+        :raises RequestNotSentError: the request did not reach the server.
+        :raises ResponseLostError: the response is missing, truncated or late.
+        :raises ResponseTooLargeError: the response exceeds ``Limits.body_bytes_max``.
         """
         clock = self._clock
         seconds = min(request.response_seconds, self._limits.request_seconds)
@@ -228,8 +235,9 @@ class HttpTransport:
         if request.wants_body is not None and not request.wants_body(fields):
             reading.addErrback(lambda _: None).cancel()
             return RawResponse(endpoint, response.code, fields, b"")
-        # The body of a long poll or a stream has no timeout, unless it is the error
-        # response to a streaming request.
+        # Apply no timeout to the body of a long poll or a stream, which can stay open
+        # indefinitely. If a streaming request was rejected, its error body does get the
+        # timeout.
         is_endless = request.long_poll and (
             request.read_body is None or response.code == 200
         )

@@ -1,4 +1,4 @@
-"""Builds the HTTP requests of the keys API."""
+"""Builds the HTTP requests of the v2 keys API."""
 
 from __future__ import annotations
 
@@ -56,18 +56,20 @@ def build_write_request(key: Text, *, method: str = "PUT", **fields: Field) -> R
 
 
 def build_import_request(key: Text, **fields: Field) -> Request:
-    """Build a PUT to ``/v2/import``, which only kvd serves."""
+    """
+    Build the request that imports a key with its original indexes (a kvd extension).
+    """
     target = key_url_path(key).replace("/v2/keys/", "/v2/import/", 1)
     return Request("PUT", target, _encode_form(fields).encode("ascii"), FORM)
 
 
 def is_visible_to_watch(watched: Text, key: str) -> bool:
     """
-    Return True if a live watch on ``watched`` would report an event on ``key``.
+    Return True if an event on ``key`` really belongs to a watch on ``watched``.
 
-    When a member serves a watch from its event history, it also returns events for
-    hidden keys, and for directories whose name is merely a string prefix of the watched
-    key.
+    Like etcd, a member matches too broadly when it serves a watch from its event
+    history. It also returns events for hidden keys, and for the deletion of a directory
+    whose name is only a string prefix of the watched key. The client filters these out.
     """
     watched_path, path = _path_components(watched), _path_components(key)
     if any("\ufffd" in component for component in (*path, *watched_path)):

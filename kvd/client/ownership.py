@@ -21,7 +21,11 @@ T = TypeVar("T")
 
 @attrs.define(eq=False, repr=False)
 class Waiters(Generic[T]):
-    """A list of Deferreds that wait for one event. Canceling one removes it."""
+    """
+    A list of Deferreds that all wait for the same event.
+
+    A Deferred that is canceled is removed from the list.
+    """
 
     _waiting: list[Deferred[T]] = attrs.field(factory=list, init=False)
 
@@ -71,9 +75,9 @@ def with_cleanup(
 @attrs.define(eq=False, repr=False)
 class Ownership:
     """
-    A lock, leadership, claim or lease that is held until it is lost or released.
+    A lock, leadership, queue claim or lease that is held until it is lost or released.
 
-    :param renewal: the renewed key or lease in the cluster that it relies on.
+    :param renewal: keeps alive the key or lease that represents it in the cluster.
     """
 
     _renewal: Renewal
@@ -126,7 +130,9 @@ class Ownership:
 
     def end(self, why: str) -> None:
         """
-        Record the loss or release, and notify the listeners once.
+        Mark the lock, claim or lease as no longer held, and fire :meth:`when_lost`.
+
+        Only the first call has an effect.
 
         :meta private:
         """

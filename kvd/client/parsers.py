@@ -11,7 +11,8 @@ from kvd.client.http_transport import RawResponse
 from kvd.client.values import Event, Member, Node, Response, Role, User, Version
 
 T = TypeVar("T")
-_Document = Mapping[str, Any]  # a JSON object; the parsers check field types
+# A JSON object. Its values are Any until the parsers check their types.
+_Document = Mapping[str, Any]
 
 
 def parse_response(response: RawResponse) -> Response:

@@ -1,4 +1,6 @@
-"""Checks that a member has a quorum, to tell an idle watch from a stale one."""
+"""
+Health checks that tell whether a watch is merely idle or its member has lost quorum.
+"""
 
 from __future__ import annotations
 
@@ -55,13 +57,17 @@ class QuorumProbe:
 
     async def probe(self, endpoint: str) -> tuple[Attempt, ...]:
         """
-        Probe a member. Return the failed attempts, or an empty tuple if none failed.
+        Send one health check to a member.
+
+        :returns: the failed attempts if the member is unreachable or has no quorum, and
+            otherwise an empty tuple.
         """
         self._probed_seconds = start_seconds = self._clock.seconds()
         try:
             response = await self._failover.send(_PROBE, (endpoint,))
         except LimitExceeded:
-            return ()  # too many requests in flight; probe again later
+            # The client has too many requests in flight, so skip this health check.
+            return ()
         except NoResponse as problem:
             return problem.attempts
         if response.status == 503:

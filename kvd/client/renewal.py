@@ -31,9 +31,10 @@ class TtlSettings:
     """
     The TTL of a key or lease, and its owner's safety margin.
 
-    :ivar ttl: the seconds until it expires after a renewal. It is renewed every third
-        of this time.
-    :ivar margin_seconds: how long before the expiry the owner considers it lost.
+    :ivar ttl: the seconds until the key or lease expires after a renewal. It is renewed
+        every third of this time.
+    :ivar margin_seconds: how many seconds before that expiry the owner already
+        considers it lost.
     """
 
     ttl: int
@@ -57,10 +58,11 @@ class TtlSettings:
 @attrs.define(eq=False, repr=False)
 class Renewal:
     """
-    Renews a key or lease every third of its TTL, until it is lost or withdrawn.
+    Renews a key or lease every third of its TTL, until it is lost or removed.
 
     The owner counts the TTL from when it sent a renewal, and the cluster from when it
-    processed it. The owner's deadline therefore comes first.
+    processed that renewal. The owner therefore notices a loss before the cluster
+    expires the key or lease.
 
     :ivar loss_reason: why the key or lease was lost, or empty while it is held.
     :ivar on_lost: called once with the reason for the loss.
@@ -96,9 +98,9 @@ class Renewal:
 
     def check_deadline(self) -> None:
         """
-        Mark the key or lease as lost if its renewal is overdue.
+        Mark the key or lease as lost now if it was not renewed in time.
 
-        The timer that does this fires late after a process pause.
+        A timer normally does this, but it fires late if the process was suspended.
         """
         now = self._retries.clock.seconds()
         if self._deadline is not None and now >= self._valid_until_seconds:

@@ -39,11 +39,10 @@ class Retries:
     Retries requests until a member responds. Available as ``client.retries``.
 
     Silent retries would look like a hang, for example if an endpoint is wrong. This
-    class therefore logs the problem when it starts, every ten minutes, and when it is
-    resolved.
+    class therefore logs an outage when it starts, every ten minutes, and when it ends.
 
-    :param release_seconds: how long to wait for a release while the cluster is
-        unreachable.
+    :param release_seconds: how long to wait for a lock or lease to be released while
+        the cluster is unreachable.
     :ivar clock: the client's clock.
     """
 
@@ -58,9 +57,9 @@ class Retries:
         # Releases of locks or leases that missed their deadline and continue in the
         # background.
         self._overdue: set[Deferred[None]] = set()
-        # True after releasing a lock or lease has timed out, until the cluster responds
-        # or no such release is pending. Meanwhile, callers do not wait for further
-        # releases.
+        # True if an attempt to release a lock or lease has timed out and is still being
+        # retried, and the cluster has not responded since. Further releases then return
+        # immediately instead of each waiting for its own timeout.
         self._is_unreachable = False
         self._logged_seconds: float | None = None
 
@@ -120,12 +119,13 @@ class Retries:
 
     def with_release_deadline(self, releasing: Deferred[None]) -> Deferred[None]:
         """
-        Wait for the release of a lock or lease, but at most ``release_seconds``.
+        Wait until a lock or lease has been released, but for at most
+        ``release_seconds``.
 
-        The release continues in the background after the deadline, and if the wait is
-        canceled. Once a deadline is missed, later releases do not wait at all while the
-        cluster stays unreachable, so an application that releases many keys in sequence
-        waits for one deadline in total.
+        The attempt continues in the background after a timeout or cancellation. After
+        one timeout, further calls return immediately for as long as the cluster stays
+        unreachable. An application that releases many locks at shutdown therefore waits
+        only once.
 
         :meta private:
         """
@@ -168,9 +168,9 @@ class Retries:
 
     def cancel_overdue_releases(self) -> None:
         """
-        Stop retrying the lock and lease releases that missed their deadline.
+        Stop retrying the attempts to release locks and leases that have timed out.
 
-        Their keys will expire.
+        Those locks and leases will expire after their TTL instead.
 
         :meta private:
         """

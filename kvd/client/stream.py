@@ -29,8 +29,8 @@ class Stream(Generic[Item]):
     _noun = "stream"
 
     _closed: bool = attrs.field(default=False, init=False)
-    # The Deferreds of pending methods such as ``next``, which ``close`` cancels. They
-    # are typed as Any because their results differ.
+    # The Deferreds of the calls that are in progress, such as next(), so that close()
+    # can cancel them. They are typed as Any because their results differ.
     _running: set[Deferred[Any]] = attrs.field(factory=set, init=False)
 
     def next(self) -> Deferred[Item]:

@@ -62,7 +62,7 @@ class Event:
 
     @property
     def index(self) -> int:
-        """The etcd index of this event, which is unique."""
+        """The etcd index of this event, which no other v2 event shares."""
         return self.node.modified_index
 
     @property
@@ -166,9 +166,11 @@ class Version:
 @attrs.frozen
 class LastEventOfTransaction(Event):
     """
-    The last of several events that one v3 transaction produced.
+    A v2-style event that stands for a whole v3 transaction with several changes.
 
-    :ivar earlier: the preceding events with the same index.
+    Its own fields describe the last change.
+
+    :ivar earlier: the transaction's other changes, which have the same index.
     """
 
     earlier: tuple[Event, ...] = ()

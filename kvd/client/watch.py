@@ -45,7 +45,7 @@ _PROBES_MAX: Final = 10
 @attrs.frozen
 class Relisted:
     """
-    The current state, delivered in place of events that a watch has missed.
+    A fresh read of the watched keys, delivered in place of events that a watch missed.
 
     The watch continues with the events after ``index``.
 
@@ -133,9 +133,10 @@ class Watch(Stream[Change]):
 
     def assume_start_index_reached(self) -> None:
         """
-        Declare that the cluster has already reached ``after_index``.
+        Declare that the watch's start index is a past index, not a future one.
 
-        If the cluster's index is then found to be lower, it was restored from a backup.
+        If the cluster's index is then found to be lower, the watch concludes that the
+        cluster was restored from a backup, instead of waiting for that index.
 
         :meta private:
         """
@@ -207,8 +208,8 @@ class Watch(Stream[Change]):
         self.index = event.index
         self._failover.record_seen_revision(event.index)
         if 0 < accepted <= event.index:
-            # The event is live rather than from the history, so the watch has caught
-            # up.
+            # The event happened after the member accepted this long poll, instead of
+            # coming from its event history. The watch has therefore caught up.
             self._mark_up_to_date(endpoint)
         return event if is_visible_to_watch(self._key, event.node.key) else None
 
@@ -228,9 +229,13 @@ class Watch(Stream[Change]):
         self, http_response: RawResponse, index: int
     ) -> None:
         """
-        Use a linearizable read to distinguish a lagging member from a restore.
+        Find out why a member is behind the watch: it may only lag, or the cluster was
+        restored.
 
-        :raises EventIndexCleared: the cluster lacks the history up to ``index``.
+        A linearizable read reveals the cluster's real index.
+
+        :raises EventIndexCleared: the cluster was restored from a backup or replaced,
+            so it lacks the history up to ``index``.
         """
         current = parse_etcd_index(http_response)
         if http_response.headers.get(_CLUSTER_ID) in {None, self._cluster_id}:
@@ -317,10 +322,10 @@ class Watch(Stream[Change]):
 
     def _mark_up_to_date(self, endpoint: str) -> None:
         """
-        Record that the watch was up to date when its member last passed a health probe.
+        Record that the watch was up to date when its member last passed a health check.
 
-        A live watch reports every event up to that time. Without a successful probe,
-        the member may be arbitrarily stale.
+        The check proves that the member had applied all committed writes at that time.
+        Without one, the member may be arbitrarily stale.
         """
         seconds = self._quorum_probe.last_success_time(endpoint)
         if seconds is not None:

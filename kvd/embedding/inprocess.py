@@ -95,7 +95,8 @@ class InProcess:
 @implementer(IResponse, IPushProducer)
 class InProcessResponse:
     """
-    The response to an in-process request, which is also its body's transport.
+    The ``IResponse`` for an in-process request, which also acts as the body's
+    transport.
 
     :ivar outcome: fires with the response, always in a later reactor iteration than the
         request.
@@ -111,7 +112,9 @@ class InProcessResponse:
         self._result: Failure | InProcessResponse | None = None
         self._in_request_call = True
         self._chunks: list[bytes] = []
-        self._reason: Failure | None = None  # set once the body has ended
+        # The reason to pass to the body protocol's connectionLost(), once the body has
+        # ended.
+        self._reason: Failure | None = None
         self._protocol: IProtocol | None = None
         self.call = Call(request, self)
         # Pause the member's writes until the client calls deliverBody().
@@ -124,7 +127,10 @@ class InProcessResponse:
 
     def mark_request_submitted(self) -> None:
         """
-        Record that the request was submitted, so the response's Deferred may now fire.
+        Allow the response's Deferred to fire, now that the request has been submitted.
+
+        If the member has already responded, the Deferred fires in the next reactor
+        iteration.
         """
         self._in_request_call = False
         if self._result is not None:
@@ -173,13 +179,14 @@ class InProcessResponse:
     def deliverBody(self, protocol: IProtocol) -> None:
         """Deliver the body to ``protocol``, which may pause or close its transport."""
         self._protocol = protocol
-        # This response acts as a read-only transport for its body.
+        # This object is the protocol's transport. The cast is needed because it has no
+        # methods for writing.
         protocol.makeConnection(cast(Any, self))
         self.call.resume()
         self._deliver_body_chunks()
 
     def setPreviousResponse(self, response: IResponse) -> None:
-        """Do nothing: redirects are not followed here."""
+        """Do nothing, because in-process requests never follow redirects."""
 
     # -- the transport of the response body --------------------------------------------
 

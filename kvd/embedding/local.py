@@ -65,8 +65,8 @@ def _make_client(
     user: str | None,
     **options: Any,  # noqa: ANN401 -- passed to the client
 ) -> AnyClient:
-    # Use the advertised URLs, so that the endpoints still match after
-    # ``client.sync()``.
+    # Use the member's advertised URLs as endpoints. ``client.sync()`` discovers those
+    # URLs, and the in-process transport rejects any endpoint that it was not given.
     endpoints = normalize_endpoints(service.config.advertise_client_urls) or (ENDPOINT,)
     http = InProcess(
         service.calls, clock=service.reactor, endpoints=endpoints, user=user

@@ -24,9 +24,9 @@ from kvd.server.service import KvdService
 if TYPE_CHECKING:
     from twisted.web.server import Request
 
-# These request headers are not passed to the member. The site has already read the
-# body, and they vary per request, which would defeat the member's cache of parsed
-# headers.
+# These request headers are not passed on to the member, because the site has already
+# read the body. They also differ between requests, which would defeat the member's
+# cache of parsed headers.
 _FRAMING: Final = frozenset((b"content-length", b"transfer-encoding"))
 _CONNECTION: Final = b"connection"
 
@@ -58,10 +58,11 @@ def resource(service: KvdService, *, client_cert_auth: bool = False) -> IResourc
 
 class MemberResource(Resource):
     """
-    Admits requests to a member's root resource, :class:`kvd.server.http_api.HttpApi`.
+    A ``twisted.web`` resource that forwards requests to an embedded member's HTTP API.
 
-    The root resource exists only while the member runs. This wrapper queues requests
-    until then, and applies the client port's checks and limits to them.
+    The API (:class:`kvd.server.http_api.HttpApi`) exists only while the member runs.
+    This resource queues requests until then, and applies the same checks and limits as
+    the member's own client port.
     """
 
     isLeaf = True
@@ -77,8 +78,8 @@ class MemberResource(Resource):
         client = Client(getattr(request.getClientAddress(), "host", ""), names)
         writer = WebRequestResponseWriter(request)
         writer.call = call = Call(_convert_web_request(request, client), writer)
-        # Cancel the member's work when the client disconnects, or when a route finishes
-        # the request itself.
+        # Cancel the member's handling of the request once the request is over: either
+        # the client has disconnected, or a handler has finished the request directly.
         request.notifyFinish().addBoth(lambda _: call.cancel())
         self._port.submit(call)
         return NOT_DONE_YET
@@ -144,10 +145,11 @@ class WebRequestResponseWriter:
 
     def _set_headers(self, status: int, headers: bytes, late: bytes = b"") -> None:
         """
-        Set the status and headers, in the same order as on the member's own port.
+        Set the response's status and headers, in the order that the member's own port
+        uses.
 
-        The site's Date and Connection headers follow the member's headers. The site
-        decides whether the connection stays open.
+        The hosting site supplies the Date and Connection headers, since it decides
+        whether the connection stays open.
         """
         request = self._request
         request.setResponseCode(status, REASONS[status].encode("ascii"))

@@ -93,8 +93,10 @@ class Timeline:
 
     def schedule_timer(self, timer: Timer) -> None:
         """
-        Schedule or reschedule a timer. Earlier entries for it in the timer heap are
-        then ignored.
+        Add a timer to the heap of scheduled calls.
+
+        If the timer is being rescheduled, its old heap entry stays, but is skipped when
+        it is popped.
         """
         self._sequence = timer.sequence = self._sequence + 1
         heapq.heappush(self._heap, (timer.time, timer.sequence, timer))
@@ -128,8 +130,8 @@ class Timeline:
 
     def has_work_in_flight(self) -> bool:
         """Return True if any message, disk job or zero-delay call is pending."""
-        # Imminent timers are near the front of the heap, so this search usually stops
-        # early.
+        # This scans the whole timer heap only if nothing is in flight. Otherwise it
+        # stops early, because such work is due soon and is near the front of the heap.
         return any(
             timer.state == _PENDING
             and timer.sequence == sequence
@@ -228,7 +230,11 @@ class SimulatedProcess:
     def after(
         self, seconds: float, function: _Function, *args: object, **kwargs: object
     ) -> Timer:
-        """Schedule a call in this process after a delay that ignores clock drift."""
+        """
+        Schedule a call in this process after a delay in global simulated time.
+
+        Unlike with ``callLater``, the machine's clock drift does not affect the delay.
+        """
         timer = self.timeline.after(seconds, self.run, function, *args, **kwargs)
         timer.process = self
         return timer

@@ -12,12 +12,12 @@ from kvd.testing.clock import SimulatedCrash
 from kvd.testing.files import Directory, Inode, apply_changes
 from kvd.testing.handles import SimulatedFile, SimulatedLock, SimulatedOpenFile
 
-# How many out of 8 simulated torn writes pad the file with zeros instead of leaving it
-# short.
+# The chance, in eighths, that a simulated power loss leaves a file at its full length
+# with zeros in place of the lost data. Otherwise the file is truncated.
 _ZEROS_IN_8 = 1
 _FREE_BYTES = 1 << 40
-# The typical number of disk operations in a storage worker's job: an append, its fsync,
-# and a few more.
+# The typical number of disk operations in one job of the storage thread. A simulated
+# crash interrupts the job at a random one of them.
 _CALLS_IN_JOB = 4
 
 
@@ -214,7 +214,11 @@ class SimulatedDisk:
         inode.append(data)
 
     def preallocate(self, inode: Inode, size: int) -> bool:
-        """Preallocate zeros in a file. A power loss may allocate only some of them."""
+        """
+        Preallocate ``size`` zero bytes in a file.
+
+        If the power fails during the call, only some of them are allocated.
+        """
         self._raise_if_powered_off()
         try:
             self._begin_write_or_crash()
@@ -295,7 +299,10 @@ class SimulatedDisk:
 
     def _tear_unsynced_data(self, inode: Inode) -> bool:
         """
-        Discard a random part of a file's unsynced bytes. Return True if it is torn.
+        Discard a random part of the bytes of a file that were not fsynced.
+
+        :returns: True if this leaves a torn write, with some bytes kept and others
+            lost.
         """
         inode.unsyncable = False
         unsynced = len(inode.data) - inode.synced
@@ -319,8 +326,9 @@ class SimulatedDisk:
                     inode.synced + _round_down_to_sector(inode.synced, kept) :
                 ]
         elif inode.synced_size > inode.synced:
-            # In preallocated space the file keeps its length, and any sector may be
-            # missing.
+            # The write went into preallocated space, so the file keeps its length.
+            # Earlier sectors can be lost while later ones survive, so replace some with
+            # zeros.
             missing = self._random.choice((0, self._random.randint(0, kept)))
             missing = _round_down_to_sector(inode.synced, missing)
             inode.data[inode.synced : inode.synced + missing] = bytes(missing)

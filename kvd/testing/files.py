@@ -54,10 +54,12 @@ class Inode:
 @attrs.define(eq=False, repr=False)
 class Directory:
     """
-    A simulated directory, with its visible and its durable entries.
+    A simulated directory, with its current entries and those that survive a power loss.
 
-    ``steps`` lists the operations that are not fsynced yet. Each step is an atomic set
-    of changes, in which ``None`` removes a name.
+    :ivar names: the current entries.
+    :ivar durable: the entries as of the last directory fsync.
+    :ivar steps: the operations since then, each an atomic set of changes in which
+        ``None`` removes a name.
     """
 
     names: dict[str, Inode] = attrs.field(factory=dict)

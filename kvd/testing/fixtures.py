@@ -36,7 +36,9 @@ def kvd_cluster(request: pytest.FixtureRequest) -> Iterator[InMemoryCluster]:
 
 @pytest.fixture(scope="session")
 def kvd_process() -> Iterator[MemberProcess]:
-    """Provide one member on a real port for the whole session, without resetting it."""
+    """
+    Provide one member in a subprocess, shared by all tests and not reset between them.
+    """
     with MemberProcess() as member:
         yield member
 

@@ -94,7 +94,7 @@ class Pipe:
     # Data that arrived while reading was paused. None marks EOF.
     _unread: deque[bytes | None] = attrs.field(factory=deque, init=False)
     _in_flight_bytes: int = attrs.field(default=0, init=False)
-    # Any: Twisted's producers have no common type.
+    # Typed as Any, because Twisted's push and pull producers have no common type.
     _producer: Any = attrs.field(default=None, init=False)
     _streaming: bool = attrs.field(default=False, init=False)
     _blocked: bool = attrs.field(default=False, init=False)
@@ -104,7 +104,8 @@ class Pipe:
         """Connect a protocol to this transport, and start reading."""
         self.protocol = protocol
         self.connected = True
-        self.resumeProducing()  # delivers any data that arrived earlier
+        # This delivers any data that arrived before the protocol was connected.
+        self.resumeProducing()
         protocol.makeConnection(cast(ITCPTransport, self))
 
     # -- writing --------------------------------------------------------------------
@@ -127,8 +128,8 @@ class Pipe:
 
     def on_peer_read(self, size: int) -> None:
         """
-        Subtract bytes that the peer has read from those in flight, and resume the
-        producer if possible.
+        Record that the peer has read ``size`` bytes, and resume a paused producer if
+        the backlog is small enough.
         """
         self._in_flight_bytes -= size
         if self._blocked and self._in_flight_bytes <= IN_FLIGHT_BYTES_MAX // 2:
@@ -148,7 +149,7 @@ class Pipe:
         else:
             self.process.after(0, self._resume_producer)
 
-    # Any, because Twisted's producers have no common type.
+    # The producer is typed as Any, because push and pull producers have no common type.
     def registerProducer(self, producer: Any, streaming: bool) -> None:  # noqa: ANN401
         if self._producer is not None:
             raise RuntimeError("a producer is already registered on this transport")
@@ -233,7 +234,8 @@ class Pipe:
         """Receive bytes from the peer, or None for EOF."""
         if self.disconnected:
             if data:
-                self._send_reset_to_peer()  # a closed socket responds with RST
+                # Like a closed TCP socket, respond to data with a reset (RST).
+                self._send_reset_to_peer()
         elif self._unread or not self._reading:
             self._unread.append(data)
         else:

@@ -19,14 +19,18 @@ import attrs
 from kvd.base.deprecation import renamed
 from kvd.testing.servers import HOST, Server, ServerFailed, ServerLocation, free_ports
 
-# How often to try starting the member, because another process may take its port first.
+# The number of attempts to start the member. An attempt fails if another process takes
+# the chosen port first.
 _STARTS_MAX = 3
-_IN_USE = "in use"  # part of the EADDRINUSE message
-# The v2 index of a new member once its startup writes are done: it was added, published
-# its attributes, and set the cluster version.
+# Identifies a "port already in use" (EADDRINUSE) error in the server log.
+_IN_USE = "in use"
+# The v2 index that a new member reaches when its startup is complete. Three writes
+# happen first: it is added to the cluster, publishes its name and URLs, and sets the
+# cluster version.
 _SETTLED_INDEX = 3
 _KEYS = "/v2/keys/"
-_ZERO = "AA=="  # a zero byte in base64; as both key and range_end it selects all keys
+# A zero byte in base64. As both key and range_end, it selects all v3 keys.
+_ZERO = "AA=="
 
 
 @renamed(folder="directory", renew="reset")
@@ -209,7 +213,9 @@ class MemberProcess:
             f"/v3/{method}", "POST", json.dumps(request)
         )
         if status == HTTPStatus.NOT_FOUND:
-            return {}  # the lease just expired, or the gateway is disabled
+            # Not an error: a lease to revoke has just expired, or the v3 gateway is
+            # disabled.
+            return {}
         if status != HTTPStatus.OK:
             raise ServerFailed(
                 f"the member rejected the {method} request: {status} {body!r}"

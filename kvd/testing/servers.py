@@ -114,7 +114,7 @@ class Server:
     def start(self) -> None:
         """Start the process. Use :meth:`wait_ready` to wait until it is serving."""
         self.location.directory.mkdir(parents=True, exist_ok=True)
-        # kvd reads this file as YAML, of which JSON is a subset.
+        # The configuration file can be written as JSON, because kvd parses it as YAML.
         file = self.location.directory / "config.json"
         file.write_text(json.dumps(self._file_options()), encoding="utf-8")
         # Drop inherited variables such as ETCD_NAME, which would also configure the
@@ -141,7 +141,10 @@ class Server:
 
     def wait_ready(self, index: int = 0) -> None:
         """
-        Wait until the server is healthy and, with v2 enabled, has reached ``index``.
+        Wait until the server is healthy.
+
+        :param index: if the v2 API is enabled, also wait until the etcd index is at
+            least this.
         """
         has_v2 = self.options.get("enable-v2", True)
         deadline = time.monotonic() + START_SECONDS

@@ -21,12 +21,12 @@ T = TypeVar("T")
 @attrs.define(eq=False, repr=False)
 class SimulatedWorker:
     """
-    A simulated :class:`kvd.replica.storage.worker.Worker` that runs jobs in order.
+    A simulated storage thread (:class:`kvd.replica.storage.worker.Worker`).
 
-    Each job runs at a single instant, with a delay before and after it. Each fsync adds
-    ``disk.sync_seconds``, and half of one fsync passes before the job. A crash can
-    therefore find a job not started, partly executed (see ``disk.job``), or durable but
-    not yet reported.
+    Disk jobs run in order. Each executes at a single instant of simulated time, with
+    one delay before it runs and another before its result is reported. The delays add
+    up to about ``disk.sync_seconds`` per fsync. A crash can therefore find a job not
+    started, partly executed (see ``disk.job``), or durable but not yet reported.
     """
 
     _process: SimulatedProcess

@@ -128,12 +128,16 @@ class ServiceAgent:
         return Deferred.fromCoroutine(pending).addBoth(self._on_request_finished)
 
     def instances(self, service: str) -> tuple[Instance, ...]:
-        """Return a service's known instances. Empty before its first request."""
+        """
+        Return a service's known instances, or none if it has not been requested yet.
+        """
         known = self._services.get(service)
         return () if known is None else known.instances.now
 
     def close(self) -> None:
-        """Stop tracking all services. A later request starts tracking again."""
+        """
+        Stop watching the instance lists of all services. A later request resumes that.
+        """
         services, self._services = self._services, {}
         for service in services.values():
             service.instances.close()
@@ -319,7 +323,9 @@ class _CompletionTrackingBodyProtocol(proxyForInterface(IProtocol)):  # type: ig
 
 class StartTrackingBodyProducer(proxyForInterface(IBodyProducer)):  # type: ignore[misc]
     """
-    A request body that can be sent to another instance until it is first read.
+    Wraps a request body, and records whether it has started to be sent.
+
+    Until then, the request can be retried on another service instance.
 
     :ivar started: True once the body has started producing.
     """

@@ -45,7 +45,12 @@ class Outliers:
             )
 
     def seconds(self, failures: int) -> float:
-        """Return the ejection time after this many consecutive failures, or 0."""
+        """
+        Return how many seconds to eject an instance for after this many consecutive
+        failures.
+
+        The result is 0 below ``failures_max``.
+        """
         excess_failures = failures - self.failures_max
         if excess_failures < 0:
             return 0.0
@@ -104,8 +109,10 @@ class Load:
 
     def failed(self) -> None:
         """
-        Count a failed request against the instance, unless the request started before
-        the instance was ejected from load balancing.
+        Report a failed request, which may eject the instance from load balancing.
+
+        Failures during an ejection are ignored, because those requests normally started
+        before it.
         """
         now = self._clock.seconds()
         if now < self._until_seconds:
@@ -127,7 +134,9 @@ class Picker(Protocol):
 
 class RoundRobin:
     """
-    Chooses the instances in turn, even as instances are added and removed.
+    Chooses service instances in rotation, ordered by ID.
+
+    It keeps its place in the rotation when instances are added or removed.
 
     .. versionadded:: 1.0
     """

@@ -76,10 +76,10 @@ class Barrier:
 
     async def _set_state(self, wanted: str) -> None:
         """
-        Write the barrier's state, even if it already has that state.
+        Set the barrier's key to blocked or open, even if it already has that state.
 
-        The write changes the key's index, so any older compare-and-swap that is still
-        in flight will fail.
+        A redundant write is useful because it changes the key's modified index. Any
+        older compare-and-swap that is still in flight then fails.
         """
         while True:
             seen = await self._register.read()
@@ -88,8 +88,8 @@ class Barrier:
                     seen, f"{wanted} {self._unique()}"
                 )
             except AmbiguousWrite:
-                # Write the barrier's state again, because another client's write may
-                # have reversed this one.
+                # The write's outcome is unknown, and another client has changed the
+                # barrier since. Write the wanted state again.
                 continue
             if written is not None:
                 return
@@ -115,7 +115,8 @@ def _value_means_blocked(value: str | None) -> bool:
 
 def _round_participants(node: Node | None) -> frozenset[str]:
     """
-    Return the names of the current round's participants, from the key that lists them.
+    Parse the double barrier's ``round`` key into the names of the clients that passed
+    it.
     """
     return frozenset((node.value or "").split()[1:] if node else ())
 
@@ -123,10 +124,10 @@ def _round_participants(node: Node | None) -> frozenset[str]:
 @attrs.define(eq=False, repr=False)
 class Entered(Held):
     """
-    A client's participation in one round of a :class:`DoubleBarrier`.
+    A client's participation in a :class:`DoubleBarrier`, from entering to leaving.
 
-    :ivar round: a number that is the same for all participants, and increases with each
-        round.
+    :ivar round: identifies this use of the barrier. It is the same for all clients that
+        entered together, and is higher each time.
 
     .. versionadded:: 1.0
     """
@@ -199,12 +200,12 @@ class DoubleBarrier(WaitQueueRecipe):
 
     async def _wait_for_round(self, waiter: WaiterKey) -> Node:
         """
-        Wait until this client is in a round, and return the node that lists its
-        members.
+        Wait until this client may pass the barrier, and return the barrier's ``round``
+        key.
 
-        When enough clients are present and the previous round has left, each of them
-        tries to write the participants of the next round to the ``round`` key. Exactly
-        one write succeeds.
+        That key lists the group of clients that passed last. Once they have all left
+        and enough new clients are waiting, each new client tries to write the next
+        group to it. Exactly one write succeeds.
 
         :raises KeyLost: this client's key at the barrier no longer exists.
         """
@@ -236,7 +237,7 @@ class DoubleBarrier(WaitQueueRecipe):
             await register.compare_and_swap(seen, " ".join([self._unique(), *names]))
 
     async def _wait_until_all_have_left(self, participants: frozenset[str]) -> None:
-        """Wait until all participants of the round have left."""
+        """Wait until all clients that entered the barrier together have left it."""
         await DirectoryView(self._client, self._path, deep=True).wait_for(
             lambda nodes: (
                 participants.isdisjoint(self._clients_at_barrier(nodes)) or None

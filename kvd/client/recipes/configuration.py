@@ -208,8 +208,9 @@ class ConfigWatcher(LiveDirectory, Mapping[str, T]):
 
 def _last_write_identity(node: Node | None) -> tuple[int, str | None] | None:
     """
-    Return a value that identifies a key's last write.
+    Return a key's modified index and value, which together identify its last write.
 
-    The modified index alone is not enough, because a restored cluster may reuse it.
+    The index alone is not enough, because a cluster that was restored from a backup may
+    reuse it.
     """
     return None if node is None else (node.modified_index, node.value)

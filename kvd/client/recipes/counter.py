@@ -127,10 +127,13 @@ class Counter:
 @attrs.frozen
 class _CounterState:
     """
-    The parsed value of the counter's key: ``number serial operation ...``.
+    The parsed value of the counter's key, which has the form
+    ``number serial id id ...``.
 
+    :ivar number: the counter's value.
     :ivar serial: the total number of additions so far.
-    :ivar operations: the IDs of the most recent additions, newest last.
+    :ivar operations: the IDs of the most recent additions, newest last. They show
+        whether an addition with a lost response was applied.
     """
 
     number: int = 0

@@ -103,7 +103,7 @@ class DirectoryView:
 
     def next_change(self) -> Deferred[Change]:
         """
-        Wait for the next change, apply it and fire with it.
+        Wait for the directory's next change, apply it to this copy, and fire with it.
 
         Only one call may be pending at a time.
 
@@ -257,15 +257,21 @@ class LiveDirectory:
         return ready
 
     def close(self) -> None:
-        """Stop tracking, and keep the last state. A pending :meth:`start` fails."""
+        """
+        Stop watching the directory, but keep the keys that were last seen.
+
+        A pending :meth:`start` fails.
+        """
         self._stop_watching()
         self._fire_start_deferred(Closed("the directory watch is closed"))
 
     def _apply_change(self, view: DirectoryView, change: Change | None) -> None:
         """
-        Update the subclass's state from the view. Must not raise.
+        Handle a change to the watched directory. Subclasses implement this, and must
+        not raise.
 
-        :param change: the latest change, or None if the directory was just listed,
+        :param view: the directory's current keys.
+        :param change: the latest change, or None if the whole directory was just read,
             either initially or after an error.
         """
         raise NotImplementedError
@@ -293,8 +299,8 @@ class LiveDirectory:
             try:
                 await self._follow_changes(view)
             except Closed as problem:
-                # Clear the reference to this running task first, or closing the
-                # directory watcher would cancel the task itself.
+                # This coroutine is about to return. Clear the reference to it first, so
+                # that a callback that calls close() does not cancel it while it runs.
                 self._running = None
                 self._fire_start_deferred(problem)
                 return

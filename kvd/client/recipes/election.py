@@ -77,8 +77,9 @@ class Election(FairLock):
         """
 
         def is_cancelled() -> bool:
-            # ``leading.called`` becomes true as soon as the caller cancels that
-            # Deferred, even while the leader's work function is still cleaning up.
+            # ``leading`` is the Deferred that lead() returns. It counts as called as
+            # soon as the caller cancels it, even while the work function is still
+            # cleaning up.
             return leading.called
 
         leading = Deferred.fromCoroutine(
@@ -94,7 +95,8 @@ class Election(FairLock):
     def observe(self) -> Observer:
         """Return a stream of leaders, starting with the current one."""
         tree = self._client
-        # With the v3 API, a key at any depth under the path is a candidate.
+        # With the v3 API, candidates' keys can be at any depth under the election's
+        # path, so watch all descendants.
         view = DirectoryView(tree, self._path, deep=bool(tree.lease_name))
         return Observer(tree, view)
 

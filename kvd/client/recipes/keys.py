@@ -49,11 +49,11 @@ def normalize_directory(tree: Tree, path: str) -> str:
 
 def encode_value_with_owner_id(tree: Tree, owner_id: str, text: str) -> str:
     """
-    Build the value of a key that its owner must be able to recognize.
+    Build a key's value so that the client that wrote it can recognize the key later.
 
-    :param owner_id: a unique string without spaces. It is omitted with the v3 API,
-        where the lease identifies the owner and the value must match what other etcd
-        clients write.
+    :param owner_id: a unique string without spaces, which is prepended to ``text``. It
+        is omitted with the v3 API, where the key's lease identifies the owner and the
+        value must match what other etcd clients write.
     """
     if tree.lease_name:
         return text
@@ -61,7 +61,9 @@ def encode_value_with_owner_id(tree: Tree, owner_id: str, text: str) -> str:
 
 
 def strip_owner_id(tree: Tree, value: str) -> str:
-    """Extract the text from a value that :func:`encode_value_with_owner_id` built."""
+    """
+    Return the text of a key's value without the unique ID of the client that wrote it.
+    """
     return value if tree.lease_name else value.partition(" ")[2]
 
 

@@ -1,8 +1,8 @@
 """
-A fair distributed lock, and the wait queue that other recipes share.
+A fair distributed lock, and the wait queue that it shares with elections and barriers.
 
-Each waiting client holds a ticket, which is a renewed key in the lock's directory. The
-oldest key is at the head of the queue.
+Each waiting client creates a key with a TTL in the lock's directory, and keeps renewing
+it. The client with the oldest key is at the head of the queue.
 """
 
 # Relax mypy, because Twisted has no type annotations for Failure.
@@ -38,18 +38,18 @@ class _LockBusy(ClientError):
 @attrs.define(eq=False, repr=False)
 class WaiterKey(RenewedKey):
     """
-    A renewed key that represents a client's position in a wait queue.
+    The key, kept alive by renewals, that holds a client's place in a lock's wait queue.
 
     ::
 
-        new -- enter --> waiting -- first in queue --> held -- withdraw --> finished
-                            `------------ lost, withdraw ---------------------^
+        new -- join --> waiting -- first in queue --> held -- removed --> finished
+                           `------------- lost or removed -------------------^
 
     The key has a unique value, so that it can be found if the response to its creation
     is lost.
 
     :param directory: the directory that contains the queue.
-    :ivar key: the ticket's key, once it has been created.
+    :ivar key: the key's path, once it has been created.
     """
 
     _directory: str
@@ -143,16 +143,20 @@ class WaiterKey(RenewedKey):
 
 
 class WaitQueueRecipe(RecipeWithRenewedKeys):
-    """The base class of recipes whose clients wait in line, each with its own key."""
+    """
+    The base class of locks, elections and double barriers, whose clients wait in a
+    queue.
+    """
 
     _withdrawal: Deferred[None] | None = None
 
     def withdrawn(self) -> Deferred[None]:
         """
-        Fire when a canceled waiter's key has been deleted from the wait queue.
+        Fire when the key of a canceled attempt to acquire has been deleted.
 
-        This takes at most ``release_seconds``. Await it before exiting. Otherwise other
-        clients may have to wait for the key's TTL.
+        This takes at most ``release_seconds``. Await it before the program exits.
+        Otherwise the key stays in the wait queue, and blocks other clients until its
+        TTL expires.
         """
         return self._withdrawal or succeed(None)
 
@@ -164,16 +168,15 @@ class WaitQueueRecipe(RecipeWithRenewedKeys):
         hold: Callable[[WaiterKey, T], H],
     ) -> Deferred[H]:
         """
-        Wait in the queue, and join it again whenever this waiter's key (ticket) is
-        lost.
+        Wait in the lock's queue, and join it again whenever this waiter's key is lost.
 
-        Canceling the Deferred withdraws the ticket.
+        Canceling the Deferred removes the key.
 
-        :param directory: the directory that contains the tickets.
-        :param value: generates the unique value of a ticket.
-        :param wait: waits until the ticket may proceed. Raises :class:`KeyLost` if the
-            ticket is lost.
-        :param hold: builds the result from the ticket and the result of ``wait``.
+        :param directory: the directory that contains the waiters' keys.
+        :param value: generates a unique value for the key.
+        :param wait: waits until this client may proceed. Raises :class:`KeyLost` if the
+            key is lost.
+        :param hold: builds the result from the key and the result of ``wait``.
         """
         queueing = self._client.retries.until_response(
             lambda: self._join_queue_and_wait(directory, value(), wait, hold),

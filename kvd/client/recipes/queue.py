@@ -47,7 +47,7 @@ class Full(ClientError):
 
 class ClaimLost(ClientError):
     """
-    The claim was lost, and another client has claimed the item since.
+    A worker's claim on a queue item expired, and another worker has claimed the item.
 
     .. versionadded:: 1.0
     """
@@ -74,11 +74,12 @@ class Item:
 @attrs.frozen
 class ItemRecord:
     """
-    The parsed value of an item's key: ``attempts token mark text``.
+    The parsed value of a queue item's key: ``attempts token unique_id text``.
 
+    :ivar attempts: the number of times that a worker has claimed the item.
     :ivar token: the fencing token of the latest claim, or 0 if there was none.
-    :ivar unique_id: a unique string with which the producer can find its item after a
-        lost response.
+    :ivar unique_id: lets the producer find its item if the response to its put was
+        lost.
     """
 
     attempts: int
@@ -150,20 +151,20 @@ class Claim(Held):
 @attrs.define(eq=False)
 class ClaimAttempt:
     """
-    One attempt to claim one queue item. ::
+    One worker's attempt to claim one queue item. ::
 
-        create claim key --> record claim in item --> held --> remove item --> withdraw
-          `- already claimed    `- item is gone, or too many attempts: withdraw
+        create claim key --> store token in item --> work --> remove item --> remove key
+          `- already claimed    `- item is gone, or out of attempts: remove key
 
-    Only one client can create the claim key. The item then records the latest claim, so
-    that a worker whose claim was lost cannot remove an item that another worker is
-    processing.
+    Only one worker can create the claim key. The item stores the fencing token of the
+    latest claim, so a worker whose claim has expired cannot remove an item that another
+    worker is processing.
 
     :param path: the path of the queue.
     :param node: the item's node as it was last read.
     :param renewed_key: the claim key, which has a unique value.
-    :param attempts_max: the number of attempts after which the item is set aside, or
-        None for no limit.
+    :param attempts_max: the number of claims after which the item is moved to the
+        ``failed`` directory, or None for no limit.
     """
 
     _client: Tree
@@ -221,8 +222,8 @@ class ClaimAttempt:
         while seen.value is not None:
             before = ItemRecord.parse(seen.value)
             # A higher fencing token in the item means that another worker has claimed
-            # it since. Ignore a token at or above the item's modified index, which must
-            # have been copied from another cluster.
+            # it since. A real token is always below the item's modified index. Any
+            # other token was imported from another cluster, and is ignored.
             if token < before.token < seen.index:
                 raise KeyLost("another client claimed the queue item")
             is_attempt = (
@@ -266,7 +267,9 @@ class ClaimAttempt:
 
     async def _remove_item(self, index: int, should_retry: Callable[[], bool]) -> None:
         """
-        Delete the item unless a newer claim has changed it. It may already be gone.
+        Delete the queue item, unless another worker has claimed it since.
+
+        It is not an error if the item is already gone.
         """
         delete = partial(
             self._client.compare_and_delete, self._node.key, prev_index=index
@@ -361,12 +364,12 @@ class Queue(RecipeWithRenewedKeys):
         return Deferred.fromCoroutine(self._list_items("items"))
 
     def failed(self) -> Deferred[tuple[Item, ...]]:
-        """List the items that were set aside after too many attempts, oldest first."""
+        """List the items that failed by exceeding ``attempts_max``, oldest first."""
         return Deferred.fromCoroutine(self._list_items("failed"))
 
     def discard(self, item: Item) -> Deferred[None]:
         """
-        Delete an item that was set aside.
+        Delete an item from the queue's list of :meth:`failed` items.
 
         :raises kvd.client.OutcomeUnknown: the item may or may not have been deleted.
         """
@@ -433,9 +436,10 @@ class Queue(RecipeWithRenewedKeys):
 
     async def _claim_oldest_item(self) -> Claim | str:
         """
-        Claim the oldest unclaimed item, or return its name if another client won.
+        Claim the oldest unclaimed item, or return its name if another worker claimed it
+        first.
 
-        After losing that race the local listing is stale, so the caller reads the queue
+        In that case the local copy of the queue is stale, so the caller reads the queue
         again instead of trying the next item.
         """
         view = DirectoryView(self._client, self._path, deep=True)
@@ -446,7 +450,9 @@ class Queue(RecipeWithRenewedKeys):
         return await claiming.run() or node.name
 
     def _oldest_unclaimed_item(self, nodes: dict[str, Node]) -> Node | None:
-        """Find the oldest item without a known claim."""
+        """
+        Return the oldest queue item that no worker is known to have claimed, or None.
+        """
         items, claims = self._subdirectory("items/"), self._subdirectory("claims/")
         free = (
             node

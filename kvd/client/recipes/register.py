@@ -1,4 +1,6 @@
-"""A compare-and-swap register that is stored in one key and is safe to retry."""
+"""
+A key that is updated by compare-and-swap, with safe retries after a lost response.
+"""
 
 from __future__ import annotations
 
@@ -22,9 +24,10 @@ from kvd.client.values import Node, Response
 
 class AmbiguousWrite(OutcomeUnknown):
     """
-    A write's outcome is unknown, because another client has changed the key since.
+    A write got no response, and another client has overwritten the key since.
 
-    The write may or may not have been applied, but it cannot be applied later.
+    It is therefore impossible to tell whether the write was applied. If it was not, it
+    never will be.
 
     .. versionadded:: 1.0
     """
@@ -99,9 +102,10 @@ class CompareAndSwapRegister:
         until_seconds: float = math.inf,
     ) -> KeyState | None:
         """
-        Write a value if the key still matches ``seen``, or else return None.
+        Write a value if the key has not changed since the read that returned ``seen``.
 
         :param value: the new value, which must be unique.
+        :returns: the key's new state, or None if another client changed it first.
         :raises AmbiguousWrite: the write may have been applied, but cannot be applied
             later.
         :raises NoResponse: no member responded before the deadline. The write was not
@@ -133,8 +137,9 @@ class CompareAndSwapRegister:
             except OutcomeUnknown as problem:
                 unknown_outcome = problem
             except ClientError as problem:
-                # This attempt changed nothing, but an earlier one may have, so prefer
-                # to raise that attempt's "outcome unknown" error.
+                # This attempt failed without effect. If an earlier attempt got no
+                # response, the write may still have been applied, so raise that
+                # attempt's OutcomeUnknown instead.
                 raise (unknown_outcome or problem) from problem.__cause__
             read_seconds = self._client.clock.seconds()
             try:

@@ -75,7 +75,10 @@ class Instance:
 
     def encode(self, session: str) -> str:
         """
-        Return the value to store in the instance's key, unique to one registration.
+        Encode the instance's address and metadata as the JSON value of its key.
+
+        :param session: a unique string that distinguishes this registration from others
+            with the same instance ID.
 
         :meta private:
         """
@@ -132,7 +135,7 @@ class Instances(LiveDirectory):
         self._by_key = {
             key: before[key]
             if key in before and before[key][0] == node
-            # Only new and changed keys are parsed.
+            # Parse the registration only if the key is new or has changed.
             else (node, _parse_instance(node))
             for key, node in view.nodes.items()
         }
@@ -156,14 +159,15 @@ class Replaced(ClientError):
 @attrs.define(eq=False, repr=False)
 class Registration:
     """
-    Keeps an instance registered until it is stopped or replaced.
+    Keeps a service instance registered until it is stopped or replaced.
 
-    ::
+    If the instance's key expires or is deleted, :meth:`when_lost` fires and the
+    instance is registered again automatically::
 
-        new -- enter --> registered <-- found or made again -- lost
-                          |     `----- when_lost() --------------^ |
-                          |                                        |
-                          `--- stopped, replaced ---> over <-------'
+        new --> registered <--- registered again --- lost
+                  |     `------ when_lost() ---------^ |
+                  |                                    |
+                  `-- stopped, replaced --> finished <-'
 
     Create one with :meth:`ServiceRegistry.register`.
 
@@ -195,7 +199,11 @@ class Registration:
         return self._final_error is not None
 
     def when_lost(self) -> Deferred[str]:
-        """Fire with the reason as soon as the instance is not registered."""
+        """
+        Fire with the reason when the instance's registration is lost or stopped.
+
+        If the instance is not registered now, the Deferred fires immediately.
+        """
         if not self.is_registered:
             return succeed(self._loss_reason)
         return self._loss_waiters.add()
@@ -262,8 +270,8 @@ class Registration:
                 if await self._try_register(replaces=False):
                     break
             except (Replaced, Closed) as problem:
-                # Clear the reference to this re-registration task first, or
-                # ``_end_registration`` would cancel the task itself.
+                # This coroutine is about to return. Clear the reference to it first, so
+                # that a callback that calls stop() does not cancel it while it runs.
                 self._reregistration = None
                 self._end_registration(problem)
                 return

@@ -24,13 +24,17 @@ def random_unique_string() -> str:
 
 
 class KeyLost(ClientError):
-    """A client's renewed key no longer exists, or the client cannot tell if it does."""
+    """
+    A key that the client was keeping alive has expired, was deleted, or cannot be
+    found.
+    """
 
 
 @attrs.define(eq=False, repr=False)
 class RecipeWithRenewedKeys:
     """
-    The base class of recipes that keep renewed keys in their own directory.
+    The base class of recipes, such as locks, that keep keys alive by renewing their
+    TTL.
 
     :param ttl: the TTL in seconds. Keys are renewed every third of it.
     :param margin_seconds: the allowance for clock skew. Defaults to a tenth of ``ttl``.
@@ -53,14 +57,15 @@ class RecipeWithRenewedKeys:
 @attrs.define(eq=False, repr=False)
 class RenewedKey(KeyRenewal):
     """
-    A key that is refreshed from its creation until it is lost or withdrawn.
+    A key with a TTL that its owner keeps refreshing, until the key is lost or removed.
 
-    Its value is unique, so another client's key is never refreshed or removed. Each
-    refresh is conditional on the index of the previous one, because a delayed refresh
-    that arrived after a newer one would make the key expire too early.
+    Its value is unique, so the owner never refreshes or removes another client's key.
+    Each refresh is conditional on the modified index of the previous one. Otherwise a
+    delayed refresh could arrive after a newer one, and make the key expire too early.
 
     :param value: the key's unique value.
-    :ivar tree: the key interface, which with the v3 API also holds the key's lease.
+    :ivar tree: the client's v2-style key interface. With the v3 API, it also holds the
+        key's lease.
     """
 
     _missing_reason = "the key expired or was deleted"
@@ -72,8 +77,10 @@ class RenewedKey(KeyRenewal):
 
     async def create(self, key: str, seen: KeyState = ABSENT) -> KeyState | None:
         """
-        Write the key if it still matches ``seen``, and start renewing it.
+        Write the key and start renewing its TTL, unless the key has changed since it
+        was read.
 
+        :param seen: the state in which the key was read. By default, it must not exist.
         :return: the new state, or None if another client changed the key first.
         :raises ClientError: see :meth:`CompareAndSwapRegister.compare_and_swap`.
         """

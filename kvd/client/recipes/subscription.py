@@ -58,7 +58,7 @@ class Missed:
     """
     A notice that messages may have expired before the subscription read them.
 
-    Their offsets would be greater than ``after`` and less than ``before``.
+    Any such messages had offsets greater than ``after`` and less than ``before``.
 
     .. versionadded:: 1.0
     """
@@ -131,14 +131,14 @@ def decode_message(node: Node) -> Message:
 
 
 def decode_messages(directory: Node | None) -> list[Message]:
-    """All messages in a directory, the oldest first."""
+    """Decode all messages in a topic's directory, oldest first."""
     return sorted(
         map(decode_message, _message_nodes(directory)), key=lambda item: item.offset
     )
 
 
 def _parse_published_message_text(node: Node) -> str | None:
-    """Return the text of a published message, or None if the format differs."""
+    """Extract a message's text from its JSON value, or return None if it is not one."""
     try:
         document = json.loads(node.value or "")
         if document.keys() == {"id", "text"} and isinstance(document["text"], str):
@@ -150,11 +150,9 @@ def _parse_published_message_text(node: Node) -> str | None:
 
 def _is_message_far_from_expiry(node: Node, seconds: int) -> bool:
     """
-    Return True if this message is so far from expiry that no newer one can have
-    expired.
+    Return True if a message has so much TTL left that no newer one can have expired.
 
-    This allows for clock skew between the members that stored, expired and read the
-    messages.
+    The threshold includes a margin for clock skew between members.
     """
     if node.ttl is None or _parse_published_message_text(node) is None:
         return False
@@ -169,7 +167,11 @@ def _message_nodes(directory: Node | None) -> list[Node]:
 async def read_node_and_etcd_index(
     client: Client, path: str
 ) -> tuple[Node | None, int]:
-    """Read a node and the store's index, with retries. A missing node is None."""
+    """
+    Read a key or directory (None if it is missing) and the current etcd index.
+
+    The read is linearizable, and is retried until a member responds.
+    """
     try:
         found = await read_linearizable(client, path)
     except KeyNotFound as absent:
@@ -298,7 +300,8 @@ class Subscription(Stream[Delivery]):
         """Return the index to start after, or 0 to start with all retained messages."""
         if self._after is not None:
             return self._after
-        # Read a nonexistent key to get the current index without fetching messages.
+        # Only the cluster's current etcd index is needed. Reading a nonexistent key
+        # returns it without fetching any messages.
         start_seconds = self._client.clock.seconds()
         _, index = await read_node_and_etcd_index(self._client, f"{self._path}/_now")
         self._start_seconds = start_seconds
@@ -310,7 +313,8 @@ class Subscription(Stream[Delivery]):
         elif not change.removed:
             node = change.node
             is_here = node.key.rpartition("/")[0] == self._path.rstrip("/")
-            # Messages are never modified, so only the creation of a key is a message.
+            # Report only newly created keys. Publishers never modify a message, so an
+            # update is not a publication.
             is_new = node.created_index == node.modified_index
             if is_here and is_new and not node.dir:
                 self._ready.append(decode_message(node))

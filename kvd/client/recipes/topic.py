@@ -186,8 +186,8 @@ class Topic:
         if self._untrimmed >= due:
             async with self._trimming:
                 if self._untrimmed >= due:
-                    # The message is already published, so ignore errors. The next
-                    # publish trims again.
+                    # The new message is already published, so a failure to delete old
+                    # messages must not fail the call. The next publish tries again.
                     with suppress(ClientError):
                         await self._trim_old_messages(count)
                         self._untrimmed = 0

@@ -263,8 +263,13 @@ class Client(ClusterClient):
         return self._call("cluster/member/list", {}, _parse_members, idempotent=True)
 
     def call(
-        self, method: str, message: Mapping[str, Any], *, reads: bool = False
-    ) -> Deferred[dict[str, Any]]:  # a JSON object
+        self,
+        method: str,
+        message: Mapping[str, Any],
+        *,
+        reads: bool = False,
+        # Any, because the result is an arbitrary JSON object.
+    ) -> Deferred[dict[str, Any]]:
         """
         Call any other v3 method, such as ``maintenance/status``.
 
@@ -288,7 +293,8 @@ class Client(ClusterClient):
         **options: bool,
     ) -> Deferred[T]:
         """
-        Call a v3 method, after updating the endpoints if that is due.
+        Call a v3 RPC. First refresh the list of endpoints if it is older than
+        ``sync_seconds``.
 
         :param options: passed to :meth:`Gateway.call`.
         """

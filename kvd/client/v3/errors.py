@@ -67,7 +67,11 @@ _HINTS: Final = {
     "404 page not found": "check that enable-grpc-gateway is set on the server",
     "Not Found": "check that enable-grpc-gateway is set on the server",
 }
-"""Hints for plain-text errors, which mean that the JSON gateway was not reached."""
+"""
+Advice that is appended to an error message that contains the given text.
+
+These plain-text errors mean that the request never reached the server's JSON gateway.
+"""
 
 
 def make_request_error(status: int, message: str, code: int = 0) -> RequestRejected:

@@ -1,7 +1,7 @@
 """
 Calls the v3 API through the members' JSON gateway.
 
-The modules above this one do not depend on JSON or HTTP, so a gRPC transport could
+The rest of the v3 client does not depend on JSON or HTTP, so a gRPC transport could
 replace :class:`Gateway`.
 """
 
@@ -129,12 +129,15 @@ class Gateway:
         confirmed: Callable[[float], None],
     ) -> None:
         """
-        Open a response stream at the preferred endpoint, and raise when it closes.
+        Call a streaming RPC at the preferred endpoint, and pass its responses to a
+        callback.
+
+        This never returns normally. It raises an error when the stream closes.
 
         :param received: called with each response. It can close the stream by raising a
             :class:`~kvd.client.ClientError`.
-        :param confirmed: called periodically with a time at which the member was known
-            to be up to date.
+        :param confirmed: called after each successful health check, with a time at
+            which the member was known to be up to date.
         :raises NoResponse: the connection was lost, or the member is unhealthy.
         :raises ClientError: the server rejected the request.
         """

@@ -16,9 +16,9 @@ from kvd.client.v3.gateway import Gateway
 
 _TTL_TO_TIMEOUT_RATIO: Final = 6
 """
-The TTL divided by this is the timeout of a lease request to one member.
+A lease request to one member times out after the lease's TTL divided by this number.
 
-After two unresponsive members, there is still time to try a third.
+Even if two members do not respond, a third can then be tried before the lease expires.
 """
 
 
@@ -102,7 +102,9 @@ async def grant(gateway: Gateway, lease_id: int, ttl: int) -> int:
     except RequestRejected as problem:
         if "lease already exists" not in problem.message:
             raise
-        return ttl  # An earlier attempt granted the lease, with at least this TTL.
+        # The lease exists because an earlier attempt succeeded but its response was
+        # lost. Its TTL is at least the requested one.
+        return ttl
 
 
 async def keep_alive(gateway: Gateway, lease_id: int, ttl: int) -> bool:

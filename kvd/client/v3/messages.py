@@ -186,7 +186,7 @@ class Compare:
 
 def absent(keys: Keys) -> Compare:
     """
-    Build the condition that a key, or any key in a range, does not exist.
+    Build the condition that a key does not exist, or that a range contains no keys.
 
     .. versionadded:: 1.0
     """
@@ -255,7 +255,7 @@ class Get:
 @attrs.frozen
 class Delete:
     """
-    A transaction operation that deletes keys. Its result is their number.
+    A transaction operation that deletes keys. Its result is the number of deleted keys.
 
     .. versionadded:: 1.0
     """
@@ -294,7 +294,8 @@ class TxnResult:
     """
 
     succeeded: bool
-    # Any, because the type depends on the operation and a union would need narrowing.
+    # The results are typed as Any, because each operation has its own result type, and
+    # a union would force every caller to narrow it.
     results: tuple[Any, ...]
     revision: int
 
@@ -357,7 +358,11 @@ class Keyspace:
     def parse_txn_result(
         self, txn: Txn, message: Message, revision: int = 0
     ) -> TxnResult:
-        """Parse a ``TxnResponse``. A nested one is given its parent's ``revision``."""
+        """
+        Parse a ``TxnResponse`` message.
+
+        :param revision: for a nested transaction, the revision of the outer one.
+        """
         revision = revision or int(message["header"]["revision"])
         succeeded = bool(message.get("succeeded"))
         operations = txn.then if succeeded else txn.otherwise

@@ -30,9 +30,9 @@ from kvd.net.http_client import ResponseLostError
 
 _IDLE_PROBES_MAX: Final = 25
 """
-The number of health probes without any data after which a stream is reconnected.
+A stream that receives no data during this many health checks is reconnected.
 
-With the default settings, a healthy member sends a progress notification before then.
+With the default settings, a healthy member sends a watch progress notification sooner.
 """
 
 

@@ -93,7 +93,11 @@ class V2StyleAdapter:
 
     @property
     def lease_name(self) -> str:
-        """The lease ID in hexadecimal, which the Go client also uses as a key name."""
+        """
+        The ID of this adapter's lease in hexadecimal.
+
+        Locks name their key after it, as etcd's Go client does.
+        """
         return f"{self._lease_id:x}"
 
     @property
@@ -125,7 +129,9 @@ class V2StyleAdapter:
         self, directory: str, value: str, *, ttl: int | None = None
     ) -> Response:
         """
-        Create a key with a unique name. Keys are ordered by revision, not by name.
+        Emulate a v2 in-order key by creating a key with a unique name in a directory.
+
+        The name is random, so callers must order such keys by their create revision.
         """
         name = self.lease_name if ttl else f"{new_lease_id():x}"
         return await self.create(f"{directory}/{name}", value, ttl=ttl)
@@ -142,9 +148,11 @@ class V2StyleAdapter:
         self, key: str, ttl: int, *, prev_value: str, prev_index: int
     ) -> Response:
         """
-        Renew the lease, and then check that the key is still attached to it.
+        Emulate a v2 TTL refresh: renew the lease, then check that the key is attached
+        to it.
 
-        The lease stays alive even if another client deletes or overwrites the key.
+        The check is needed because the lease stays alive even if another client deletes
+        or overwrites the key.
         """
         # The previous value and index need not be compared, because the key's lease
         # identifies its owner.
@@ -180,7 +188,8 @@ class V2StyleAdapter:
     def watch(
         self, key: str, *, recursive: bool = False, after_index: int | None = None
     ) -> V2StyleWatch:
-        del recursive  # a watch of a directory is always recursive
+        # Ignore the flag, because a v3 prefix watch always includes all descendants.
+        del recursive
         return V2StyleWatch(self._client.watch(_key_range(key), after=after_index), key)
 
     async def _put_with_optional_lease(
@@ -223,7 +232,12 @@ class V2StyleAdapter:
     async def _conditional_write(
         self, condition: Compare, operation: Put | Delete, error_class: type[KeysError]
     ) -> Response:
-        """Apply a conditional write. Also succeed if an earlier attempt applied it."""
+        """
+        Put or delete a key if a condition holds.
+
+        A put with a lease also succeeds if the key already has that lease, which means
+        that an earlier attempt was applied.
+        """
         key = str(condition.keys)
         lease_id = operation.lease if isinstance(operation, Put) else None
         done = await self._client.txn(

@@ -62,7 +62,7 @@ class Changes:
 @attrs.frozen
 class Relisted:
     """
-    The current keys, delivered in place of changes that were compacted.
+    A fresh listing of the watched keys, delivered in place of compacted changes.
 
     The watch continues with the changes after ``revision``.
 
@@ -119,7 +119,7 @@ class Watch(Stream[Change]):
     _clock: IReactorTime
     _backoff: Backoff
     _keyspace: Keyspace
-    # Reads a key range in pages of the given size, all at one revision.
+    # A function that reads a key range in pages of a given size, all at one revision.
     _pages: Callable[[Keys, int], AsyncIterator[Listing]]
     _keys: Keys
     _options: Message
@@ -133,7 +133,8 @@ class Watch(Stream[Change]):
     _changes: DeferredQueue[Change | BaseException] = attrs.field(
         factory=DeferredQueue, init=False
     )
-    # The events of a fragmented revision whose remaining fragments are pending.
+    # The events received so far of a revision that the server has split across several
+    # responses (fragments).
     _partial_events: list[Event] = attrs.field(factory=list, init=False)
     _cluster_id: str | None = attrs.field(default=None, init=False)
     _is_caught_up: bool = attrs.field(default=False, init=False)
@@ -264,8 +265,9 @@ class Watch(Stream[Change]):
                 self._on_health_probe_succeeded,
             )
         except _MemberBehind:
-            # A linearizable read distinguishes a lagging member from a restored
-            # cluster.
+            # The member's revision is below the watch's. Either the member is lagging,
+            # or the cluster was restored from a backup. A linearizable read tells
+            # which.
             listing = await anext(self._pages(self._keys, 1))
             if listing.revision < self._resume_revision_known_to_exist:
                 raise Compacted(200, "the cluster is behind the watch") from None
@@ -274,10 +276,12 @@ class Watch(Stream[Change]):
     @property
     def _resume_revision_known_to_exist(self) -> int:
         """
-        The watch's resume revision, limited to the highest revision that any response
-        has reported.
+        The latest revision that the watch has reached and that is known to have
+        existed.
 
-        The limit matters for a watch that was started at a future revision.
+        A watch can be started at a future revision. A member that has not reached such
+        a revision is not lagging, so the result is capped at the highest revision in
+        any response.
         """
         return min(self._received or 0, self._gateway.highest_revision)
 
@@ -346,18 +350,18 @@ class Watch(Stream[Change]):
 
     def _on_health_probe_succeeded(self, seconds: float) -> None:
         """
-        Record that a health probe found the watch's member up to date at the given
-        time.
+        Update ``current_seconds`` after the watch's member has passed a health check.
 
-        The watch itself also counts as up to date then, unless a response since the
-        previous probe showed it to be behind the member.
+        The watch counts as up to date at the time of the check only if it has no
+        undelivered changes, and no response since the previous check showed it to be
+        behind the member.
         """
         self._backoff.reset()
         if not self._changes.pending:
             if self._is_caught_up:
                 self.current_seconds = seconds
-            # Count the watch as up to date at the next health probe, unless a response
-            # before then shows that it is behind.
+            # Assume that the watch has caught up by the next health check. A response
+            # that shows it to be behind the member resets this flag.
             self._is_caught_up = True
 
     async def _relist(self) -> None:

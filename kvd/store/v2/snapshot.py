@@ -284,10 +284,7 @@ class _ValueDeduplicator:
             self._known[file_modified_index(file)] = file
 
     def deduplicate(self, file: File) -> File:
-        """
-        Return the event history's copy of an encoded node if it has one, else
-        ``read_event_node``.
-        """
+        """Return the event history's equal copy of an encoded key, or else ``file``."""
         if len(file) < _SHARED_BYTES_MIN:
             return file
         known = self._known.get(file_modified_index(file), file)

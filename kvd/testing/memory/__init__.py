@@ -1,5 +1,5 @@
 """
-Members, clients and virtual time in memory, for users' own tests.
+In-memory kvd clusters with virtual time, for testing applications that use kvd.
 
 This package is in the top layer, and may import every layer below it.
 """

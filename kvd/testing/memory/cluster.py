@@ -136,7 +136,8 @@ class InMemory:
 
     def settle(self, seconds: float = 10.0) -> None:
         """
-        Run for a few virtual milliseconds, until no messages are in flight.
+        Advance virtual time until no messages are in flight, usually a few
+        milliseconds.
 
         Requests complete unless they are waiting for unreachable members, and writes
         are replicated to all reachable members. This method does not wait for timers.
@@ -276,7 +277,10 @@ class InMemoryCluster(InMemory, Faults):
     @property
     def leader(self) -> Member | None:
         """
-        The leader, if any. If two members claim to be, the one with the higher term.
+        The current leader, or None if there is none.
+
+        If two members both consider themselves the leader, this is the one with the
+        higher term.
         """
         host = self._world.leader()
         return None if host is None else self.members[self._world.hosts.index(host)]

@@ -137,7 +137,11 @@ class Faults:
         method: str | None = None,
         key: str | None = None,
     ) -> None:
-        """Delay the next requests. A request is dropped if its client disconnects."""
+        """
+        Delay the handling of the next requests by ``seconds`` of virtual time.
+
+        A request is dropped if its client disconnects in the meantime.
+        """
         self._add_fault(FaultKind.DELAY, count, method, key, seconds=seconds)
 
     def _add_fault(

@@ -46,7 +46,9 @@ class _ReactorBackedThreadPool(LowPriorityThreads):
 
 
 class MemoryService(KvdService):
-    """The kvd service of one in-memory process, from its start to its exit."""
+    """
+    The real kvd service, adapted to run on a simulated host for one process lifetime.
+    """
 
     def __init__(self, host: Host, reactor: MemoryReactor, config: Config) -> None:
         super().__init__(
@@ -140,7 +142,8 @@ class Host:
     @property
     def is_serving(self) -> bool:
         """
-        True if the member serves clients, which requires that it has seen a leader.
+        True if the member serves clients, which it does once it has first seen a
+        leader.
         """
         return self.parts is not None and self.parts.site.is_open
 

@@ -1,4 +1,4 @@
-"""One member in memory, and the faults that a test can cause in it."""
+"""A member of an in-memory cluster, with methods to kill, pause and partition it."""
 
 from __future__ import annotations
 

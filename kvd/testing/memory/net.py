@@ -33,7 +33,7 @@ from kvd.testing.clock import MachineClock, SimulatedProcess, Timeline
 from kvd.testing.pipes import OrderedLink, Pipe
 
 LOCALHOST = "127.0.0.1"
-_EPHEMERAL_PORTS = range(49_152, 65_536)  # the IANA ephemeral range
+_EPHEMERAL_PORTS = range(49_152, 65_536)  # IANA's range of ephemeral TCP ports.
 
 
 class MemoryNetwork:
@@ -114,7 +114,7 @@ class Connector:
     _net: MemoryNetwork
     host: str
     port: int
-    factory: Any  # a ClientFactory of any protocol
+    factory: Any  # Typed as Any, because it can be a ClientFactory for any protocol.
     _timeout: float | None
 
     def __attrs_post_init__(self) -> None:
@@ -207,7 +207,8 @@ class ListeningPort:
         self.pipes: set[Pipe] = set()
         self._net = net
         self._address = reactor.address, port or next(net.unused_ports)
-        # The backlog of connections while accepting is paused, or else None.
+        # The connections that wait to be accepted while accepting is paused, or None if
+        # it is not.
         self._waiting: list[Pipe] | None = None
 
     def startListening(self) -> None:
@@ -311,9 +312,9 @@ class MemoryReactor(SimulatedProcess):
     .. versionadded:: 1.0
     """
 
-    # Each timer fires this much late, as in a real reactor. The delay is small enough
-    # that a chain of a thousand timers still completes within the time that a test
-    # advances.
+    # Timers fire this many seconds late, since a real reactor never fires them exactly
+    # on time. The delay is tiny, so that even a chain of a thousand timers completes
+    # within the time by which a test advances the clock.
     late_seconds = 1e-9
 
     def __init__(

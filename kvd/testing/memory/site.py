@@ -29,7 +29,7 @@ from kvd.testing.pipes import Pipe
 
 class _ClientWithConnection(Client):
     """
-    An HTTP client's identity, plus its connection, which an injected fault may drop.
+    An HTTP client's identity together with its connection, so that a fault can drop it.
 
     :ivar start_seconds: the arrival time of its latest request, on the member's clock.
     """

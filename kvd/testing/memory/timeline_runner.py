@@ -15,7 +15,8 @@ from kvd.testing.clock import SimulatedProcess, Timeline, Timer
 from kvd.testing.memory.errors import TooManyIterations
 
 _SHOWN_MAX = 5
-# How many more timers to run to find out which functions are in an infinite loop.
+# After detecting an infinite loop, run this many more timers to find out which
+# functions are looping.
 _SAMPLED_CALLS = 200
 
 

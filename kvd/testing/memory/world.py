@@ -16,7 +16,8 @@ from kvd.testing.pipes import HOP_SECONDS, OrderedLink
 
 MEMBERS_MAX = 9
 _SHOWN_MAX = 8
-# The extra time allowed for keys to expire. The leader checks twice a second.
+# The extra virtual time that the leader gets to delete expired keys after a test has
+# advanced the clock. It checks for them twice a second.
 _EXPIRY_SECONDS_MAX = 1.0
 _SETTLE_SECONDS_MAX = 1.0
 
