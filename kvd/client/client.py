@@ -236,8 +236,7 @@ class Client(ClusterClient):
         self, directory: Text, value: Text, *, ttl: int | None = None
     ) -> Deferred[Response]:
         """
-        Create a key in a directory, with a generated name that sorts after earlier
-        ones.
+        Create a key in a directory, named so that it sorts after earlier such keys.
         """
         return self._send(
             build_write_request(directory, method="POST", value=value, ttl=ttl)

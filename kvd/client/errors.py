@@ -137,8 +137,9 @@ class RequestRejected(ClientError):
 
 class Overloaded(NoResponse, RequestRejected):
     """
-    The members kept rejecting the request with status 429, although the client backed
-    off. The request had no effect, and may succeed later.
+    The members kept rejecting the request with status 429, despite backoff.
+
+    The request had no effect, and may succeed later.
 
     .. versionadded:: 1.1
     """

@@ -50,8 +50,7 @@ class QuorumProbe:
 
     def reset(self) -> None:
         """
-        Forget the last successful health probe, for use when switching to another
-        member.
+        Forget the last successful health check, before switching to another member.
         """
         self._last_success = _NO_SUCCESS
 

@@ -83,8 +83,7 @@ class Renewal:
 
     def start(self, start_seconds: float) -> None:
         """
-        Start renewing the key or lease, and set the time at which it counts as lost
-        unless renewed.
+        Start renewing the key or lease, and set the deadline for the first renewal.
 
         :param start_seconds: the clock time at which the key or lease was requested.
         """
@@ -108,8 +107,9 @@ class Renewal:
 
     def peek_loss(self) -> str:
         """
-        Return why the key or lease counts as lost now, or "" if it is held. Changes no
-        state.
+        Return why the key or lease was lost, or "" if it is still held.
+
+        This has no side effects, so any thread may call it.
         """
         is_overdue = self._retries.clock.seconds() >= self._valid_until_seconds
         return self.loss_reason or (_NOT_RENEWED if is_overdue else "")

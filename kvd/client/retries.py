@@ -119,8 +119,7 @@ class Retries:
 
     def with_release_deadline(self, releasing: Deferred[None]) -> Deferred[None]:
         """
-        Wait until a lock or lease has been released, but for at most
-        ``release_seconds``.
+        Wait until a lock or lease has been released, for at most ``release_seconds``.
 
         The attempt continues in the background after a timeout or cancellation. After
         one timeout, further calls return immediately for as long as the cluster stays

@@ -229,8 +229,7 @@ class Watch(Stream[Change]):
         self, http_response: RawResponse, index: int
     ) -> None:
         """
-        Find out why a member is behind the watch: it may only lag, or the cluster was
-        restored.
+        Check that a member that is behind the watch is only lagging, not restored.
 
         A linearizable read reveals the cluster's real index.
 

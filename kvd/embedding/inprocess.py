@@ -95,8 +95,7 @@ class InProcess:
 @implementer(IResponse, IPushProducer)
 class InProcessResponse:
     """
-    The ``IResponse`` for an in-process request, which also acts as the body's
-    transport.
+    The ``IResponse`` for an in-process request, which is also its body's transport.
 
     :ivar outcome: fires with the response, always in a later reactor iteration than the
         request.
@@ -218,8 +217,7 @@ class InProcessResponse:
 
     def _resolve_response(self, result: Failure | InProcessResponse) -> None:
         """
-        Fire the response's Deferred, or postpone that if the request is still being
-        submitted to the member.
+        Fire the response's Deferred, but not before the request has been submitted.
         """
         self._result = result
         if not self._in_request_call:

@@ -145,8 +145,7 @@ class WebRequestResponseWriter:
 
     def _set_headers(self, status: int, headers: bytes, late: bytes = b"") -> None:
         """
-        Set the response's status and headers, in the order that the member's own port
-        uses.
+        Set the response's status and headers, ordered as on the member's own port.
 
         The hosting site supplies the Date and Connection headers, since it decides
         whether the connection stays open.

@@ -208,10 +208,7 @@ class V2WriteSource(Protocol):
     """
 
     def take_v2_writes(self) -> Sequence[EmulatedV2Write]:
-        """
-        Return and clear the pending writes that the v2 store must emulate to match
-        etcd.
-        """
+        """Return and clear the writes that the v2 store must emulate to match etcd."""
 
 
 class V2WriteSourceBase:
@@ -226,10 +223,7 @@ class V2WriteSourceBase:
         self._writes: list[EmulatedV2Write] = []
 
     def take_v2_writes(self) -> list[EmulatedV2Write]:
-        """
-        Return and clear the pending writes that the v2 store must emulate to match
-        etcd.
-        """
+        """Return and clear the writes that the v2 store must emulate to match etcd."""
         writes, self._writes = self._writes, []
         return writes
 

@@ -128,8 +128,7 @@ class Pipe:
 
     def on_peer_read(self, size: int) -> None:
         """
-        Record that the peer has read ``size`` bytes, and resume a paused producer if
-        the backlog is small enough.
+        Record that the peer has read ``size`` bytes, which may resume the producer.
         """
         self._in_flight_bytes -= size
         if self._blocked and self._in_flight_bytes <= IN_FLIGHT_BYTES_MAX // 2:

@@ -46,8 +46,7 @@ class Outliers:
 
     def seconds(self, failures: int) -> float:
         """
-        Return how many seconds to eject an instance for after this many consecutive
-        failures.
+        Return an instance's ejection time after this many consecutive failures.
 
         The result is 0 below ``failures_max``.
         """

@@ -114,10 +114,7 @@ def _value_means_blocked(value: str | None) -> bool:
 
 
 def _round_participants(node: Node | None) -> frozenset[str]:
-    """
-    Parse the double barrier's ``round`` key into the names of the clients that passed
-    it.
-    """
+    """Return the names of the last group of clients to pass the double barrier."""
     return frozenset((node.value or "").split()[1:] if node else ())
 
 
@@ -200,8 +197,7 @@ class DoubleBarrier(WaitQueueRecipe):
 
     async def _wait_for_round(self, waiter: WaiterKey) -> Node:
         """
-        Wait until this client may pass the barrier, and return the barrier's ``round``
-        key.
+        Wait until this client may pass, and return the barrier's ``round`` key.
 
         That key lists the group of clients that passed last. Once they have all left
         and enough new clients are waiting, each new client tries to write the next

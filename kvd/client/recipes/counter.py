@@ -127,8 +127,7 @@ class Counter:
 @attrs.frozen
 class _CounterState:
     """
-    The parsed value of the counter's key, which has the form
-    ``number serial id id ...``.
+    The parsed value of the counter's key: ``number serial id id ...``.
 
     :ivar number: the counter's value.
     :ivar serial: the total number of additions so far.

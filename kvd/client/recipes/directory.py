@@ -267,8 +267,7 @@ class LiveDirectory:
 
     def _apply_change(self, view: DirectoryView, change: Change | None) -> None:
         """
-        Handle a change to the watched directory. Subclasses implement this, and must
-        not raise.
+        Handle a change to the watched directory. Overrides must not raise.
 
         :param view: the directory's current keys.
         :param change: the latest change, or None if the whole directory was just read,

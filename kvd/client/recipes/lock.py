@@ -144,8 +144,7 @@ class WaiterKey(RenewedKey):
 
 class WaitQueueRecipe(RecipeWithRenewedKeys):
     """
-    The base class of locks, elections and double barriers, whose clients wait in a
-    queue.
+    The base class of locks, elections and double barriers, whose clients queue up.
     """
 
     _withdrawal: Deferred[None] | None = None
@@ -293,8 +292,7 @@ class Lock(FairLock):
 
     def try_acquire(self) -> Deferred[Held | None]:
         """
-        Like :meth:`acquire`, but fire with None if another client holds the lock or is
-        waiting for it.
+        Like :meth:`acquire`, but fire with None if the lock is held or contended.
 
         .. versionadded:: 1.1
         """

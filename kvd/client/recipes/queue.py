@@ -398,8 +398,7 @@ class Queue(RecipeWithRenewedKeys):
 
     async def _find_item_by_unique_id(self, unique_id: str) -> str | None:
         """
-        Find a queue item by the unique string that its producer stored in it. Return
-        its name, or None.
+        Return the name of the queue item that has this producer-chosen ID, or None.
         """
         until = self._client.clock.seconds() + self._retry_seconds
         try:
@@ -436,8 +435,7 @@ class Queue(RecipeWithRenewedKeys):
 
     async def _claim_oldest_item(self) -> Claim | str:
         """
-        Claim the oldest unclaimed item, or return its name if another worker claimed it
-        first.
+        Claim the oldest unclaimed item, or return its name if another worker won it.
 
         In that case the local copy of the queue is stale, so the caller reads the queue
         again instead of trying the next item.

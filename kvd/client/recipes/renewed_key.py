@@ -24,17 +24,13 @@ def random_unique_string() -> str:
 
 
 class KeyLost(ClientError):
-    """
-    A key that the client was keeping alive has expired, was deleted, or cannot be
-    found.
-    """
+    """A key that the client kept alive has expired, was deleted, or cannot be found."""
 
 
 @attrs.define(eq=False, repr=False)
 class RecipeWithRenewedKeys:
     """
-    The base class of recipes, such as locks, that keep keys alive by renewing their
-    TTL.
+    The base class of recipes, such as locks, that keep renewing their keys' TTL.
 
     :param ttl: the TTL in seconds. Keys are renewed every third of it.
     :param margin_seconds: the allowance for clock skew. Defaults to a tenth of ``ttl``.
@@ -77,8 +73,7 @@ class RenewedKey(KeyRenewal):
 
     async def create(self, key: str, seen: KeyState = ABSENT) -> KeyState | None:
         """
-        Write the key and start renewing its TTL, unless the key has changed since it
-        was read.
+        Write the key and start renewing it, unless it has changed since it was read.
 
         :param seen: the state in which the key was read. By default, it must not exist.
         :return: the new state, or None if another client changed the key first.

@@ -85,8 +85,7 @@ class Client(ClusterClient):
     @property
     def tree(self) -> V2StyleAdapter:
         """
-        The v2-style key interface through which recipes, such as locks, use this
-        client.
+        An adapter that gives locks and other recipes a v2-style interface to keys.
 
         :meta private:
         """
@@ -293,8 +292,7 @@ class Client(ClusterClient):
         **options: bool,
     ) -> Deferred[T]:
         """
-        Call a v3 RPC. First refresh the list of endpoints if it is older than
-        ``sync_seconds``.
+        Call a v3 RPC, first refreshing the list of endpoints if it is out of date.
 
         :param options: passed to :meth:`Gateway.call`.
         """

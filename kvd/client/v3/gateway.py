@@ -129,8 +129,7 @@ class Gateway:
         confirmed: Callable[[float], None],
     ) -> None:
         """
-        Call a streaming RPC at the preferred endpoint, and pass its responses to a
-        callback.
+        Call a streaming RPC at one endpoint, and pass its responses to a callback.
 
         This never returns normally. It raises an error when the stream closes.
 

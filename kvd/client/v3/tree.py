@@ -148,8 +148,7 @@ class V2StyleAdapter:
         self, key: str, ttl: int, *, prev_value: str, prev_index: int
     ) -> Response:
         """
-        Emulate a v2 TTL refresh: renew the lease, then check that the key is attached
-        to it.
+        Emulate a v2 TTL refresh: renew the lease, and check that the key still has it.
 
         The check is needed because the lease stays alive even if another client deletes
         or overwrites the key.

@@ -276,8 +276,7 @@ class Watch(Stream[Change]):
     @property
     def _resume_revision_known_to_exist(self) -> int:
         """
-        The latest revision that the watch has reached and that is known to have
-        existed.
+        The watch's position, capped at the highest revision that is known to exist.
 
         A watch can be started at a future revision. A member that has not reached such
         a revision is not lagging, so the result is capped at the highest revision in

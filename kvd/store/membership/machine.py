@@ -198,8 +198,7 @@ class ClusterMachine(V2WriteSourceBase):
 
     def apply(self, *, index: int, time_ns: int, body: bytes) -> object:
         """
-        Apply a committed request that changes cluster metadata but not the set of
-        members.
+        Apply a request that changes cluster metadata, but not the set of members.
 
         It publishes a member's name and URLs, or raises the cluster version or feature
         level.

@@ -1,7 +1,4 @@
-"""
-Converts the v3 store's history to the format of the ``key`` bucket in etcd's bbolt
-file.
-"""
+"""Converts the v3 store's history to the ``key`` bucket of etcd's bbolt database."""
 
 from __future__ import annotations
 
@@ -40,8 +37,7 @@ def key_bucket_items(
     with_last_tombstones: bool = False,
 ) -> Iterator[list[Item]]:
     """
-    Yield the store's history as the entries of etcd's ``key`` bucket, in sorted
-    batches.
+    Yield the store's history as entries of etcd's ``key`` bucket, in sorted batches.
 
     Each batch takes about 1 ms to produce, and may be empty.
 

@@ -111,8 +111,7 @@ class ChangeMap:
 
     def free(self, limit: int) -> None:
         """
-        Delete up to ``limit`` changes from an obsolete map, to free its memory
-        gradually.
+        Delete up to ``limit`` changes of an obsolete map, to free memory gradually.
         """
         part = self._parts[-1]
         for _ in range(min(len(part), limit)):

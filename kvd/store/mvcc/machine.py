@@ -336,8 +336,7 @@ class V3:
         self, puts: list[FastPathPut], *, is_txn: bool
     ) -> ApplyResult | Rejection:
         """
-        Apply a put or a put-only transaction that was parsed without the protobuf
-        library.
+        Apply a put or put-only transaction that was parsed without protobuf objects.
 
         This fast path must give the same result as :meth:`_apply_put` or
         :meth:`_apply_txn`.
@@ -1052,8 +1051,7 @@ class V3:
 
     def release_stalled_watcher_history(self) -> None:
         """
-        Stop retaining compacted history for watchers whose clients have stopped
-        reading.
+        Stop retaining compacted history for watchers whose clients are not reading.
 
         Call this about twice a minute. It affects the watchers that have not accepted
         any events since the previous call. Such a watcher is canceled if the history
@@ -1100,10 +1098,7 @@ def _can_apply_without_yielding(keys: int, size: int) -> bool:
 
 
 def _txn_cost_limit(store: Store) -> int:
-    """
-    Return the maximum number of operations plus examined keys that a transaction may
-    have.
-    """
+    """Return the limit on a transaction's cost: its operations plus examined keys."""
     return _TXN_COST_BASE + _TXN_COST_PER_KEY * len(store.live)
 
 

@@ -27,10 +27,7 @@ class RevisionPins:
         self._pins: WeakValueDictionary[int, RevisionPin] = WeakValueDictionary()
 
     def add(self, revision: int) -> RevisionPin:
-        """
-        Protect a revision from garbage collection while the returned object is
-        referenced.
-        """
+        """Keep a revision readable for as long as the returned object is referenced."""
         pin = self._pins.get(revision)
         if pin is None:
             pin = self._pins[revision] = RevisionPin()

@@ -162,8 +162,7 @@ WATCH_COMPACTED: Final = "etcdserver: mvcc: required revision has been compacted
 
 def unsendable_response_error(revision: int, reason: Rejection) -> Rejection:
     """
-    Build the error for a transaction that was applied, but whose response cannot be
-    sent.
+    Build the error for an applied transaction whose response cannot be sent.
 
     :param revision: the revision that the transaction created, or 0 if it changed
         nothing.

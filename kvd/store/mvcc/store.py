@@ -230,8 +230,7 @@ class Store:
 
     def add_to_key_history(self, key: bytes, record: bytes) -> KeyHistory:
         """
-        Move a key's current version into its history, before a put or deletion replaces
-        it.
+        Add a key's current version to its history, before it is replaced or deleted.
         """
         modified = mod_revision_of(record)
         history = self.histories.get(key)

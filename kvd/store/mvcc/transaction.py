@@ -110,8 +110,7 @@ class Transaction:
 
     def _count_keys_and_check_yield(self, keys: int) -> bool:
         """
-        Add to the count of examined keys, and return True if it is time to yield to the
-        reactor.
+        Count examined keys, and return True if it is time to yield to the reactor.
         """
         self._step_keys += keys
         if self._step_keys < STEP_KEYS:

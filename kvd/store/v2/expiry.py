@@ -144,8 +144,7 @@ class ExpiryIndex:
 
     def drain(self) -> Iterator[SortedMap[Any, None]]:
         """
-        Yield the internal maps of an obsolete TTL index, so that they can be freed
-        gradually.
+        Yield the maps of an obsolete TTL index, so that they can be freed gradually.
 
         The index is unusable afterward.
         """

@@ -14,8 +14,10 @@ from kvd.store.v2.tree import File, decode_file_node
 
 BYTES_MAX: Final = 32 << 20
 """
-Size limit of the v2 event history in bytes. A history that is configured to hold very
-many events gets a higher limit, of 1 KiB per event.
+The size limit of the v2 event history in bytes.
+
+A history that is configured to hold very many events gets a higher limit, of 1 KiB per
+event.
 """
 
 # The average size in bytes that the event history allows per event. A history that is

@@ -53,8 +53,7 @@ class DuplicatePermissionError(ValueError):
 
 def grant_permissions(current: Permissions, granted: Permissions | None) -> Permissions:
     """
-    Return the sorted union of two permission sets, or ``current`` if ``granted`` is
-    None.
+    Return the permissions ``current`` plus the key patterns in ``granted``, sorted.
 
     :raises DuplicatePermissionError: if ``current`` already contains a pattern of
         ``granted``.

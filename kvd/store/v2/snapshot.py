@@ -292,8 +292,7 @@ class _ValueDeduplicator:
 
     def forget_events_before(self, index: int) -> None:
         """
-        Stop deduplicating against events before ``index``, which the history has
-        evicted.
+        Forget the values of events before ``index``, which the history has evicted.
         """
         while self._known and next(iter(self._known)) < index:
             self._known.popitem(last=False)

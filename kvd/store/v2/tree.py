@@ -159,10 +159,7 @@ class Directory:
         return child.first_directory() if isinstance(child, DirectoryChain) else child
 
     def get_unexpanded_child(self, name: str) -> StoredNode | None:
-        """
-        Return a child in its stored form: a key, a directory or a
-        :class:`DirectoryChain`.
-        """
+        """Return a child as stored: a key, a directory or a :class:`DirectoryChain`."""
         items = self.items
         if items is not None:
             return items.get(name)
@@ -212,8 +209,7 @@ class Directory:
 
     def split_directory_chain(self, names: list[str]) -> tuple[Directory, int]:
         """
-        Prepare a directory inside a compressed path (:class:`DirectoryChain`) for a
-        write.
+        Make one directory of a compressed path (:class:`DirectoryChain`) writable.
 
         The chain is split in two at the directory where the path ``names`` ends or
         diverges from it.
@@ -247,8 +243,7 @@ class Directory:
 
     def skip_directory_chain(self, names: list[str]) -> tuple[Directory, int] | None:
         """
-        Follow a path through a whole :class:`DirectoryChain` of nested directories at
-        once.
+        Follow a path through all directories of a :class:`DirectoryChain` at once.
 
         :param names: the path's segments, starting with the chain's first directory.
         :returns: the chain's last directory and the number of names that lead to it, or
@@ -272,8 +267,7 @@ class Directory:
         self, name: str, child: Directory, path: str, links: int
     ) -> None:
         """
-        Compress a single-child directory into a :class:`DirectoryChain` during a
-        restore.
+        Compress a restored single-child directory into a :class:`DirectoryChain`.
 
         This happens only if ``child`` can be prepended to an existing chain, or is the
         innermost of at least ``CHAIN_MIN`` nested single-child directories.
@@ -293,8 +287,7 @@ class Directory:
 
     def child_dicts(self) -> Iterator[dict[str, StoredNode]]:
         """
-        Yield the directory's children as one or more dicts of bounded size, keyed by
-        name.
+        Yield the directory's children, by name, in one or more dicts of bounded size.
 
         Use :func:`expand_directory_chain` to convert a child to a plain key or
         directory.
@@ -412,8 +405,7 @@ def _remaining_directory_chain(
     path: str, end: int, made: int, last: Directory
 ) -> Directory | DirectoryChain:
     """
-    Return the inner part of a chain of nested directories, after offset ``end`` of its
-    path.
+    Return the nested directories of a compressed path that follow offset ``end``.
 
     If only the last directory remains, it is returned as a plain directory.
     """

@@ -114,8 +114,7 @@ class WatcherHub:
 
     def notify_removal(self, event: Event, removed: Node) -> None:
         """
-        Queue the event of a deletion or expiry for the watchers of the node and its
-        descendants.
+        Queue a deletion or expiry for the watchers of the node and its descendants.
 
         A streaming watcher of the removed path itself receives the event a second time
         from :meth:`notify`. etcd sends the same duplicate.

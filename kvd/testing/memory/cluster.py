@@ -136,8 +136,7 @@ class InMemory:
 
     def settle(self, seconds: float = 10.0) -> None:
         """
-        Advance virtual time until no messages are in flight, usually a few
-        milliseconds.
+        Advance virtual time by a few milliseconds, until no messages are in flight.
 
         Requests complete unless they are waiting for unreachable members, and writes
         are replicated to all reachable members. This method does not wait for timers.

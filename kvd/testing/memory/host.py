@@ -142,8 +142,7 @@ class Host:
     @property
     def is_serving(self) -> bool:
         """
-        True if the member serves clients, which it does once it has first seen a
-        leader.
+        True if the member serves clients, which it does once it has seen a leader.
         """
         return self.parts is not None and self.parts.site.is_open
 
