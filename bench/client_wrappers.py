@@ -3,8 +3,11 @@ Measures the CPU time that the blocking and asyncio clients add to each call.
 
 All three clients read one key from the same member, one call at a time. They take turns
 in short rounds within one process, so a change in the machine's load affects them
-alike. The result is the median of the differences within each round. The exit status
-is 1 if a wrapper exceeds its budget.
+alike. The result is the median of the differences within each round, with its 95 %
+confidence interval. The exit status is 1 if a median exceeds the budget.
+
+Use an idle machine. Other processes evict a waiting thread's data from the CPU caches,
+which makes every thread switch several times more expensive.
 
     python bench/client_wrappers.py [--rounds N] [--calls N]
 """
@@ -13,7 +16,9 @@ import argparse
 import asyncio
 import sys
 import time
-from statistics import median, quantiles
+from itertools import cycle, islice, permutations
+from math import sqrt
+from statistics import median
 
 from twisted.internet.task import react
 
@@ -38,10 +43,11 @@ async def measure(reactor, url, rounds, calls):
 
     blocking.put("key", "value")
     costs = {"twisted": [], "sync": [], "aio": []}
-    names = list(costs)
+    # Use every order equally often, since each client follows another's cache misses.
+    orders = islice(cycle(permutations(costs)), rounds + 1)
     with asyncio.Runner() as runner:
-        for number in range(rounds + 1):
-            for name in names[number % 3 :] + names[: number % 3]:
+        for number, order in enumerate(orders):
+            for name in order:
                 if name == "twisted":
                     cost = await timed(twisted.get)
                 elif name == "sync":
@@ -53,9 +59,16 @@ async def measure(reactor, url, rounds, calls):
     return costs
 
 
+def median_with_interval(values):
+    """Return the median, and the bounds of its 95 % confidence interval (sign test)."""
+    ordered = sorted(values)
+    outside = max(int((len(ordered) - 1.96 * sqrt(len(ordered))) / 2) - 1, 0)
+    return median(ordered), ordered[outside], ordered[-1 - outside]
+
+
 async def main(reactor):
     parser = argparse.ArgumentParser(description=__doc__.strip().splitlines()[0])
-    parser.add_argument("--rounds", type=int, default=150)
+    parser.add_argument("--rounds", type=int, default=600)
     parser.add_argument("--calls", type=int, default=20)
     options = parser.parse_args()
     with MemberProcess() as member:
@@ -65,8 +78,8 @@ async def main(reactor):
     is_over_budget = False
     for name, values in costs.items():
         added = [ours - theirs for ours, theirs in zip(values, baseline, strict=True)]
-        low, middle, high = quantiles(added)
-        print(f"{name:8} {middle:+4.0f} (quartiles {low:+.0f} and {high:+.0f})")
+        middle, low, high = median_with_interval(added)
+        print(f"{name:8} {middle:+4.0f} (95 %: {low:+.0f} to {high:+.0f})")
         is_over_budget |= middle > BUDGET_MICROSECONDS
     if is_over_budget:
         sys.exit(1)
