@@ -24,6 +24,7 @@ import attrs
 from twisted.internet.defer import (
     CancelledError,
     Deferred,
+    fail,
     gatherResults,
     maybeDeferred,
 )
@@ -158,7 +159,7 @@ class Call(Generic[T]):
     :param start: starts the operation.
     :param is_wait: the operation has no time limit of its own, so closing the client
         cancels it.
-    :param timeout: the seconds after which it is canceled, or None.
+    :param timeout: the seconds after which a wait is canceled, or None.
     :param discard: undoes a result that the caller does not take.
     """
 
@@ -200,19 +201,20 @@ class Call(Generic[T]):
         self._session.thread.submit(self._cancel)
 
     def _run(self) -> None:
+        self._pending = self._wait() if self._is_wait else maybeDeferred(self._start)
+        self._pending.addBoth(self._complete)
+
+    def _wait(self) -> Deferred[T]:
         session = self._session
+        if session.is_closed:
+            return fail(CancelledError())
+        # Only a wait can acquire something that must be released at exit.
         session.thread.retries.add(session.client.retries)
-        self._pending = pending = maybeDeferred(self._start_unless_closed)
-        if self._is_wait:
-            session.waits.add(pending)
+        pending = maybeDeferred(self._start)
+        session.waits.add(pending)
         if self._timeout is not None:
             self._timer = session.client.clock.callLater(self._timeout, pending.cancel)
-        pending.addBoth(self._complete)
-
-    def _start_unless_closed(self) -> Deferred[T]:
-        if self._is_wait and self._session.is_closed:
-            raise CancelledError
-        return self._start()
+        return pending
 
     def _complete(self, outcome: T | Failure) -> None:
         self._session.waits.discard(self._pending)

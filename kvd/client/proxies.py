@@ -81,12 +81,14 @@ class Proxy(Generic[X]):
     def _target(self) -> X:
         raise NotImplementedError
 
-    def _request(self, method: Callable[[X], Deferred[T]]) -> Call[T]:
+    def _request(
+        self, method: Callable[..., Deferred[T]], /, *args: object, **kwargs: object
+    ) -> Call[T]:
         """
         Prepare a call in the reactor thread that is limited by the client's request
         timeouts.
         """
-        return Call(self._session, partial(method, self._target))
+        return Call(self._session, partial(method, self._target, *args, **kwargs))
 
     def _wait(
         self, method: Callable[[X], Deferred[T]], timeout: float | None

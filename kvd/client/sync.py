@@ -76,7 +76,7 @@ def _wrap_request(
     """Wrap a Twisted client method as a blocking method with the same arguments."""
 
     def request(self: proxies.Proxy[Any], /, *args: P.args, **kwargs: P.kwargs) -> T:
-        return _run(self._request(lambda target: method(target, *args, **kwargs)))
+        return _run(self._request(method, *args, **kwargs))
 
     return proxies.copy_signature(request, method)
 

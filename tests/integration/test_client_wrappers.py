@@ -6,6 +6,7 @@ import asyncio
 import gc
 import inspect
 import json
+import os
 import signal
 import socket
 import subprocess
@@ -14,6 +15,8 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from functools import partial
+from pathlib import Path
 
 import pytest
 import uvloop
@@ -255,6 +258,42 @@ def test_one_asyncio_client_serves_several_event_loops(settings):
     asyncio.run(client.put("k", "v"))
     assert uvloop.run(client.get("k")).text == "v"
     asyncio.run(client.close())
+
+
+@pytest.mark.parametrize("runner", [asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
+def test_asyncio_client_keeps_no_descriptors_for_closed_event_loops(settings, runner):
+    async def abandon_a_call():
+        # This call completes after its loop has closed.
+        task = asyncio.create_task(client.barrier("barrier").wait())
+        await client.get("k")
+        assert not task.done()
+
+    def count_pipes():
+        gc.collect()
+        with os.scandir("/proc/self/fd") as entries:
+            return sum(Path(entry.path).is_fifo() for entry in entries)
+
+    client = aio.Client(**settings)
+    runner(client.barrier("barrier").block())
+    before = count_pipes()
+    for _ in range(5):
+        runner(abandon_a_call())
+    runner(client.close())
+    until(lambda: count_pipes() <= before)
+
+
+def test_blocked_event_loop_never_blocks_the_reactor_thread_or_loses_results():
+    async def main():
+        mailbox, delivered = aio._mailbox(asyncio.get_running_loop()), []
+        for number in numbers:
+            mailbox.put(partial(delivered.append, number))
+        done = asyncio.Event()
+        mailbox.put(done.set)
+        await done.wait()
+        return delivered
+
+    numbers = list(range(70_000))  # more than a pipe holds
+    assert asyncio.run(main()) == numbers
 
 
 def test_blocking_client_fails_over_and_logs_an_unreachable_cluster(member, caplog):
