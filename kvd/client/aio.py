@@ -24,13 +24,14 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Generator, Mappi
 from contextlib import suppress
 from contextvars import Context
 from functools import partial
-from typing import Any, Concatenate, Final, ParamSpec, Protocol, Self, TypeVar, cast
+from typing import Any, Concatenate, Final, ParamSpec, Self, TypeVar, Unpack, cast
 
 from twisted.internet.defer import Deferred
 
 from kvd.client import proxies, recipes, v3
 from kvd.client.background import Call
 from kvd.client.errors import Closed, LockLost
+from kvd.client.proxies import MethodWithTimeout, WatchOptions
 from kvd.client.v3.messages import Keys
 
 __all__ = [
@@ -55,7 +56,6 @@ __all__ = [
 
 P = ParamSpec("P")
 T = TypeVar("T")
-T_co = TypeVar("T_co", covariant=True)
 R = TypeVar("R", bound="_Resource[Any]")
 
 
@@ -130,17 +130,15 @@ def _wrap_request(
     return proxies.copy_signature(request, method)
 
 
-class _MethodWithTimeout(Protocol[T_co]):
-    def __call__(self, timeout: float | None = None) -> Coroutine[Any, Any, T_co]: ...
-
-
-def _wrap_with_timeout(method: Callable[[Any], Deferred[T]]) -> _MethodWithTimeout[T]:
+def _wrap_with_timeout(
+    method: Callable[[Any], Deferred[T]],
+) -> MethodWithTimeout[Coroutine[Any, Any, T]]:
     """Wrap a method of the Twisted client as a coroutine, adding a timeout."""
 
     async def wait(self: proxies.Proxy[Any], timeout: float | None = None) -> T:
         return await _run(self._wait(method, timeout))
 
-    return cast(_MethodWithTimeout[T], proxies.copy_signature(wait, method))
+    return cast(MethodWithTimeout[Any], proxies.copy_signature(wait, method))
 
 
 class _Resource(proxies.Resource[T]):
@@ -462,30 +460,13 @@ class Client(proxies.BaseClient):
         """Create a lease of ``ttl`` seconds, and renew it in the background."""
         return Opening(self._open(Lease, lambda client: client.lease(ttl), None))
 
-    def watch(
-        self,
-        keys: Keys,
-        *,
-        after: int | None = None,
-        previous: bool = False,
-        puts: bool = True,
-        deletes: bool = True,
-        relist: bool = True,
-    ) -> Watch:
+    def watch(self, keys: Keys, **options: Unpack[WatchOptions]) -> Watch:
         """
-        Create a watch; see :meth:`kvd.client.v3.Client.watch`.
+        Create a watch, with the options of :meth:`kvd.client.v3.Client.watch`.
 
         Without ``after``, it starts at ``async with`` or with the first iteration.
         """
-        watch = self._target.watch(
-            keys,
-            after=after,
-            previous=previous,
-            puts=puts,
-            deletes=deletes,
-            relist=relist,
-        )
-        return Watch(self._session, watch)
+        return Watch(self._session, self._target.watch(keys, **options))
 
     def lock(
         self,

@@ -15,7 +15,16 @@ import weakref
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
-from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar
+from typing import (
+    Any,
+    Concatenate,
+    Generic,
+    ParamSpec,
+    Protocol,
+    Self,
+    TypedDict,
+    TypeVar,
+)
 
 import attrs
 from twisted.internet.defer import Deferred, succeed
@@ -31,6 +40,7 @@ from kvd.client.v3.messages import Keys
 
 P = ParamSpec("P")
 T = TypeVar("T")
+T_co = TypeVar("T_co", covariant=True)
 X = TypeVar("X")
 F = TypeVar("F", bound=Callable[..., object])
 R = TypeVar("R", bound="Resource[Any]")
@@ -40,6 +50,22 @@ Live = TypeVar("Live", bound=recipes.ConfigWatcher[Any] | recipes.Instances)
 AnyRecipe = TypeVar("AnyRecipe", bound="Recipe[Any]")
 
 _INHERITED = "it was created before a fork, and belongs to the parent process"
+
+
+class MethodWithTimeout(Protocol[T_co]):
+    """The type of a bound method whose only argument is a timeout."""
+
+    def __call__(self, timeout: float | None = None) -> T_co: ...
+
+
+class WatchOptions(TypedDict, total=False):
+    """The keyword arguments of :meth:`kvd.client.v3.Client.watch`."""
+
+    after: int | None
+    previous: bool
+    puts: bool
+    deletes: bool
+    relist: bool
 
 
 def copy_signature(
@@ -164,11 +190,7 @@ class BaseClient(Proxy[v3.Client]):
 
     def _close(self) -> Call[None]:
         session = self._session
-
-        def start() -> Deferred[None]:
-            return run_shielded(session.close())
-
-        return Call(session, start)
+        return Call(session, lambda: run_shielded(session.close()))
 
     def _pages(self, keys: Keys, page: int) -> Iterator[Call[v3.Listing | None]]:
         """

@@ -19,9 +19,9 @@ from typing import (
     Any,
     Concatenate,
     ParamSpec,
-    Protocol,
     Self,
     TypeVar,
+    Unpack,
     cast,
 )
 
@@ -30,6 +30,7 @@ from twisted.internet.defer import Deferred
 from kvd.client import proxies, recipes, v3
 from kvd.client.background import Call
 from kvd.client.errors import Closed
+from kvd.client.proxies import MethodWithTimeout, WatchOptions
 from kvd.client.v3.messages import Keys
 
 __all__ = [
@@ -52,7 +53,6 @@ __all__ = [
 
 P = ParamSpec("P")
 T = TypeVar("T")
-T_co = TypeVar("T_co", covariant=True)
 
 
 def _run(call: Call[T]) -> T:
@@ -81,17 +81,13 @@ def _wrap_request(
     return proxies.copy_signature(request, method)
 
 
-class _MethodWithTimeout(Protocol[T_co]):
-    def __call__(self, timeout: float | None = None) -> T_co: ...
-
-
-def _wrap_with_timeout(method: Callable[[Any], Deferred[T]]) -> _MethodWithTimeout[T]:
+def _wrap_with_timeout(method: Callable[[Any], Deferred[T]]) -> MethodWithTimeout[T]:
     """Wrap an argumentless Twisted client method as a blocking one with a timeout."""
 
     def wait(self: proxies.Proxy[Any], timeout: float | None = None) -> T:
         return _run(self._wait(method, timeout))
 
-    return cast(_MethodWithTimeout[T], proxies.copy_signature(wait, method))
+    return cast(MethodWithTimeout[T], proxies.copy_signature(wait, method))
 
 
 class _Resource(proxies.Resource[T]):
@@ -358,26 +354,15 @@ class Client(proxies.BaseClient):
         self,
         keys: Keys,
         *,
-        after: int | None = None,
-        previous: bool = False,
-        puts: bool = True,
-        deletes: bool = True,
-        relist: bool = True,
         timeout: float | None = None,
+        **options: Unpack[WatchOptions],
     ) -> Stream[v3.Change]:
         """
-        Start a watch; see :meth:`kvd.client.v3.Client.watch`.
+        Start a watch, with the options of :meth:`kvd.client.v3.Client.watch`.
 
         :param timeout: limits only the start, not the wait for changes.
         """
-        watch = self._target.watch(
-            keys,
-            after=after,
-            previous=previous,
-            puts=puts,
-            deletes=deletes,
-            relist=relist,
-        )
+        watch = self._target.watch(keys, **options)
         _run(self._wait(lambda _: watch.start(), timeout))
         return Stream(self._session, watch)
 
