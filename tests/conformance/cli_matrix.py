@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import quote
 
+from kvd.cli.kvctl.errors import V2_DISABLED_HINT
 from tests.conformance.programs import LONG_TIMEOUTS, PROGRAMS, CommandResult
 from tests.servers import (
     Implementation,
@@ -125,6 +126,7 @@ class CliMatrix:
         text = _TTL.sub(lambda found: found[1] + str(_round_ttl(int(found[2]))), text)
         text = CONNECTION_ERROR.sub(r"\1\2<connection>", text)
         text = BAD_SYNTAX.sub("<bad syntax>", text)
+        text = text.replace(f"hint: {V2_DISABLED_HINT}\n", "")
         return _GUESS.sub("", _TIME.sub("<time>", text))
 
     def difference(

@@ -7,6 +7,7 @@ import shlex
 
 import pytest
 
+from kvd.cli.kvctl.errors import NOT_JSON, V2_DISABLED_HINT
 from tests.conformance.cli_matrix import BAD_SYNTAX
 from tests.conformance.misbehaving import PLAIN, misbehaving_server
 from tests.conformance.programs import (
@@ -205,6 +206,8 @@ DEBUG = [
     ("--debug member remove 1", 1),
 ]
 
+V2_NOT_FOUND = f"{NOT_JSON}\nhint: {V2_DISABLED_HINT}"
+
 
 def run_command(
     server: Server, program: Program, command: str, stdin: str = ""
@@ -212,7 +215,8 @@ def run_command(
     """Run a command, and return its exit status and all of its output."""
     words = [*LONG_TIMEOUTS, "--no-sync", "--endpoints", server.url]
     done = program([*words, *shlex.split(command)], stdin.encode(), {})
-    output = f"{done.out}--- stderr\n{BAD_SYNTAX.sub('<bad syntax>', done.err)}"
+    errors = BAD_SYNTAX.sub("<bad syntax>", done.err)
+    output = f"{done.out}--- stderr\n{errors.replace(V2_NOT_FOUND, '<bad syntax>')}"
     return done.status, output.replace(server.url, "<server>")
 
 
@@ -269,6 +273,9 @@ def test_invalid_server_responses_are_handled_like_etcdctl(command):
                 program([*LONG_TIMEOUTS, *words], b"", {})
                 for program in PROGRAMS.values()
             )
+            # kvctl has one message for all commands that need a missing v2 API.
+            if how == "404" and command not in ("member list", "cluster-health"):
+                theirs = theirs._replace(err=f"{V2_NOT_FOUND}\n")
             # The tools have different messages for invalid JSON.
             if re.search("json: cannot|invalid character|end of JSON", theirs.err):
                 theirs = theirs._replace(err=ours.err)
@@ -281,9 +288,6 @@ def test_invalid_server_responses_are_handled_like_etcdctl(command):
             # Only kvctl says which credentials the member list needs.
             if how in ("401", "403") and command in ("member list", "cluster-health"):
                 assert "this command needs a v3 user" in ours.err
-                theirs = theirs._replace(err=ours.err)
-            # kvctl reports the v3 failure if neither API is found.
-            if how == "404" and "404 page not found" in ours.err:
                 theirs = theirs._replace(err=ours.err)
             # etcdctl takes any JSON object for an empty member list, and succeeds.
             if command == "member list" and theirs == (0, "", ""):

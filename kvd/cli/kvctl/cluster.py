@@ -14,12 +14,15 @@ from kvd.cli.kvctl.errors import (
     EndpointFailed,
     InvalidResponse,
     NoEndpoints,
+    V2Disabled,
 )
 from kvd.cli.kvctl.member_list import MEMBERS_PATH, parse_members
 from kvd.cli.kvctl.transport import JSON, EndpointResponse, HttpTransport, Request
 
 ENDPOINTS_MAX: Final = 1024
 """Maximum number of endpoints, given or discovered."""
+# The paths that every v2 server has. /v2/import, for example, exists only in kvd.
+_V2_PATHS: Final = ("/v2/keys", "/v2/auth", MEMBERS_PATH)
 _LEARNER_ERROR: Final = "rpc not supported for learner"
 
 Shuffle = Callable[[Sequence[Endpoint]], Sequence[Endpoint]]
@@ -90,6 +93,7 @@ class Cluster:
             command. By default, this request gets the whole command timeout.
         :raises ClusterError: if there is no such response. :class:`AllEndpointsFailed`
             lists each endpoint's error.
+        :raises V2Disabled: if the request needs the v2 API, and the endpoint lacks it.
         """
         if not self._endpoints:
             raise NoEndpoints
@@ -110,6 +114,9 @@ class Cluster:
                 failures.append(failure)
             else:
                 self._preferred_index = attempt % count
+                is_v2 = request.target.startswith(_V2_PATHS)
+                if is_v2 and documents.is_unknown_path(response.status, response.body):
+                    raise V2Disabled
                 return response
         raise AllEndpointsFailed(failures)
 

@@ -13,6 +13,7 @@ from kvd.cli.kvctl.errors import (
     ClusterError,
     CommandError,
     InvalidResponse,
+    V2Disabled,
 )
 from kvd.cli.kvctl.transport import EndpointResponse
 
@@ -93,6 +94,11 @@ class ErrorResponse(InvalidResponse):
         self.status = status
 
 
+def is_unknown_path(status: int, body: bytes) -> bool:
+    """Return whether a response is a 404 from outside the APIs, which send JSON."""
+    return status == HTTPStatus.NOT_FOUND and b"{" not in body
+
+
 def check_status(response: EndpointResponse, *expected: int) -> None:
     """
     Raise :class:`ErrorResponse` if the status is unexpected.
@@ -133,6 +139,6 @@ def to_command_error(
     """
     if isinstance(error, ErrorResponse) and error.status == HTTPStatus.UNAUTHORIZED:
         hint = "use --username to authenticate as a v2 user with the root role"
-    elif "404 page not found" in str(error):
+    elif isinstance(error, V2Disabled):
         hint = V2_DISABLED_HINT
     return CommandError(f"{prefix}{error}", hint=hint)

@@ -40,8 +40,8 @@ class CommandError(KvdError):
 
     :ivar text: the message for standard error, without a trailing newline.
     :ivar status: the process's exit status.
-    :ivar hint: advice for the user. It is printed only on a terminal, so that scripts
-        see the same output as from etcdctl.
+    :ivar hint: advice for the user. Except for ``V2_DISABLED_HINT``, it is printed only
+        on a terminal, so that scripts see the same output as from etcdctl.
     """
 
     def __init__(self, text: str, status: int = BAD_ARGUMENTS, hint: str = "") -> None:
@@ -146,6 +146,13 @@ V2_DISABLED_HINT: Final = "if the v2 API is disabled on the server, use kvctl --
 EMPTY_BODY: Final = "client: response body is empty"
 
 
+class V2Disabled(InvalidResponse):
+    """The endpoint does not serve the v2 API. The message is etcdctl's."""
+
+    def __init__(self) -> None:
+        super().__init__(NOT_JSON)
+
+
 class KeysApiError(KvdError):
     """
     The v2 keys API returned an error.
@@ -167,7 +174,8 @@ def etcdctl_error(error: KvdError, status: int = SERVER_ERROR) -> CommandError:
     )
     text = f"Error:  {message}"
     if not isinstance(error, AllEndpointsFailed):
-        return CommandError(text, status, V2_DISABLED_HINT if NOT_JSON in text else "")
+        hint = V2_DISABLED_HINT if isinstance(error, V2Disabled) else ""
+        return CommandError(text, status, hint)
     return CommandError(
         f"{text}\n{error.detail}", status, format_failure_hints(error.failures)
     )

@@ -14,7 +14,12 @@ from typing import Any, Final, TypeAlias
 from kvd.cli.kvctl.cluster import Cluster
 from kvd.cli.kvctl.cluster_access import build_settings, connect
 from kvd.cli.kvctl.command import Context
-from kvd.cli.kvctl.documents import ErrorResponse, parse_object, text_field
+from kvd.cli.kvctl.documents import (
+    ErrorResponse,
+    is_unknown_path,
+    parse_object,
+    text_field,
+)
 from kvd.cli.kvctl.errors import (
     ClusterError,
     CommandError,
@@ -245,6 +250,8 @@ def _parse_response(body: bytes, status: int) -> Message:
             "certificate that has a common name; pass --user and a certificate without "
             "one, or use etcdctl"
         )
+    if is_unknown_path(status, body):
+        raise InvalidResponse(f"unexpected status code {status}")
     document = parse_object(body, _convert_int64_strings)
     error = document.get("error")
     if status != 200 or error is not None:

@@ -16,7 +16,12 @@ from typing import Final, TypeVar
 from kvd.cli.kvctl import documents
 from kvd.cli.kvctl.cluster import Cluster
 from kvd.cli.kvctl.documents import ErrorResponse
-from kvd.cli.kvctl.errors import AllEndpointsFailed, ClusterError, InvalidResponse
+from kvd.cli.kvctl.errors import (
+    AllEndpointsFailed,
+    ClusterError,
+    InvalidResponse,
+    V2Disabled,
+)
 from kvd.cli.kvctl.gateway import Gateway, Message, is_auth_error
 from kvd.cli.kvctl.member_list import MEMBERS_PATH, parse_member, parse_members
 from kvd.cli.kvctl.node import encode_json
@@ -113,7 +118,7 @@ class Membership:
             failure = error
         try:
             return through_v2()
-        except _V2Disabled:
+        except V2Disabled:
             pass
         except ClusterError as error:
             # Both APIs failed. Report the v3 error if it is a valid API response,
@@ -161,16 +166,11 @@ class Membership:
         response = self.cluster.send(request, deadline=self._deadline)
         if response.status == HTTPStatus.NO_CONTENT and method in ("PUT", "DELETE"):
             return {}
-        if response.status == HTTPStatus.NOT_FOUND and b"{" not in response.body:
-            raise _V2Disabled
         if method == "GET":
             documents.check_status(response, 200)
-        documents.check_status_with_message(response, (200, 201))
+        else:
+            documents.check_status_with_message(response, (200, 201))
         return documents.parse_object(response.body)
-
-
-class _V2Disabled(Exception):
-    """The endpoint does not serve the v2 API."""
 
 
 def _id_field(member: Member) -> dict[str, str]:

@@ -12,7 +12,12 @@ from typing import TYPE_CHECKING, Final, NoReturn
 from kvd import __version__
 from kvd.cli.kvctl.command import Command, Context, format_help
 from kvd.cli.kvctl.documents import to_command_error
-from kvd.cli.kvctl.errors import BAD_ARGUMENTS, ClusterError, CommandError
+from kvd.cli.kvctl.errors import (
+    BAD_ARGUMENTS,
+    V2_DISABLED_HINT,
+    ClusterError,
+    CommandError,
+)
 from kvd.cli.kvctl.flags import GLOBAL_FLAGS, FlagValue, move_flags_to_front, parse
 from kvd.cli.kvctl.streams import Streams, process_streams
 from kvd.cli.kvctl.table import HELP, HELP_FLAG, PROGRAM
@@ -128,7 +133,8 @@ def _run_and_report_errors(run: Callable[[], int], streams: Streams) -> int:
     except (CommandError, ClusterError) as error:
         failure = error if isinstance(error, CommandError) else to_command_error(error)
         streams.warn(failure.text)
-        if failure.hint and streams.err.isatty():
+        # etcdctl's message for a disabled v2 API is misleading, also in a script's log.
+        if failure.hint == V2_DISABLED_HINT or (failure.hint and streams.err.isatty()):
             streams.warn(f"hint: {failure.hint}")
         return failure.status
     except KeyboardInterrupt:

@@ -87,7 +87,8 @@ def test_last_working_endpoint_is_tried_first(transport):
 
 def test_status_below_500_does_not_cause_failover(transport):
     transport.responses = {A: 404}
-    assert cluster(transport, A, B).send(Request("GET", "/x")).status == 404
+    for path in ("/x", "/v2/import"):
+        assert cluster(transport, A, B).send(Request("GET", path)).status == 404
 
 
 def test_error_lists_every_failed_endpoint(transport):

@@ -123,7 +123,7 @@ def test_health_command_fails_if_the_member_list_is_unavailable():
     )
     result = run("cluster-health", (404, b""), (404, b""))
     assert result.status == 4
-    assert result.err == "Error:  the response is not valid JSON: b''\n"
+    assert result.err == "Error:  unexpected status code 404\n"
 
 
 def interrupted_after(rounds, pauses):

@@ -1,4 +1,4 @@
-"""Tests for hints, which appear on a terminal but not in a script's output."""
+"""Tests for hints, most of which appear on a terminal but not in scripts."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from kvd.cli.kvctl import program
 from kvd.cli.kvctl.errors import EndpointFailed, format_failure_hints
 from kvd.cli.kvctl.program import suggest_command
 from kvd.cli.kvctl.streams import Streams
+from kvd.cli.kvctl.transport import EndpointResponse, HttpTransport
 
 
 class Terminal(io.StringIO):
@@ -42,6 +43,28 @@ def test_terminal_hint_lists_endpoints_and_their_errors():
         assert f"  http://127.0.0.1:{port}: connection refused\n" in hint
     assert hint.count("check that a member is running") == 1
     assert "KVCTL_ENDPOINTS" not in hint
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        *(f"{verb} /a" for verb in ("get", "ls", "rm", "watch", "mkdir", "rmdir")),
+        *(f"{verb} /a" for verb in ("setdir", "updatedir")),
+        *(f"{verb} /a 1" for verb in ("set", "mk", "update")),
+        "exec-watch /a -- true",
+        "export -",
+        "user list",
+        "role add r",
+        "auth enable",
+    ],
+)
+@pytest.mark.parametrize("stream", [io.StringIO, Terminal])
+def test_v2_command_always_suggests_api_3_if_v2_is_disabled(line, stream, monkeypatch):
+    not_found = EndpointResponse("http://m1", 404, {}, b"404 page not found\n")
+    monkeypatch.setattr(HttpTransport, "send", lambda *_: not_found)
+    status, err = run_with_stderr(*line.split(), err=stream())
+    assert status != 0
+    assert err.endswith("use kvctl --api 3\n")
 
 
 def test_v2_endpoint_without_scheme_gets_a_hint():

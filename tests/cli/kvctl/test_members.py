@@ -42,6 +42,12 @@ def test_member_list_prints_the_members_but_exits_nonzero_if_there_is_no_leader(
     assert result.err.startswith("Failed to get leader:")
 
 
+@pytest.mark.parametrize("line", ["member list", "member add two http://b:1"])
+def test_member_command_reports_the_404_if_neither_api_is_served(line):
+    result = run(line, NOT_SERVED, NOT_SERVED)
+    assert (result.err, result.hint) == ("unexpected status code 404\n", "")
+
+
 def test_member_list_logs_in_only_if_the_server_requires_it():
     context = make_context(
         "member list", NO_USER, {"token": "t"}, BOTH, {"leader": "1"}

@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from kvd.cli.kvctl.errors import NOT_JSON
 from tests.cli.kvctl.fake_transport import run
 
 GONE = (404, {"message": "auth: User ann does not exist."})
@@ -43,8 +44,8 @@ def test_user_get_shows_the_user_with_its_roles(roles, shown):
     [
         (GONE, "auth: User ann does not exist."),
         ((401, {"message": "Insufficient credentials"}), "Insufficient credentials"),
-        ((404, b"404 page\n"), "the response is not valid JSON: b'404 page\\n'"),
-        ((404, b"Not here"), "the response is not valid JSON: b'Not here'"),
+        ((404, b"404 page\n"), NOT_JSON),
+        ((400, b"Not here"), "the response is not valid JSON: b'Not here'"),
         ((400, {}), ""),
         ((400, {"message": 5}), "response field message is not of type string: 5"),
         (
@@ -108,7 +109,7 @@ def test_user_passwd_changes_the_password(found):
     ("response", "message"),
     [
         (GONE, "auth: User ann does not exist."),
-        ((404, b""), "the response is not valid JSON: b''"),
+        ((404, b""), NOT_JSON),
         ((401, {"message": "Insufficient credentials"}), "Insufficient credentials"),
     ],
 )

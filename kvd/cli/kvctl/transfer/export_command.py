@@ -16,6 +16,7 @@ from kvd.cli.kvctl.errors import (
     ClusterError,
     CommandError,
     InvalidResponse,
+    V2Disabled,
     etcdctl_error,
 )
 from kvd.cli.kvctl.gateway import ERROR, as_bytes
@@ -56,7 +57,8 @@ def run(context: Context) -> None:
         with _open_output(context, path) as write:
             count, lossy = _write_records(context, write, header, records)
     except (ClusterError, ClientError) as error:
-        if isinstance(error, InvalidResponse) and not is_v3:
+        is_invalid = isinstance(error, InvalidResponse)
+        if is_invalid and not is_v3 and not isinstance(error, V2Disabled):
             hint = "kvctl: try --piecewise, which reads one directory per request"
             raise CommandError(f"{error}\n{hint}", SERVER_ERROR) from None
         raise etcdctl_error(error, ERROR if is_v3 else SERVER_ERROR) from None
