@@ -64,7 +64,10 @@ def _download(context: Context, what: str) -> _BackupDownload:
     request = Request("GET", f"/backup/{what}", long_poll=True, streamed=True)
     response = context.connect(sync=False).send(request)
     if response.status != 200:
-        advice = {401: "; pass --user", 404: "; this needs kvd 1.1 or later"}
+        advice = {
+            401: "; pass --user",
+            404: "; this needs kvd 1.1 or later. For etcd, use etcdctl snapshot save",
+        }
         reason = response.body.decode(errors="replace").strip()
         raise CommandError(f"Error: {reason}{advice.get(response.status, '')}")
     # The stream's last line is "end". The transport raises an error if the connection

@@ -24,6 +24,12 @@ def run_with_stderr(*words, err):
     return status, streams.err.getvalue()
 
 
+@pytest.fixture
+def nothing_is_served(monkeypatch):
+    not_found = EndpointResponse("http://m1", 404, {}, b"404 page not found\n")
+    monkeypatch.setattr(HttpTransport, "send", lambda *_: not_found)
+
+
 UNREACHABLE = ("--endpoints", "http://127.0.0.1:1,http://127.0.0.1:2", "get", "/a")
 
 
@@ -59,12 +65,25 @@ def test_terminal_hint_lists_endpoints_and_their_errors():
     ],
 )
 @pytest.mark.parametrize("stream", [io.StringIO, Terminal])
-def test_v2_command_always_suggests_api_3_if_v2_is_disabled(line, stream, monkeypatch):
-    not_found = EndpointResponse("http://m1", 404, {}, b"404 page not found\n")
-    monkeypatch.setattr(HttpTransport, "send", lambda *_: not_found)
+@pytest.mark.usefixtures("nothing_is_served")
+def test_v2_command_always_suggests_api_3_if_v2_is_disabled(line, stream):
     status, err = run_with_stderr(*line.split(), err=stream())
     assert status != 0
     assert err.endswith("use kvctl --api 3\n")
+
+
+@pytest.mark.parametrize(
+    ("line", "advice"),
+    [("history /a", "not a kvd member"), ("backup save b", "etcdctl snapshot save")],
+)
+@pytest.mark.usefixtures("nothing_is_served")
+def test_kvd_only_command_explains_why_it_fails_against_etcd(
+    line, advice, tmp_path, monkeypatch
+):
+    monkeypatch.chdir(tmp_path)
+    status, err = run_with_stderr("--api", "3", *line.split(), err=io.StringIO())
+    assert status == 1
+    assert advice in err
 
 
 def test_v2_endpoint_without_scheme_gets_a_hint():

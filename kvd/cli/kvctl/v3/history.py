@@ -9,7 +9,12 @@ from urllib.parse import urlencode
 from kvd.base.gocompat.strings import printable
 from kvd.cli.kvctl.cluster_access import are_endpoints_given
 from kvd.cli.kvctl.command import Context, align_columns
-from kvd.cli.kvctl.documents import list_field, parse_object, text_field
+from kvd.cli.kvctl.documents import (
+    is_unknown_path,
+    list_field,
+    parse_object,
+    text_field,
+)
 from kvd.cli.kvctl.endpoint import parse_endpoint
 from kvd.cli.kvctl.errors import ClusterError, CommandError
 from kvd.cli.kvctl.gateway import Message
@@ -40,6 +45,8 @@ def run(context: Context) -> None:
             response = cluster.transport.send(
                 parse_endpoint(url), request, cluster.deadline()
             )
+            if is_unknown_path(response.status, response.body):
+                return {"error": "not a kvd member, or its web UI is disabled"}
             return parse_object(response.body)
         except ClusterError as problem:
             return {"error": str(problem)}
