@@ -92,7 +92,7 @@ class CorruptionCheck:
                 self._submit(NAME, CHECK_REQUEST)
 
     def stop(self) -> None:
-        """Cancel the checksum computation, if one is running."""
+        """Cancel the computation of this member's state checksum, if one is running."""
         if self._step_call is not None:
             self._step_call.cancel()
             self._step_call = None
@@ -103,7 +103,8 @@ class CorruptionCheck:
         """
         Reset for a new corruption check, and start computing this member's checksum.
 
-        If a snapshot install discarded the check, there is nothing to compute.
+        There is nothing to compute if a snapshot from the leader has replaced the state
+        since the check was requested.
         """
         checksums = self._checksums
         self.stop()
@@ -135,7 +136,7 @@ class CorruptionCheck:
     # -- Comparing the checksums -------------------------------------------------------
 
     def _compare_checksums(self) -> None:
-        """Compare this member's checksum with the checksums reported so far."""
+        """Compare this member's state checksum with those that peers have reported."""
         reports = self._checksums.by_member
         self.index = self._request_index
         for member_id, checksum in reports.items():

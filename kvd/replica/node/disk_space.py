@@ -1,4 +1,9 @@
-"""Rejects proposals when disk space is low, depending on the type of proposal."""
+"""
+Rejects proposals when disk space is low.
+
+Proposals that add data are rejected first. Deletes and other requests that help the
+cluster recover are accepted for longer.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +25,10 @@ from kvd.store.v2.commands import Op, decode_command
 
 _log: Final = Logger(__name__)
 MEMBERSHIP: Final = "membership"
-"""Used in place of a state machine name when the proposal is a membership change."""
+"""
+The key under which membership changes are looked up in the table of disk space
+requirements. Other proposals use the name of their state machine.
+"""
 
 _ENTRY_BYTES: Final = 200
 """The approximate WAL overhead of a proposal, in addition to its body."""
@@ -30,29 +38,28 @@ class RequiredSpace(Enum):
     """
     How much disk space must be free for a proposal to be accepted.
 
-    Each value is the number by which ``disk-reserve-bytes`` is divided.
+    Each value is a divisor of the ``disk-reserve-bytes`` option: 2 means half of it.
     """
 
     FULL = 1
-    """All of ``disk-reserve-bytes`` must be free. For proposals that add data."""
+    """Proposals that add data need all of ``disk-reserve-bytes`` to be free on disk."""
 
     HALF = 2
     """
-    Half of ``disk-reserve-bytes``, at most 32 MiB, must be free. For proposals that
-    free space or keep existing clients working.
+    Proposals that free space or keep existing clients working need only half of
+    ``disk-reserve-bytes``, at most 32 MiB, to be free on disk.
     """
 
     QUARTER = 4
     """
-    A quarter of ``disk-reserve-bytes``, at most 16 MiB, must be free. For proposals
-    that help operators recover, and that clients cannot repeat indefinitely.
+    Proposals that help operators recover, and that clients cannot repeat indefinitely,
+    need only a quarter of ``disk-reserve-bytes``, at most 16 MiB, to be free on disk.
     """
 
     NOTHING = 0
     """
-    No free disk space is required.
-
-    For proposals that a member makes only once per restart or election.
+    Proposals that a member makes only once per restart or election are accepted
+    regardless of the free disk space.
     """
 
 
@@ -92,8 +99,8 @@ REQUIRED_SPACE_BY_PROPOSAL: Final[dict[tuple[str, str], RequiredSpace]] = {
     ("v3", "lease_grant"): _FULL,
     ("v3", "lease_revoke"): _HALF,
     ("v3", "lease_checkpoint"): _FULL,
-    # Renewing a lease requires clearing its checkpointed remaining TTL, so that must
-    # work on a nearly full disk.
+    # Renewing a lease proposes a lease checkpoint that clears its stored remaining TTL.
+    # Allow that on a nearly full disk, so that clients keep their leases.
     ("v3", "lease_checkpoint cleared"): _QUARTER,
     ("v3", "alarm"): _HALF,
     ("v3", "auth_enable"): _HALF,
@@ -110,15 +117,16 @@ REQUIRED_SPACE_BY_PROPOSAL: Final[dict[tuple[str, str], RequiredSpace]] = {
     ("v3", "issue_token"): _HALF,
 }
 """
-The free disk space required for each state machine and proposal type. Unlisted
-proposals require the whole reserve.
+The free disk space that a proposal needs, by state machine and proposal type. Unlisted
+proposals need all of ``disk-reserve-bytes`` to be free.
 """
 
 
 def _proposal_kind(machine: str, body: bytes) -> str:
     """
-    Return a proposal's type, as named in :data:`REQUIRED_SPACE_BY_PROPOSAL`.
+    Classify a proposal, for example as "put" or "SET", to look up its required space.
 
+    :returns: the name used in :data:`REQUIRED_SPACE_BY_PROPOSAL`.
     :raises RequestError: the body cannot be decoded (``DecodeError`` for v3).
     """
     if machine == "cluster":
@@ -197,9 +205,9 @@ class DiskSpaceGuard:
         """
         Return whether the disk has space for a snapshot of ``size`` bytes.
 
-        A snapshot must normally leave ``disk-reserve-bytes`` free. If space is already
-        below that, it may use most of the reserve, which the growing WAL would
-        otherwise fill.
+        A snapshot must normally leave ``disk-reserve-bytes`` free. If less than that is
+        free already, the snapshot may use most of the rest. Without a snapshot the WAL
+        could not be compacted, and would fill the disk anyway.
         """
         required = self._reserve_bytes
         if self.is_low:

@@ -71,13 +71,15 @@ APPLY_SECONDS: Final = 0.01
 """The time budget for applying entries in one reactor iteration."""
 
 WATCHERS_FIRST_SECONDS: Final = 1.0
-"""The longest time that applying entries is held back for watchers to catch up."""
+"""How long the driver may pause applying Raft entries so that watchers can catch up."""
 
 UNPUBLISHED_ENTRIES_MAX: Final = 500
-"""Roughly how many applied entries may have watch events that are not delivered yet."""
+"""
+Applying pauses once about this many applied entries have undelivered watch events.
+"""
 
 UNPUBLISHED_BYTES_MAX: Final = 8 << 20
-"""The size limit of the applied entries whose watch events are not delivered yet."""
+"""Applying pauses once the entries with undelivered watch events reach this size."""
 
 FAN_OUT_SECONDS_PER_ENTRY: Final = 0.002
 """
@@ -102,15 +104,16 @@ The in-memory log can hold gigabytes, and freeing it at once would block the rea
 
 UNARCHIVED_BYTES_MAX: Final = 32 << 20
 """
-The most bytes of entries kept in memory after a snapshot for the continuous backup.
+The most bytes of Raft entries that are kept in memory after a snapshot because the
+continuous backup has not uploaded them yet.
 
-If more than this has yet to be uploaded, the log is compacted regardless.
+If the backup is further behind, the Raft log is compacted regardless.
 """
 
 RESTORE_CHUNK_BYTES: Final = 1 << 20
 
-# An entry that takes longer to apply counts as slow. This is etcd's default for
-# warning-apply-duration.
+# An entry that takes longer than this to apply is counted in the slow apply metric. The
+# value is etcd's default for warning-apply-duration.
 _SLOW_APPLY_SECONDS: Final = 0.1
 
 
@@ -163,19 +166,19 @@ class Driver:
         # left.
         self._iteration_call: IDelayedCall | None = None
         self._saving: PersistRequest | None = None
-        # Set while :meth:`stop` waits for a WAL write.
+        # Fires when the WAL write in flight completes. Set only while stop() waits.
         self._save_finished: Deferred[None] | None = None
         self._saving_since = 0.0
         self._restoring: Deferred[None] | None = None
-        # The Raft index up to which in-memory entries still have to be freed.
+        # The target index of a Raft log compaction that is being done in batches, or 0.
         self._compact_to = 0
         self._leader = 0
         # The deadline for applying entries in the current run of the Ready loop.
         self._apply_until = 0.0
-        # The state of a long-running Raft entry that is only partly applied. It holds
-        # the generator that continues applying the entry in the next reactor iteration.
+        # The intermediate result of a long-running Raft entry that is only partly
+        # applied. It holds the generator that resumes the work in the next iteration.
         self._unfinished: ApplyResult | None = None
-        # Time spent so far on the entry that is being applied incrementally.
+        # The time spent so far on a Raft entry that takes several iterations to apply.
         self._unfinished_seconds = 0.0
         # The number of entries that took more than _SLOW_APPLY_SECONDS to apply.
         self.slow_applies = 0
@@ -184,10 +187,10 @@ class Driver:
         self._fan_out_pause: IDelayedCall | None = None
         # Watchers have received all events up to this Raft index.
         self._notified_index = 0
-        # The last time at which every committed entry had been applied.
+        # The most recent time at which the applied index had reached the commit index.
         self._applied_all_at = 0.0
-        # The results of applied membership changes that removed a voter. They are
-        # withheld from clients until the removed member can safely shut down; see
+        # The results of applied membership changes that removed a voter. Clients
+        # receive them only once the removed member can safely shut down; see
         # acknowledge_member_removals.
         self._withheld_removals: list[tuple[RequestId, AppliedResult]] = []
         self.wal_write_count = 0  # The number of completed WAL writes.
@@ -225,7 +228,8 @@ class Driver:
                 error,
                 StorageError | StateDiverged | DataLost | EntriesLost | UpgradeRequired,
             ):
-                # These errors are not bugs in kvd, so a traceback would not help.
+                # These errors are caused by the disk, the data or the installed
+                # version, not by a bug in kvd, so log them without a traceback.
                 _log.critical("fatal error: {error}", error=error)
             else:
                 _log.failure(
@@ -294,9 +298,9 @@ class Driver:
         self._run_ready_loop(may_propose)
         if self.raft.leader != self._leader and not self.stopped:
             self._leader = self.raft.leader
-            # Propose the requests that were waiting for a leader before running the
-            # leader change callbacks, so that they precede the callbacks' own
-            # proposals.
+            # The leader has changed. Propose the requests that were waiting for a
+            # leader first, so that they precede anything the leader change callbacks
+            # propose.
             self._run_ready_loop(may_propose)
             self._callbacks.leader_changed(self._leader)
         if self.raft.applied_index == self.raft.commit:
@@ -336,7 +340,7 @@ class Driver:
 
     def _handle_ready(self, ready: Ready) -> None:
         for notice in ready.notices:
-            # Skip leader changes, which the node logs from its leader_changed callback.
+            # Do not log leader changes here, because the node logs them itself.
             if notice.kind != "leader_changed":
                 self._log_raft_event(notice)
         if ready.messages:
@@ -393,7 +397,7 @@ class Driver:
         self._run_iteration()
 
     def on_failure(self, failure: Failure) -> None:
-        """Stop the driver with a fatal ``Failure``; usable as an errback."""
+        """Log a ``Failure`` as fatal and stop the Raft driver. Usable as an errback."""
         self.fail(failure.value or KvdError("unknown failure"))
 
     # -- Applying entries --------------------------------------------------------------
@@ -440,7 +444,8 @@ class Driver:
             last = entry
             if now >= self._apply_until:
                 break
-        # The Raft core returns the unapplied entries again in the next Ready.
+        # If the time budget ran out, Raft returns the committed entries that were not
+        # applied again in its next Ready.
         if last is None:
             self.raft.report_applied(self.raft.applied_index)
             return
@@ -497,7 +502,7 @@ class Driver:
                 "canceled",
                 level=LogLevel.error,
             )
-            # Other watchers may still have pending events.
+            # Run again, since watchers that did not fail may still have pending events.
             self._has_pending_events = True
         if self._has_pending_events:
             self._schedule_iteration()
@@ -543,7 +548,7 @@ class Driver:
 
     def acknowledge_member_removals(self, established: int) -> None:
         """
-        Acknowledge voter removals once the removed member can safely shut down.
+        Respond to member removal requests once the removed voter can safely shut down.
 
         :param established: the Raft index up to which a majority knows that removals
             are committed, and no longer needs the removed members' votes.
@@ -618,7 +623,8 @@ class Driver:
             "started a snapshot restore while another was in progress",
         )
         self._snapshots.on_leader_snapshot_installed(meta)
-        self._unfinished = None  # The snapshot supersedes a partly applied entry.
+        # Discard any partly applied entry, since the snapshot replaces the whole state.
+        self._unfinished = None
         self._restoring = Deferred.fromCoroutine(self._restore_snapshot(meta))
         self._restoring.addErrback(self.on_failure)
 
@@ -680,6 +686,6 @@ class Driver:
 
 
 def _drain_chunks(chunks: deque[bytes]) -> Iterator[bytes]:
-    """Yield and remove each chunk, so that its memory is freed once it is restored."""
+    """Yield the snapshot chunks, removing each from the deque to free its memory."""
     while chunks:
         yield chunks.popleft()

@@ -28,10 +28,10 @@ SEEN_MAX = 65_536
 
 class ForwardedRequests:
     """
-    Drops duplicate forwarded requests by remembering the last ``SEEN_MAX`` IDs.
+    Filters the proposals that followers forward, dropping duplicates by request ID.
 
     A message that is delivered twice must not execute a request twice, or execute one
-    that was rejected the first time.
+    that was rejected the first time. The last ``SEEN_MAX`` IDs are remembered.
 
     :param disk_space: tracks the free space on this member's disk.
     :param hold: queues requests until they can be passed to a leader.
@@ -59,13 +59,13 @@ class ForwardedRequests:
         """
         Return the forwarded proposals that Raft should receive now, or None.
 
-        During a leadership transfer, requests are held for the next leader. Requests
-        for which the disk has no space are dropped silently, since this leader is about
-        to step down. In both cases, a membership change is rejected explicitly, so that
-        its client can retry.
+        During a leadership transfer, requests are queued for the next leader. Requests
+        for which the disk has no space are dropped silently, since a leader with a full
+        disk is about to step down. In both cases, a membership change is rejected
+        explicitly, so that its client can retry.
 
-        :param in_doubt: this member may have been deposed during a pause. Ordinary
-            requests are then held too.
+        :param in_doubt: this process was paused, so another leader may have been
+            elected. Requests other than membership changes are then queued too.
         """
         kept, rejected = [], []
         for kind, data in self._unseen_proposals(message):

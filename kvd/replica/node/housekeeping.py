@@ -1,4 +1,4 @@
-"""Periodic tasks: key expiry, publishing the member's record, and disk checks."""
+"""Periodic tasks: key expiry, publishing the member's name and URLs, disk checks."""
 
 from __future__ import annotations
 
@@ -33,21 +33,25 @@ Recovery uses that position to tell corruption from a torn write.
 """
 
 TRANSFER_PAUSE_ELECTIONS = 10
-"""The pause between leadership transfers due to disk problems, in election timeouts."""
+"""
+How many election timeouts a leader with a full or stuck disk waits between attempts to
+transfer leadership.
+"""
 
 
 class Housekeeping:
     """
     Runs a member's periodic tasks, such as key expiry and disk checks.
 
-    Only the leader proposes time-based entries.
+    Only the leader proposes key expirations.
 
     :param propose: proposes a request, like :meth:`kvd.replica.node.node.Node.propose`.
     :param submit: proposes a request without waiting for its result.
     :param wal_write_seconds: returns the duration of the WAL write in flight, or 0.
     :param yield_leadership: called if the leader's disk is nearly full or stuck.
         Returns whether another member can take over.
-    :param published: called once, when this member's own record has been applied.
+    :param published: called once, when the entry that publishes this member's name and
+        URLs has been applied.
     """
 
     def __init__(
@@ -118,9 +122,9 @@ class Housekeeping:
             return
         cluster = self._cluster
         level = cluster.supported_feature_level
-        # Never propose a cluster feature level that this kvd release does not support.
-        # After a downgrade, the member list still shows this member's previous, higher
-        # level until the member publishes its record again.
+        # Never propose a feature level that this kvd release does not support. Just
+        # after a downgrade, the member list still shows the higher level that this
+        # member supported before, until it publishes its attributes again.
         if cluster.feature_level < level <= cluster.feature_level_max:
             self._raising = True
             self._propose("cluster", encode_feature_level_request(level)).addCallbacks(
@@ -175,11 +179,11 @@ class Housekeeping:
     @property
     def is_disk_writable(self) -> bool:
         """
-        Whether the disk is responsive and has free space, as reported to the leader.
+        Whether the local disk is responsive and has free space.
 
-        The leader chooses the target of a leadership transfer by this flag. A disk
-        fails this test sooner than the test that makes a leader step down, so that a
-        new leader does not step down again soon.
+        Heartbeat responses report this to the leader, which prefers such members when
+        it transfers leadership. The condition is stricter than the one that makes a
+        leader step down, so that a new leader does not step down again soon.
         """
         return (
             not self._disk_space.is_low
@@ -190,9 +194,9 @@ class Housekeeping:
         """
         Transfer leadership if the local disk is full or stuck and a peer's is not.
 
-        Without the condition on the peer, leadership would rotate endlessly when all
-        disks are full, with a WAL write on every member for each new term. Attempts are
-        spaced out in case the successor cannot lead for another reason, and this member
+        If all disks are full, leadership stays here. Otherwise it would rotate
+        endlessly, with a WAL write on every member for each new term. Attempts are
+        spaced out, in case the successor cannot lead for another reason and this member
         is re-elected.
         """
         self._detect_stuck_wal_write()

@@ -47,10 +47,14 @@ class SnapshotWriter(Protocol):
     """
 
     def write(self, chunk: bytes) -> Deferred[None]:
-        """Append a chunk to the snapshot file. Wait for it before writing the next."""
+        """
+        Append a chunk to the snapshot file. Only one write may be in flight at a time.
+        """
 
     def commit(self) -> Deferred[None]:
-        """Write the checksum, fsync and rename the file. Fires once it is durable."""
+        """
+        Complete the snapshot file with its checksum. Fires once the file is durable.
+        """
 
     def abort(self) -> Deferred[None]:
         """Delete the partial snapshot file. Never fails."""
@@ -65,10 +69,13 @@ class SnapshotReader(Protocol):
     """
 
     meta: SnapshotMeta
-    size: int  # The size of the content in bytes.
+    size: int  # The size of the snapshot's content in bytes.
 
     def read(self, size: int) -> Deferred[bytes]:
-        """Read up to ``size`` bytes (at most 1 MiB). Fires with ``b""`` at the end."""
+        """
+        Read up to ``size`` snapshot bytes (at most 1 MiB). Fires with ``b""`` at the
+        end.
+        """
 
     def close(self) -> None: ...
 
@@ -109,16 +116,21 @@ class Persistence(Protocol):
         """
 
     def create_snapshot(self, meta: SnapshotMeta) -> SnapshotWriter:
-        """Start writing a local snapshot, which becomes the newest when committed."""
+        """
+        Start writing a snapshot of this member's own state.
+
+        It becomes the member's current snapshot once the writer's ``commit`` succeeds.
+        """
 
     def receive_snapshot(self, meta: SnapshotMeta, size: int) -> SnapshotWriter:
         """
-        Start writing a snapshot from the leader.
+        Start writing a snapshot that is being received from the leader.
 
-        The snapshot becomes the newest when it is passed to :meth:`save_with_callback`.
+        It becomes the member's current snapshot only when it is later passed to
+        :meth:`save_with_callback`.
 
-        :param size: the content size in bytes. Nothing is written unless all of it
-            fits.
+        :param size: the content size in bytes. Nothing is written unless all of it fits
+            on the disk.
         """
 
     def discard_received_snapshot(self, meta: SnapshotMeta) -> Deferred[None]:
@@ -137,7 +149,7 @@ class Persistence(Protocol):
 
     def free_bytes(self) -> Deferred[int]:
         """
-        Return the free bytes on the WAL's or the data's file system, whichever is less.
+        Return the free disk space: the lower of the WAL and data directory's values.
         """
 
 
@@ -148,12 +160,12 @@ class Transport(Protocol):
 
     def send(self, messages: Sequence[Message]) -> None:
         """
-        Queue messages for their recipients, dropping those that exceed the queue limit.
+        Queue Raft messages for their peers, dropping any that overflow a send queue.
         """
 
     def flush(self) -> None:
         """
-        Write the queued messages now instead of at the end of the reactor iteration.
+        Write queued Raft messages to the sockets now, not at the end of the iteration.
         """
 
     def call_member(self, member_id: int, kind: bytes, body: bytes) -> Deferred[bytes]:
@@ -226,13 +238,17 @@ class MemberStatus:
 
 class ProposalListener(Protocol):
     """
-    Receives the outcome of a proposal.
+    Receives the outcome of a proposal, as a cheaper alternative to a Deferred.
 
     Exactly one of the two methods is called, once, in a later reactor iteration.
     """
 
     def proposal_applied(self, applied: AppliedResult) -> None:
-        """Receive the proposal's result. Must not raise, or other results are lost."""
+        """
+        Receive the result of the applied proposal.
+
+        This must not raise, or the results of other proposals in the batch are lost.
+        """
 
     def proposal_failed(self, error: KvdError) -> None:
         """

@@ -14,7 +14,8 @@ from kvd.replica.node.linearizable_reads import LinearizableReads
 
 PAUSE_SECONDS_MAX: Final = 1.0
 """
-After a longer pause of this process, proposals wait until the leader is confirmed.
+If this process was paused for longer than this, proposals stay queued until a quorum
+has confirmed who the leader is.
 
 The value is below the 1.5 s of silence after which peers drop their connections.
 """
@@ -86,9 +87,8 @@ class LeaderContact:
         self._probe = None
         if not isinstance(result, Failure):
             self._in_doubt = False
-            # The leader has just been reached, so let the next check() release the
-            # queued proposals however late it runs. Otherwise, if every reactor
-            # iteration were slow enough to look like a process pause, no write would
-            # ever be sent.
+            # The leader has just been reached, so disable pause detection for the next
+            # may_send_proposals() call. Otherwise, if every reactor iteration were slow
+            # enough to look like a process pause, queued proposals would never be sent.
             self._checked_at = inf
             self._on_restored()

@@ -68,7 +68,8 @@ class LeaderRequests:
         self._now = context.clock.seconds
         self._retry_seconds = context.settings.election_timeout_seconds / 2
         self._handlers: dict[str, Callable[[bytes], Deferred[bytes]]] = {}
-        self._any_role: set[str] = set()  # RPC kinds that followers serve too.
+        # The kinds of RPC that this member serves even when it is not the leader.
+        self._any_role: set[str] = set()
         # The RPCs awaiting the leader's response, oldest first. The dict is an ordered
         # set.
         self._pending: dict[_PendingRequest, None] = {}
@@ -196,9 +197,9 @@ class LeaderRequests:
         self, pending: _PendingRequest, reason: UnavailableReason
     ) -> None:
         """
-        Fail a pending RPC with ``Unavailable``, unless it has already been canceled.
+        Fail a pending RPC to the leader with ``Unavailable``, unless it was canceled.
 
-        The errback of an RPC that was failed just before may have canceled it.
+        When several RPCs are failed in a loop, the errback of one may cancel the next.
         """
         if pending in self._pending:
             self._remove_request(pending)

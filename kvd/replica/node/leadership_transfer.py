@@ -47,11 +47,11 @@ def run_leadership_transfer(
     """
     Transfer leadership. Fires with True if another member takes over in time.
 
-    A leader that is being removed steps down on its own once that is safe. This counts
-    as success, although the member does not learn who the new leader is.
+    A leader that is being removed from the cluster steps down on its own. That counts
+    as success, although it never learns who the new leader is.
 
-    :param callbacks: the node's leader change callbacks, to which one is added for the
-        duration of the transfer.
+    :param callbacks: the node's list of leader change callbacks. This function adds its
+        own callback to the list until the transfer ends.
     """
     raft = driver.raft
     is_leaving = raft.is_being_removed

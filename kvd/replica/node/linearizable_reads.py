@@ -58,9 +58,9 @@ class LinearizableReads:
         self.expired = 0
         self._queued: list[_PendingRead] = []
         self._rounds: dict[int, _ReadIndexRound] = {}
-        # Reads that a quorum has confirmed, each with its read index. Those in
-        # _confirmed wait until that index is applied. Those in _releasable only needed
-        # the confirmation.
+        # Reads that a quorum has confirmed, each paired with its read index. Reads in
+        # _confirmed still wait until that index is applied. Reads in _releasable are
+        # only leadership checks, and can complete at once.
         self._confirmed: deque[tuple[int, _PendingRead]] = deque()
         self._releasable: deque[tuple[int, _PendingRead]] = deque()
 
@@ -81,11 +81,10 @@ class LinearizableReads:
         """
         Queue a linearizable read. Fires with the applied index once it can be served.
 
-        :param needs_apply: if false, fire with the read index as soon as a quorum has
-            confirmed it, however far this member is from applying it. The member makes
-            only a few such requests, so they are exempt from the limit on pending
-            reads. Otherwise reads that wait for a slow apply could block lease
-            renewals.
+        :param needs_apply: if false, only confirm the leadership: fire with the read
+            index as soon as a quorum has confirmed it, without waiting until it is
+            applied. Such checks are rare and exempt from the limit on pending reads, so
+            that a backlog of reads cannot block lease renewals, which depend on them.
         :raises Unavailable: too many reads are already pending.
         """
         if needs_apply and self._count >= self._pending_max:
@@ -111,7 +110,10 @@ class LinearizableReads:
             self._rounds[self._context] = _ReadIndexRound(waiters, now)
 
     def confirm_read_index(self, context: int, index: int) -> None:
-        """Record a confirmed read index. Its reads are released once it is applied."""
+        """
+        Record a confirmed read index. The reads waiting for it proceed once it is
+        applied.
+        """
         found = self._rounds.pop(context, None)
         if found is not None:
             for waiter in found.waiters:
@@ -119,7 +121,9 @@ class LinearizableReads:
                 queue.append((index, waiter))
 
     def requeue_unconfirmed_reads(self, context: int) -> None:
-        """Requeue the reads of a ReadIndex round that will never be confirmed."""
+        """
+        Queue the reads of a lost ReadIndex request again, to be sent with the next.
+        """
         found = self._rounds.pop(context, None)
         if found is not None:
             self._queued.extend(found.waiters)
@@ -134,7 +138,8 @@ class LinearizableReads:
         """
         Serve the linearizable reads whose confirmed read index has been applied.
 
-        The reads of a client that is using more than its share may be postponed.
+        Admission control may postpone the reads of a client that uses too much CPU
+        time.
         """
         while self._releasable:
             index, waiter = self._releasable.popleft()

@@ -22,7 +22,10 @@ REPEAT_TICKS = 600
 """The number of ticks between repeated warnings about a missing quorum."""
 
 REPORTS_BEFORE_LOG = 5
-"""How many times a peer must claim that this member was removed before it is logged."""
+"""
+A peer's unconfirmed claim that this member was removed from the cluster is logged once
+the peer has repeated it this many times.
+"""
 
 
 class MembershipTracker:
@@ -95,9 +98,10 @@ class MembershipTracker:
 
     def tick(self) -> None:
         """
-        Complete member removals that a majority knows of; warn if there is no quorum.
+        Complete member removals that a majority knows of, and warn if quorum is lost.
 
-        A removed peer is disconnected. If this member was the one removed, it stops.
+        Completing a removal means disconnecting the removed peer, or stopping this
+        member if it is the one that was removed.
         """
         if self._removed_peers and self._raft.is_config_known_to_quorum:
             self._removed_peers = {}
@@ -167,12 +171,13 @@ class MembershipTracker:
 
     def _latest_known_voters(self) -> frozenset[int]:
         """
-        Return the latest known set of voters, or an empty set if none are known.
+        Return the IDs of the voters as far as this member knows, or an empty set.
 
-        This member is included, because it may have been promoted without knowing it.
-        If its Raft log does not list it yet, the member list that it received when
-        joining is newer and is used instead. Learners in that list count too, since
-        they may have been promoted.
+        The result is used to decide whether enough peers have reported this member's
+        removal. It includes this member, which may have been promoted without knowing
+        it. A joining member whose Raft log does not list it yet uses the member list
+        that it received when it joined. Learners in that list count too, since they may
+        have been promoted.
         """
         known = self._raft.configuration.voters
         if self._remotes and not self._was_member:

@@ -276,8 +276,9 @@ class Node:
         if isinstance(error, EntriesLost):
             # This member has lost entries that it acknowledged, which only the current
             # leader can detect. If restarted under another leader, it could vote twice
-            # in a term or elect a candidate that lacks committed entries. So quarantine
-            # the data directory; the write is queued before the storage closes.
+            # in a term or elect a candidate that lacks committed entries. So mark the
+            # data directory as unusable before the storage is closed, to prevent a
+            # restart.
             reason = f"{error} (docs/recovery.rst, Lost log entries)"
             self._persistence.quarantine(reason).addErrback(lambda _: None)
         self._stop_components()
@@ -302,7 +303,7 @@ class Node:
 
     @property
     def last_index(self) -> int:
-        """Index of the last entry in this member's Raft log."""
+        """The index of the last entry in this member's Raft log."""
         return self._raft.log.last
 
     @property
@@ -315,7 +316,7 @@ class Node:
 
     @property
     def applied_term(self) -> int:
-        """Term of the last applied entry."""
+        """The Raft term of the last applied entry."""
         return self.driver.applied_term
 
     def propose(
@@ -441,8 +442,8 @@ class Node:
         """
         Wait until a linearizable read can be served; fire with the applied index.
 
-        By then it has applied everything that was committed at the time of the call, as
-        confirmed by a quorum.
+        By then, this member has applied every entry that was committed when the call
+        was made, as confirmed by a quorum.
 
         :raises Unavailable: no confirmation within ``request_timeout_seconds``.
         """
@@ -475,10 +476,10 @@ class Node:
         self, machine: str, first_bytes: bytes, *, after: int
     ) -> list[tuple[int, bytes]]:
         """
-        List requests that are in the Raft log, committed or not, but not applied yet.
+        List a state machine's requests that are in the Raft log but not applied yet.
 
-        See :func:`kvd.replica.apply.request.select_requests` for the selection and the
-        result.
+        Uncommitted entries are included. The result has the log index and body of each
+        request whose body starts with one of ``first_bytes``.
 
         :param after: skip the entries up to this index.
         """
@@ -608,7 +609,9 @@ class Node:
     def register_peer_rpc(
         self, kind: str, handler: Callable[[bytes], Deferred[bytes]]
     ) -> None:
-        """Register the handler that serves :meth:`call_peer` in any Raft role."""
+        """
+        Register a handler for :meth:`call_peer` RPCs, served by leaders and followers.
+        """
         self._leader_requests.register_handler(kind, handler, any_role=True)
 
     def best_leadership_successor(self) -> int:
@@ -636,7 +639,9 @@ class Node:
         self._leader_callbacks.append(callback)
 
     def on_log_compacted(self, callback: Callable[[], None]) -> None:
-        """Register a callback that runs whenever Raft log entries have been freed."""
+        """
+        Register a callback that runs whenever the in-memory Raft log is compacted.
+        """
         self._compaction_callbacks.append(callback)
 
     def _on_snapshot_saved(
@@ -719,17 +724,16 @@ class Node:
 
     def data_loss_reported(self, reason: str) -> None:
         """
-        Handle a peer's report that this member once had a different data directory.
+        Handle a peer's report that this member has lost its original data directory.
 
-        Normally this means that the member lost its data and joined again through peers
-        that did not know the random ID of its first data directory. The other peers
-        will never accept it, so it stops. The report is ignored as out of date if the
-        Raft log records the current directory's ID, or if this member was elected
-        leader.
+        The peer knows this member by the random ID of another data directory. Normally
+        the member lost its data and joined again through peers that did not know that
+        ID. The other peers will never accept it, so it stops.
 
-        The entry that records the current ID may be about to be applied. A member with
-        log entries therefore stops only if the reports continue for an election
-        timeout.
+        The report is ignored as out of date if the Raft log records the ID of the
+        current directory, or if this member was elected leader. Because that entry may
+        be about to be applied, a member that has log entries stops only if the reports
+        continue for an election timeout.
         """
         if self._raft.applied_index < self._raft.commit:
             return
@@ -766,9 +770,7 @@ class Node:
         self._leader_requests.leader_changed()
 
     def _stop_after_removal(self, reason: str) -> None:
-        """
-        Stop this member after its removal, first answering pending removal requests.
-        """
+        """Stop this removed member, after responding to the request that removed it."""
         self.driver.acknowledge_member_removals(self._raft.applied_index)
         self._on_removed(reason)
 

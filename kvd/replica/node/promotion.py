@@ -46,17 +46,18 @@ class LearnerPromoter:
         self.is_wanted: Callable[[MemberRecord], bool] = lambda _: True
         self._in_flight = False
         self._not_before = 0.0
-        # For each learner that may be promoted, the commit index at the time it became
-        # eligible. Its log must reach that index before it is promoted.
+        # Maps each learner that may be promoted to the log index that it must reach
+        # first, which is the commit index at the time it became a candidate for
+        # promotion.
         self._required_indexes: dict[int, int] = {}
 
     def tick(self) -> None:
         """Propose the promotion of a caught-up learner. Has no effect on followers."""
         if self._in_flight or self._clock.seconds() < self._not_before:
             return
-        # Promote a learner only after it has acknowledged the commit index from the
-        # time it became eligible. Older acknowledgments prove nothing, because it may
-        # have lost its disk before it published its name and URLs.
+        # A learner becomes eligible for promotion after it has published its name and
+        # URLs. It must then acknowledge the commit index of that moment. Earlier
+        # acknowledgments prove nothing, since it may have lost its disk after them.
         before, commit = self._required_indexes, self._raft.commit
         self._required_indexes = {
             record.member_id: before.get(record.member_id, commit)

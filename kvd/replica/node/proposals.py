@@ -24,7 +24,7 @@ OBSERVERS_MAX: Final = 50_000
 """
 The most ``ApplyObserver`` callbacks that may wait for their proposals to be applied.
 
-Beyond it, the oldest is dropped, since its proposal was probably lost.
+Beyond this limit the oldest callback is dropped, since its proposal was probably lost.
 """
 
 
@@ -106,8 +106,8 @@ class ProposalTracker:
         # number to the request's arrival time and data, oldest first.
         self._outbox: dict[int, tuple[float, bytes]] = {}
         self._outbox_bytes = 0
-        # The memory that each large queued proposal has reserved from its client's
-        # memory budget, by the proposal's sequence number.
+        # Large queued proposals count against their client's memory limit. This maps
+        # the sequence number of each to its memory reservation.
         self._reservations: dict[int, MemoryReservation] = {}
         self.expired = 0
 
@@ -208,10 +208,10 @@ class ProposalTracker:
         self, request_id: RequestId, observer: ApplyObserver
     ) -> None:
         """
-        Register a callback for a proposal's result.
+        Register a callback that receives a proposal's result when it is applied.
 
-        Unlike a listener, it is called even if the request has timed out or was
-        canceled.
+        The callback runs even if the caller has already timed out or canceled, which is
+        not true of a ``ProposalListener``.
         """
         observers = self._observers
         if len(observers) >= OBSERVERS_MAX:
@@ -224,7 +224,9 @@ class ProposalTracker:
 
     def peek_batch(self) -> list[bytes]:
         """
-        Return the oldest proposals not yet given to Raft: up to 1 MiB, at least one.
+        Return the next batch of queued proposals for Raft, without dequeuing them.
+
+        The batch has up to 1 MiB of the oldest proposals, and always at least one.
         """
         batch: list[bytes] = []
         size = 0
@@ -285,10 +287,10 @@ class ProposalTracker:
         self, *, before: float, reason: Callable[[float], UnavailableReason]
     ) -> None:
         """
-        Time out every request that started before ``before``.
+        Fail every pending proposal that started before ``before`` with a timeout error.
 
-        A request may still take effect unless it was still queued here. Queued requests
-        that were forwarded or canceled have no waiting caller, but are dropped too.
+        A proposal may still take effect if Raft has already accepted it. Old proposals
+        that are still queued here are dropped, even if no local caller waits for them.
         Otherwise, a leader elected hours later could apply them over newer writes.
 
         :param reason: returns the timeout reason for a request started at the given

@@ -27,7 +27,7 @@ class AppendRate:
 
     def rates(self, *, now: float) -> tuple[float, float]:
         """
-        Return messages and bytes per second, or zeros after 1 s without a message.
+        Return AppendEntries messages and bytes per second, or zeros if idle for 1 s.
         """
         window = self._window
         if not window or now - window[-1][0] > self.STALE_SECONDS:
@@ -88,7 +88,9 @@ class RaftTraffic:
         self._measured: dict[int, tuple[int, float]] = {}
 
     def record_sent(self, messages: Sequence[Message], *, now: float) -> None:
-        """Count outgoing AppendEntries messages, and start timing one per follower."""
+        """
+        Count outgoing AppendEntries messages, and note send times to measure latency.
+        """
         for message in messages:
             if type(message) is AppendEntries:
                 entries = message.entries

@@ -11,11 +11,11 @@ class Readiness:
     """
     Tracks whether a starting member is ready to serve clients.
 
-    A member is ready once it has published its name and URLs through the Raft log, the
-    cluster version is set, and the feature level is the highest that all members
-    support. Until then, these startup writes still advance the v2 etcd index, which
-    clients could notice, and requests might be rejected that would succeed a moment
-    later.
+    A member is ready once three startup writes are done: it has published its name and
+    URLs through the Raft log, the cluster version is set, and the feature level is the
+    highest that all members support. Clients served earlier would see those writes
+    advance the v2 etcd index, and could have requests rejected that would succeed a
+    moment later.
     """
 
     def __init__(self, cluster: ClusterMachine) -> None:
@@ -40,7 +40,9 @@ class Readiness:
         self.tick()
 
     def tick(self) -> None:
-        """Check the readiness conditions, and notify the waiters if they now hold."""
+        """
+        Check whether the member has become ready, and if so fire the waiting Deferreds.
+        """
         cluster = self._cluster
         if (
             self._is_published

@@ -8,9 +8,10 @@ import attrs
 
 ESSENTIAL_RESERVE_BYTES_MAX: Final = 64 << 20
 """
-The cap on ``disk-reserve-bytes`` for essential requests, such as deletes.
+The upper bound on the disk reserve that applies to essential requests, such as deletes.
 
-Such a request is accepted while a fraction of the capped amount of disk space is free.
+Such a request is still accepted on a nearly full disk, as long as a fraction of
+``disk-reserve-bytes`` or of this value, whichever is less, is free.
 """
 
 
@@ -18,8 +19,9 @@ def required_free_bytes(reserve_bytes: int, divisor: int) -> int:
     """
     Return the free disk space that an essential request, such as a delete, needs.
 
-    It is ``disk-reserve-bytes`` (``reserve_bytes``), capped at
-    ``ESSENTIAL_RESERVE_BYTES_MAX``, divided by ``divisor``.
+    :param reserve_bytes: the value of ``disk-reserve-bytes``. At most
+        ``ESSENTIAL_RESERVE_BYTES_MAX`` of it counts.
+    :param divisor: 2 if half of that reserve must be free, 4 for a quarter.
     """
     return min(reserve_bytes, ESSENTIAL_RESERVE_BYTES_MAX) // divisor
 

@@ -15,11 +15,15 @@ from kvd.replica.node.raft_traffic import RaftTraffic
 _log: Final = Logger(__name__)
 
 SLOW_ELECTIONS: Final = 0.2
-"""A WAL write counts as slow only if it takes this fraction of an election timeout."""
+"""
+A WAL write counts as slow only if it takes at least this fraction of an election
+timeout.
+"""
 
 SLOWDOWN_FACTOR: Final = 4
 """
-The leader's WAL write is slow if it takes this many times a follower's append latency.
+The leader's WAL write counts as slow only if it takes at least this many times as long
+as followers take to acknowledge an append.
 """
 
 EVIDENCE_ELECTIONS: Final = 3
@@ -29,7 +33,7 @@ election timeouts.
 """
 
 COOLDOWN_ELECTIONS: Final = 60
-"""The minimum time between leadership transfers, in election timeouts."""
+"""How many election timeouts must pass between leadership transfers for a slow disk."""
 
 
 class SlowDiskDetector:
@@ -61,13 +65,13 @@ class SlowDiskDetector:
         self._driver = driver
         self._traffic = traffic
         self._transfer = transfer
-        self._saves = 0  # The driver's count of WAL writes at the last tick.
+        self._saves = 0  # How many WAL writes had completed at the previous tick.
         self._evidence_seconds = 0.0
         self._next_transfer = 0.0
 
     def tick(self) -> None:
         """
-        Check whether the last WAL write was slow; transfer leadership if many are.
+        Check whether the last WAL write was slow; transfer leadership after a series.
 
         A slow write lasts several ticks, so checking once per tick misses none.
         """
@@ -99,9 +103,10 @@ class SlowDiskDetector:
 
     def _faster_follower(self, save_seconds: float) -> int:
         """
-        Return the fastest follower, or ``NOBODY`` if fast followers are not a quorum.
+        Return the follower with the lowest append latency, as the leader's successor.
 
-        Without such a quorum a transfer would not help, since every commit and the
+        The result is ``NOBODY`` unless a quorum of followers is much faster than the
+        leader's disk. A transfer would not help then, since every commit and the
         election itself would still wait for a slow disk.
         """
         raft = self._raft

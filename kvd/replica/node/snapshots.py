@@ -30,20 +30,20 @@ Encoding continues for longer if the snapshot must keep pace with a growing Raft
 """
 AMPLIFICATION_MAX: Final = 4
 """
-The write amplification limit for snapshots that ``snapshot_count`` triggers.
+Limits the write amplification caused by a low ``snapshot_count``.
 
-Such a snapshot is postponed while it would be more than this many times the size of the
-entries since the previous one.
+A snapshot is postponed while it would be more than this many times larger than the Raft
+entries written since the previous snapshot.
 """
 SMALL_SNAPSHOT_BYTES: Final = 256 << 10
 """
-Snapshots up to this size are never postponed to reduce disk writes.
+Snapshots up to this size are exempt from the limit on write amplification.
 
 A small store is therefore snapshotted every ``snapshot_count`` entries.
 """
 IDLE_SECONDS: Final = 10.0
 IDLE_BYTES: Final = 1 << 20
-"""A member counts as idle if its log grows by at most this in ``IDLE_SECONDS``."""
+"""A member is idle if its Raft log grows by at most this much in ``IDLE_SECONDS``."""
 # How long a stopping member may spend finishing a snapshot. If the snapshot is
 # abandoned, the next start must replay the same entries and take it again. Process
 # supervisors usually wait at least ten seconds before they kill.
@@ -103,8 +103,8 @@ class Snapshotter:
         self._deadline: IDelayedCall | None = None
         self.is_out_of_space = False
         self._not_before = 0.0
-        # The start of the current quiet period of the Raft log, as a tuple: the newest
-        # snapshot's index, the bytes applied since that snapshot, and the time.
+        # The start of the period over which the Raft log's growth is measured to detect
+        # an idle member: (newest snapshot index, bytes applied since then, time).
         self._idle_since = 0, 0, 0.0
         self.newest = newest
         self.newest_bytes = 0
@@ -178,7 +178,7 @@ class Snapshotter:
         self.newest_since = self._clock.seconds()
 
     def is_aborted(self) -> bool:
-        """Return whether the snapshot in progress has been aborted."""
+        """Return whether the snapshot that is being written should be discarded."""
         return self._aborted
 
     def stop(self, *, finish: bool) -> Deferred[None]:
@@ -213,11 +213,11 @@ class Snapshotter:
 
     def _encode_next_batch(self, chunks: Iterator[bytes], min_bytes: int) -> bytes:
         """
-        Encode the next snapshot write, of at least ``min_bytes`` if time allows.
+        Encode snapshot chunks and join them into one disk write.
 
-        Passing a write to the disk thread costs more than encoding a chunk of v3
-        records. Chunks are therefore also combined up to ``snapshot_write_bytes``, for
-        at most ``SHORT_BATCH_SECONDS``.
+        The write has at least ``min_bytes``, unless encoding takes too long. Each write
+        to the disk thread has a fixed cost, so encoding also continues until there are
+        ``snapshot_write_bytes`` or ``SHORT_BATCH_SECONDS`` have passed.
         """
         batch = []
         size = 0
@@ -246,11 +246,10 @@ class Snapshotter:
         writer: SnapshotWriter = self._persistence.create_snapshot(meta)
         size, applied_bytes = 0, self._raft.applied_bytes_after
         try:
-            # Entries applied during the snapshot stay in memory until it completes, so
-            # the snapshot must keep pace with the Raft log. Each batch is therefore big
-            # enough to match the bytes applied so far. One small chunk per reactor
-            # iteration would be too slow when large client writes make those iterations
-            # long.
+            # Entries applied while the snapshot is written stay in memory until it
+            # completes, so the snapshot must be written at least as fast as the Raft
+            # log grows. Each batch is therefore sized to catch up with the bytes
+            # applied since the snapshot started.
             while batch := self._encode_next_batch(
                 chunks, applied_bytes(meta.index) - size
             ):

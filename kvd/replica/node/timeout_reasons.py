@@ -43,11 +43,12 @@ class TimeoutReasons:
 
     def was_process_just_paused(self, *, now: float) -> bool:
         """
-        Return whether requests are stale, because this process just had a long pause.
+        Return whether this process has just resumed from a long pause.
 
-        This holds for one election timeout after the process was paused (by SIGSTOP or
-        a suspended machine) for longer than the request timeout. Such requests have
-        been waiting in the sockets, and applying them could overwrite newer writes.
+        This is true for one election timeout after a pause (SIGSTOP or a suspended
+        machine) that was longer than the request timeout. Requests read in that period
+        have been waiting in the sockets and are rejected, because applying them could
+        overwrite newer writes.
         """
         if now - self._observed_at > self._request_seconds:
             self._stale_until = now + self._election_seconds
@@ -55,7 +56,10 @@ class TimeoutReasons:
 
     def reason_for(self, started_at: float) -> UnavailableReason:
         """
-        Choose among etcd's three timeout errors for a request made at ``started_at``.
+        Return why a request made at ``started_at`` timed out, in etcd's three
+        categories.
+
+        They are a leader failure, a lost connection, and a plain timeout.
         """
         me, leader = self._raft.member_id, self._raft.leader
         lost = self.leader_since - 2 * self._election_seconds
