@@ -49,8 +49,9 @@ class Applier:
     Any exception means that this member's state can no longer be trusted, or that a
     newer kvd release is required. The driver then stops the member.
 
-    A state machine is active once the cluster has reached its feature level. Only the
-    cluster's feature level decides what is applied, even if this release supports more.
+    Like etcd's cluster version, the cluster's *feature level* gates new state machines
+    and request types. Only that level decides what is applied, even if this release
+    supports more.
 
     :ivar applied_index: the index of the last entry that the state machines reflect.
     :ivar checksums: the state checksums that the members exchange to detect corruption.
@@ -80,7 +81,7 @@ class Applier:
             name: it for name, it in named if is_feature_level_aware(it)
         }
         self._feature_level = 0
-        # The state machines that are active at the current feature level.
+        # The state machines that are enabled at the cluster's current feature level.
         self._machines: dict[str, StateMachine] = {}
         self._sync_feature_level()
 
@@ -100,7 +101,8 @@ class Applier:
 
     def apply_config_change(self, entry: Entry, change: ConfigChange) -> ApplyResult:
         """
-        Apply a membership change, and return the member's record or the rejection.
+        Apply a membership change; return the affected member, or the error if it is
+        invalid.
         """
         self._check_next_index(entry.index)
         invariant(
@@ -128,7 +130,7 @@ class Applier:
         )
 
     def _sync_feature_level(self) -> None:
-        """Activate the state machines and features of the cluster's feature level."""
+        """Enable the state machines and request types that the feature level allows."""
         level = self._cluster.feature_level
         if level != self._feature_level:
             self._feature_level = level
@@ -222,7 +224,7 @@ class Applier:
         return encode_sections(applied_index=self.applied_index, sections=sections)
 
     def checksum(self) -> ChecksumSteps:
-        """Capture the current state, and compute its checksum incrementally."""
+        """Capture all state machines now, and compute their checksum in small steps."""
         return checksums.checksum_state_machines(self._machines.values())
 
     def prepare_restore(self, chunks: Iterable[bytes]) -> RestoreSteps:

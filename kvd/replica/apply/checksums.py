@@ -28,7 +28,7 @@ from kvd.store.state_machine import (
 
 NAME: Final = "checksums"
 CHECKSUM_BYTES: Final = 16
-# The version of the entry format and of the checksum algorithm.
+# The version of both the checksum algorithm and the Raft entries that carry checksums.
 _VERSION: Final = 1
 _KIND_REQUEST, _KIND_REPORT = 1, 2
 _REPORT = struct.Struct(f">BBQ{CHECKSUM_BYTES}s")
@@ -49,10 +49,11 @@ class ChecksumReports:
     """
     The latest corruption check in the Raft log, and the checksums reported for it.
 
-    :ivar ignore_through: check requests up to this index predate this process.
+    :ivar ignore_through: check requests up to this Raft index were made before this
+        process started, and are ignored.
     :ivar request_index: the Raft index of the latest check request, or 0.
-    :ivar checking: the pending computation of this member's checksum, until the node
-        takes it over.
+    :ivar checking: a generator that computes this member's checksum. The node takes it
+        from here and runs it.
     :ivar by_member: the reported checksums, by member ID.
     :ivar mismatch_seen: whether this member disagreed with the majority in the previous
         check.
@@ -120,7 +121,9 @@ def _combine_checksums(parts: dict[str, ChecksumSteps]) -> ChecksumSteps:
 
 
 def _checksum_snapshot_section(section: SnapshotSection) -> ChecksumSteps:
-    """Hash one state machine's part of a snapshot, identical on every member."""
+    """
+    Compute a state machine's checksum by hashing its snapshot data, chunk by chunk.
+    """
     total = hashlib.sha256()
     for chunk in section.chunks:
         total.update(chunk)

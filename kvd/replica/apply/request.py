@@ -41,7 +41,7 @@ class RequestId(ValueClass):
 
 NO_REQUEST: Final = RequestId(0, 0)
 """
-The request ID of the membership changes that create a new cluster.
+The placeholder request ID in the membership changes that bootstrap a new cluster.
 
 No client waits for their results.
 """
@@ -113,12 +113,13 @@ def select_requests(
     entries: Sequence[Entry], machine: str, first_bytes: bytes
 ) -> list[tuple[int, bytes]]:
     """
-    Select the requests to one state machine whose bodies start with certain bytes.
+    Find the requests in ``entries`` that are for one state machine and of given types.
 
     The other entries are skipped without being decoded or copied.
 
-    :param first_bytes: the possible values of the first byte of a body.
-    :returns: the log index and the body of each such request, in order.
+    :param first_bytes: the accepted values of a request body's first byte, which
+        identifies its type.
+    :returns: the log index and the body of each matching request, in order.
     """
     name = bytes([len(machine)]) + machine.encode("ascii")
     prefixes = tuple([name + bytes([first]) for first in first_bytes])
@@ -134,7 +135,9 @@ def select_requests(
 def add_request_id_to_change(
     change: ConfigChange, request_id: RequestId
 ) -> ConfigChange:
-    """Prefix the context of a membership change with a request ID."""
+    """
+    Return a membership change with the request ID prepended to its ``context`` field.
+    """
     tag = _ID.pack(request_id.member_id, request_id.sequence)
     return attrs.evolve(change, context=tag + change.context)
 
@@ -142,7 +145,9 @@ def add_request_id_to_change(
 def split_request_id_from_change(
     change: ConfigChange,
 ) -> tuple[RequestId, ConfigChange]:
-    """Split a tagged membership change into its request ID and the original change."""
+    """
+    Split a membership change into the prepended request ID and the original change.
+    """
     invariant(len(change.context) >= _ID.size, "membership change has no request ID")
     request_id = RequestId(*_ID.unpack_from(change.context))
     return request_id, attrs.evolve(change, context=change.context[_ID.size :])

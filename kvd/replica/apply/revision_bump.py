@@ -17,9 +17,9 @@ from kvd.store.state_machine import StateMachine, has_revisions
 
 NAME: Final = "revision-bump"
 """
-The state machine name that marks a request as a revision bump.
+The name that a revision bump request carries in place of a state machine's name.
 
-No real state machine has this name, and the applier handles such requests itself.
+The applier handles such requests itself, because they affect several state machines.
 """
 
 _BODY: Final = struct.Struct(">QQ")

@@ -36,15 +36,17 @@ _FINISH = struct.Struct(">I")
 _HEAD_KIND, _BEGIN_KIND, _DATA_KIND, _END_KIND, _FINISH_KIND = 1, 2, 3, 4, 5
 _OVERHEAD = _FRAME.size + _CRC.size
 PAYLOAD_MAX = 64 << 10
-# The most data in one snapshot frame. With its header and CRC, a frame must fit in a 64
-# KiB chunk.
+# The maximum payload of one snapshot frame, chosen so that the frame fits in 64 KiB
+# together with its header and CRC.
 DATA_MAX = PAYLOAD_MAX - _OVERHEAD
 
 
 def encode_sections(
     *, applied_index: int, sections: Iterable[SnapshotSection]
 ) -> Iterator[bytes]:
-    """Encode snapshot sections lazily, yielding one frame at a time."""
+    """
+    Encode each state machine's snapshot data lazily, yielding one frame at a time.
+    """
     crc = 0
 
     def encode_frame(kind: int, payload: bytes) -> bytes:
@@ -100,7 +102,10 @@ class SectionReader:
             raise StorageError("the snapshot has an unknown format or version")
 
     def sections(self) -> Iterator[StoredSection]:
-        """Yield the snapshot's sections in stored order. Can be iterated only once."""
+        """
+        Yield each state machine's part of the snapshot, in stored order. Call only
+        once.
+        """
         count = 0
         while True:
             kind, payload = self._read_frame()

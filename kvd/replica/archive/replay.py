@@ -57,7 +57,7 @@ class ReplayedState:
         run_to_completion(self.applier.prepare_restore(chunks))()
 
     def apply(self, entry: Entry) -> None:
-        """Apply the next committed entry, as a member does."""
+        """Apply the next Raft entry from the backup to the state machines."""
         if entry.kind is EntryKind.CHANGE:
             _, change = split_request_id_from_change(decode_config_change(entry.data))
             self.applier.apply_config_change(entry, change)
@@ -86,7 +86,7 @@ class RecoveryTarget:
 
     def position_of(self, point: RestorePoint) -> int:
         """
-        Return a restore point's time, revision or index, whichever the target uses.
+        Return a restore point's time, revision or index, to compare with this target.
         """
         return int(getattr(point, self.field))
 
@@ -103,22 +103,22 @@ def choose_backup_timeline(
     timelines: Sequence[BackupTimeline], target: RecoveryTarget
 ) -> BackupTimeline:
     """
-    Return the backup timeline (base snapshot and later entries) that has the target.
+    Choose the backup (a base snapshot and later entries) to restore the target from.
 
-    :param timelines: the archive's timelines; at least one.
-    :raises ArchiveError: no timeline has the target, or timelines of different
+    :param timelines: the archive's backups; at least one.
+    :raises ArchiveError: no backup covers the target, or backups of unrelated cluster
         histories do.
     """
     if target == LATEST:
-        # Choose the timeline with the newest state even if a segment of it is missing,
-        # so that replay reports the gap. Choosing an older, intact one would silently
-        # lose writes.
+        # Choose the backup with the newest state even if one of its log segments is
+        # missing, so that replay reports the gap. Choosing an older, intact backup
+        # would silently lose writes.
         best = max(timelines, key=lambda it: (it.end[:2], it.is_intact, it.end))
         rivals = [it for it in timelines if it.end.time_ns >= best.start_point.time_ns]
-        # The choice of backup is also ambiguous if the chosen cluster ever started from
-        # an older state than another backup had already reached. That suggests an empty
-        # cluster started after a disaster. It can reach a higher revision than the lost
-        # cluster, and must not be chosen silently.
+        # After a disaster, an empty cluster may have been started with the same
+        # archive, and may by now have a higher revision than the lost cluster. Detect
+        # that by a backup that starts from an older state than another had already
+        # reached, and make the operator choose.
         own = [it for it in timelines if it.cluster_id == best.cluster_id]
         for one, other in product(timelines, own):
             if _has_state_regressed(other.start_point, one.end):
@@ -171,7 +171,7 @@ def _are_different_histories(one: BackupTimeline, other: BackupTimeline) -> bool
 
 def _has_state_regressed(later: RestorePoint, earlier: RestorePoint) -> bool:
     """
-    Return whether restore point ``later`` is newer in time, but has an older state.
+    Return whether ``later`` has a newer timestamp but a lower revision or Raft index.
     """
     return later.time_ns > earlier.time_ns + _CLOCK_SKEW_NS and later < earlier
 
@@ -183,9 +183,9 @@ def replay(
     progress: Callable[[int], object] = lambda _: None,
 ) -> ReplayedState:
     """
-    Rebuild the target state from the timeline that :func:`choose_backup_timeline`
-    chose.
+    Rebuild the state at the recovery target from a base snapshot and log segments.
 
+    :param timeline: the backup that :func:`choose_backup_timeline` chose.
     :param progress: called with the number of archive objects (the base snapshot and
         the log segments) replayed so far.
     :raises ArchiveError: the target cannot be reached. The message names the last point
@@ -246,10 +246,9 @@ def _must_stop_before_entry(
         return state.v3.revision == target.value
     if target.field == "log_index":
         return entry.index > target.value
-    # A backup segment (a batch of Raft entries) that the leader timestamped at or
-    # before the target time is applied whole. The timestamps of single entries come
-    # from their proposers' clocks, which may be wrong, so they are used only in the
-    # last segment.
+    # When restoring to a time, apply a whole log segment if the leader uploaded it at
+    # or before that time. The timestamps of single entries come from their proposers'
+    # clocks, which may be wrong, so they are used only in the last segment.
     if target == LATEST or 0 < end.time_ns <= target.value:
         return False
     try:

@@ -45,7 +45,7 @@ class ObjectStore(Protocol):
         """Return the names of the objects in one directory of the backup archive."""
 
     def get(self, directory: str, name: str) -> bytes:
-        """Return an object's content."""
+        """Return the content of an object in the backup archive."""
 
     def put(self, directory: str, name: str, data: bytes) -> None:
         """Store an object atomically and durably."""
@@ -126,7 +126,7 @@ class DirectoryStore:
         with _convert_file_errors():
             for name in names:
                 (self._root / directory / name).unlink(missing_ok=True)
-        # Removing the directory fails harmlessly while it still has other objects.
+        # Remove the directory if it is now empty. Otherwise rmdir fails harmlessly.
         with suppress(OSError):
             (self._root / directory).rmdir()
 
@@ -183,7 +183,8 @@ class BucketStore:
             # Report only the summary and the S3 error code, because the body of an
             # error response can quote the request's credentials.
             summary = _ERROR_BODY.split(str(error), maxsplit=1)[0].rstrip(": ")
-            if "@" in summary.partition("://")[2]:  # hide a password in the URL
+            # If the message quotes a URL with credentials, remove them.
+            if "@" in summary.partition("://")[2]:
                 before, _, rest = summary.partition("://")
                 summary = f"{before}://...@{rest.rpartition('@')[2]}"
             if not isinstance(error, Exception):

@@ -31,7 +31,8 @@ U = TypeVar("U")
 
 OBJECT_BYTES: Final = 4 << 20
 """
-The size at which a base snapshot or a list of entries is split into several objects.
+The size at which a base snapshot or a batch of Raft entries is split into several
+objects in the backup archive.
 """
 
 _DOWNLOADS_MAX: Final = 16
@@ -68,11 +69,15 @@ def format_time(time_ns: int) -> str:
 
 class HashChainLink(NamedTuple):
     """
-    One link of a timeline's hash chain: the parsed name of a base snapshot or segment.
+    The metadata in the file name of a base snapshot or log segment in the archive.
 
-    :ivar point: the cluster's state after this object is applied. The time and the
-        revision are 0 if the segment is not the last one of its upload.
-    :ivar parent: the digest of the preceding link.
+    Each name includes the digest of the preceding object, so the names form a hash
+    chain.
+
+    :ivar point: the cluster's state after this object is applied. If a batch of entries
+        is split into several segments, only the last has a time and a revision; they
+        are 0 in the others.
+    :ivar parent: the digest of the preceding object.
     """
 
     point: RestorePoint
@@ -84,9 +89,10 @@ class HashChainLink(NamedTuple):
         cls, timeline: str, point: RestorePoint, parent: str, data: bytes
     ) -> HashChainLink:
         """
-        Compute the hash chain link that names a backup object.
+        Compute the digest of a backup object, and return the link that names it.
 
-        The hash covers the object's timeline, restore point, predecessor and content.
+        The digest covers the timeline's name, the restore point, the preceding object's
+        digest and the content.
         """
         digest = hashlib.sha256(f"{timeline} {tuple(point)} {parent}\n".encode())
         digest.update(data)
@@ -128,15 +134,16 @@ class BackupTimeline:
 
 
 def timeline_names(store: ObjectStore) -> list[str]:
-    """List the archive's timeline directories, oldest first, ignoring any others."""
+    """List the archive's backup directories (one per base snapshot), oldest first."""
     return sorted(filter(_TIMELINE.fullmatch, store.list_directories()))
 
 
 def read_timeline(store: ObjectStore, name: str) -> BackupTimeline:
     """
-    Read the listing of one backup timeline (a base snapshot and later log segments).
+    List the objects of one backup (a base snapshot and later log segments).
 
-    The result has the gapless chain of objects that reaches the newest state.
+    The result has the unbroken sequence of objects that leads from the base snapshot to
+    the newest reachable state. No content is downloaded.
     """
     links = [
         HashChainLink(
@@ -165,9 +172,7 @@ def read_timeline(store: ObjectStore, name: str) -> BackupTimeline:
 
 
 def read_timelines(store: ObjectStore) -> list[BackupTimeline]:
-    """
-    List every timeline in the archive that has a snapshot or segment, oldest first.
-    """
+    """List every non-empty backup (base snapshot and log segments), oldest first."""
     found = prefetch_in_threads(
         lambda name: read_timeline(store, name), timeline_names(store)
     )
@@ -211,7 +216,7 @@ class BaseSnapshotWriter:
         self._checksum = hashlib.sha256(self.link.name.encode())
 
     def write(self, chunks: Sequence[bytes]) -> None:
-        """Upload the next part of the snapshot."""
+        """Upload the next part of the base snapshot to the archive."""
         part = b"".join(chunks)
         self._store.put(self.timeline, f"{self._parts:08}.part", part)
         self._checksum.update(part)
@@ -272,7 +277,7 @@ def read_base_snapshot(
 
 
 def has_all_snapshot_parts(store: ObjectStore, timeline: BackupTimeline) -> bool:
-    """Return whether a timeline has a base snapshot with all of its parts present."""
+    """Return whether all parts of a backup's base snapshot exist in the archive."""
     if not timeline.chain:
         return False
     manifest = _MANIFEST.fullmatch(store.get(timeline.name, timeline.chain[0].name))
@@ -297,11 +302,12 @@ def upload_log_entries(
     point: RestorePoint,
 ) -> HashChainLink:
     """
-    Upload Raft entries as the segments after ``parent``; return the last one's link.
+    Upload Raft entries to a backup as one or more log segments; return the last link.
 
-    Without entries, the segment records that the state was still current at a later
-    time.
+    With no entries, an empty segment is uploaded, which records that the backup was
+    still up to date at a later time.
 
+    :param parent: the backup's last object so far.
     :param point: the cluster's state after the entries.
     """
     start = size = 0
@@ -334,7 +340,7 @@ def read_log_segment(
     store: ObjectStore, timeline: str, link: HashChainLink
 ) -> tuple[Entry, ...]:
     """
-    Download and verify the entries of a segment.
+    Download a log segment from the archive, verify it, and return its Raft entries.
 
     :raises ArchiveError: the segment is missing, truncated or corrupt.
     """
@@ -351,11 +357,11 @@ def delete_expired_timelines(
     store: ObjectStore, cluster_id: int, cutoff_ns: int
 ) -> None:
     """
-    Delete the backup timelines that no restore to ``cutoff_ns`` or later needs.
+    Delete the backups that are not needed to restore to ``cutoff_ns`` or later.
 
-    Only the given cluster's timelines are considered. One is deleted only if it ended
-    before the cutoff, and a later one with a valid base snapshot had started by then.
-    The last backup before an outage therefore survives.
+    Only the given cluster's backups (timelines) are considered. One is deleted only if
+    it ended before the cutoff, and a later one with a valid base snapshot had started
+    by then. The last backup before an outage therefore survives.
     """
     has_successor = False
     unverified: list[BackupTimeline] = []
@@ -365,12 +371,12 @@ def delete_expired_timelines(
         timeline = read_timeline(store, name)
         is_expired = timeline.end.time_ns < cutoff_ns
         # Verifying a base snapshot means downloading it, so do that only when it would
-        # allow an older timeline to be deleted.
+        # allow an older backup to be deleted.
         while is_expired and unverified and not has_successor:
             has_successor = _has_valid_base_snapshot(store, unverified.pop())
         if is_expired and has_successor:
-            # Delete the base snapshot's checksum object first, so that an interrupted
-            # deletion leaves no timeline that looks restorable.
+            # Delete the object that marks the base snapshot as complete first, so that
+            # an interrupted deletion leaves no backup that looks restorable.
             store.delete(name, [link.name for link in timeline.chain[:1]])
             store.delete(name, store.list_objects(name))
         elif timeline.is_intact:

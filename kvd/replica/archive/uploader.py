@@ -38,21 +38,25 @@ HEARTBEAT_SECONDS: Final = 60.0
 How often an idle cluster uploads an empty log segment, to show the backup is current.
 """
 RETRY_SECONDS: Final = 5.0
-"""The retry delay after a base snapshot upload fails, or entry uploads keep failing."""
+"""
+How long to wait after a failed base snapshot upload, or repeated failures to upload
+Raft entries, before trying again.
+"""
 MAINTENANCE_SECONDS: Final = 600.0
 PART_SECONDS_MAX: Final = 120.0
 """
 The timeout for uploading one part of a base snapshot.
 
-A hung upload must end, because the snapshot keeps compacted history in memory.
+A hung upload must be abandoned, because the captured snapshot prevents compacted MVCC
+history from being freed.
 """
 STOP_SECONDS: Final = 2.0
-# A new base snapshot (a new timeline) is started once the current timeline reaches any
-# of these limits on age, segments and size. They bound the duration of a restore.
+# A new base snapshot is uploaded once the current one is this old, or is followed by
+# this many log segments. The limits bound the duration of a restore.
 TIMELINE_SECONDS_MAX: Final = 86_400.0
 TIMELINE_LINKS_MAX: Final = 10_000
-# A new base snapshot is started once the entries uploaded after the current one exceed
-# its size by this many bytes.
+# A new base snapshot is uploaded once the Raft entries archived after the current one
+# are larger than that snapshot by this many bytes.
 TIMELINE_LOG_BYTES_MAX: Final = 256 << 20
 
 _RESUME_TIMELINES_MAX: Final = 3
@@ -91,10 +95,10 @@ class BackupSource:
 @attrs.define(eq=False)
 class _UploadCursor:
     """
-    This member's upload position in a backup timeline (a snapshot and later entries).
+    How far this member has uploaded the Raft entries that follow one base snapshot.
 
-    :ivar bytes_left: how many more bytes of entries may be appended before a new
-        timeline is started.
+    :ivar bytes_left: how many more bytes of entries may be uploaded before a new base
+        snapshot is due.
     """
 
     timeline: str
@@ -134,8 +138,8 @@ class Uploader:
         self._node, self._clock = self._source.node, self._source.clock
         self._timers = Timers(self._clock, partial(_log.failure, "backup has stopped"))
         self._uploading = DeferredLock()
-        # The upload positions in the backup timelines (a base snapshot and its later
-        # entries) that are being appended to, oldest first.
+        # The upload position for each base snapshot to which Raft entries are being
+        # appended, oldest first. There are two while a new snapshot is uploaded.
         self._cursors: list[_UploadCursor] = []
         self._term = 0  # The Raft term while this member is the leader, otherwise 0.
         self._may_resume = False
@@ -168,7 +172,7 @@ class Uploader:
 
     @property
     def lag_seconds(self) -> float:
-        """On the leader, the time since the archive was last known to be complete."""
+        """The seconds since the backup archive was last up to date; 0 on a follower."""
         return self._clock.seconds() - self._synced_at if self._term else 0.0
 
     def _check_leadership(self) -> None:
@@ -215,8 +219,8 @@ class Uploader:
         if kept != self._cursors:
             _log.warn("the backup fell too far behind; its timeline ends here")
         self._set_upload_cursors(kept)
-        # Copy the Raft entries for all pending uploads before starting the first, since
-        # the Raft log may be compacted during an upload.
+        # Copy the Raft entries for every upload before starting the first one, because
+        # the Raft log may be compacted while an upload runs.
         batches = []
         for cursor in kept:
             after, last = cursor.tip.point.log_index, point.log_index
@@ -286,7 +290,8 @@ class Uploader:
 
     async def _resume_backup_timeline(self) -> None:
         """
-        As a new leader, append to a recent backup timeline if it matches the Raft log.
+        As a new leader, continue the previous leader's backup if it matches the Raft
+        log.
         """
         term, store, call = self._term, self._store, self._base_worker.call
         await self._source.current_restore_point()
@@ -306,12 +311,12 @@ class Uploader:
                     name, timeline.start_point, tip, links, has_base=True
                 )
                 self._set_upload_cursors([cursor])
-                # Check right away that the base snapshot of the resumed backup is
-                # complete.
+                # Schedule an immediate check that the base snapshot of the continued
+                # backup is still complete.
                 self._maintain_at = 0.0
-            # Resume only the newest backup timeline that has a base snapshot. If this
-            # cluster was created with force-new-cluster, the original cluster may still
-            # be appending to an older timeline.
+            # Consider only the newest backup that has a base snapshot. If this cluster
+            # was created with force-new-cluster, the original cluster may still be
+            # appending to an older backup.
             if timeline.chain:
                 break
         self._may_resume = term != self._term
@@ -361,8 +366,8 @@ class Uploader:
             await self._upload_base_snapshot(base, cursor)
         finally:
             self._abandoned = None if cursor.has_base else base
-            # Upload the latest entries after the old base snapshot before switching to
-            # the new one, so that every point in time can be restored from one of them.
+            # Bring the old backup up to date before switching to the new base snapshot,
+            # so that no point in time falls into a gap between the two.
             if cursor.has_base and len(self._cursors) > 1:
                 await self._flush_entries()
             self._set_upload_cursors([it for it in self._cursors if it.has_base][-1:])
@@ -377,8 +382,8 @@ class Uploader:
         """
         Encode and upload a base snapshot, one chunk per reactor iteration.
 
-        The upload stops if its timeline is abandoned, for example because leadership
-        was lost.
+        The upload stops early if it is no longer wanted, for example because this
+        member has lost leadership.
         """
         part, size = [], 0
         # Do not store the snapshot iterator in a variable, or an exception's traceback
@@ -407,9 +412,10 @@ class Uploader:
 
     async def _delete_abandoned_snapshot(self, base: BaseSnapshotWriter) -> None:
         """
-        Delete the parts of an abandoned base snapshot, in case the archive is full.
+        Delete the parts of an unfinished base snapshot, since the archive may be full.
 
-        This also waits for a hung upload thread, before another snapshot is captured.
+        The deletion runs on the upload thread. It therefore also waits for a hung
+        upload to end, before another snapshot is captured in memory.
         """
         self._abandoned = None
         # Ignore a failure to delete old backup objects, so that it never prevents the
@@ -422,7 +428,8 @@ class Uploader:
 
     async def _verify_and_prune_archive(self, cursor: _UploadCursor) -> None:
         """
-        Check that the current backup timeline is intact, and delete expired timelines.
+        Check that no object of the current backup is missing, and delete expired
+        backups.
         """
         self._maintain_at = self._clock.seconds() + MAINTENANCE_SECONDS
         store, tip, call = self._store, cursor.tip, self._base_worker.call
