@@ -37,7 +37,8 @@ from kvd.replica.storage.wal import Wal
 
 UNFINISHED: Final = ".unfinished"
 SAVE_BYTES: Final = 1 << 20
-_PROGRESS_CHUNKS: Final = 32  # The number of 1 MiB chunks between progress messages.
+# A progress message is reported after this many 1 MiB snapshot chunks are copied.
+_PROGRESS_CHUNKS: Final = 32
 
 ContentsReader: TypeAlias = Callable[
     [Disk, StorageSettings], Generator[str, None, DataDirContents]
@@ -78,11 +79,11 @@ def back_up(
     read: ContentsReader | None = None,
 ) -> Generator[str, None, BackupSummary]:
     """
-    Copy a member's newest valid snapshot and later entries, with new IDs, to a backup.
+    Copy a member's newest valid snapshot and later entries to a backup directory.
 
-    Yields progress messages. The member may be running. A failed backup leaves no files
-    behind. After a crash, ``.unfinished`` directories remain, and the next backup
-    clears them.
+    The backup gets new member and cluster IDs. This generator yields progress messages.
+    The member may be running. A failed backup leaves no files behind. After a crash,
+    ``.unfinished`` directories remain, and the next backup clears them.
 
     :param random_bytes: returns the given number of unpredictable bytes.
     :param read: reads the member's data in place of :func:`read_contents`.
@@ -184,7 +185,7 @@ class _BackupTarget:
     @contextmanager
     def staging_directories(self) -> Iterator[None]:
         """
-        Create and lock the staging directories, and rename them on success.
+        Create and lock the backup's temporary directories, and rename them on success.
 
         On failure, the directories are deleted.
 
@@ -222,7 +223,9 @@ class _BackupTarget:
     def write_snapshot(
         self, meta: SnapshotMeta, chunks: Iterable[bytes], identity: Identity
     ) -> None:
-        """Write a snapshot, an empty WAL and finally the identity file."""
+        """
+        Write a backup that has only a snapshot, an empty WAL and the identity file.
+        """
         directory = SnapshotDirectory(self._disk, self._data.snap_dir, keep=0)
         draft = directory.start_snapshot_file(meta, identity, own=True)
         for chunk in chunks:
@@ -241,10 +244,10 @@ class _BackupTarget:
         end: HardState,
     ) -> None:
         """
-        Write a new WAL with the entries that follow the snapshot.
+        Write the backup's WAL, with the entries that follow the snapshot.
 
-        :param end: the final hard state. The backup is a new cluster, so it inherits
-            neither the member's vote nor its current term, which could be wrong.
+        :param end: the hard state to store last. The backup starts a new cluster, so it
+            must not inherit the source member's vote or current term.
         """
         directory = self._data.wal_dir
         wal = Wal(self._disk, directory, identity, self._settings, self._random_bytes)

@@ -34,7 +34,9 @@ _ENTRY_HEADER = Struct("<QQBQ")
 @attrs.frozen
 class DataDirContents:
     """
-    A snapshot and all entries after it. Call :meth:`close` to release the files.
+    A member's snapshot and all later Raft entries, as read from its data directory.
+
+    Call :meth:`close` to release the files.
 
     :ivar snapshot: the snapshot file, whose content :meth:`snapshot_chunks` reads.
     :ivar entries: all entries after the snapshot, committed or not. The commit index on
@@ -101,7 +103,9 @@ class BackupChecksum:
 
     def finish(self) -> str:
         """
-        Hash the entries and return the hex digest. Call after the last snapshot chunk.
+        Add the Raft entries to the backup checksum, and return the hex digest.
+
+        Call this after the last snapshot chunk has been added.
         """
         for index, term, kind, data in self._contents.entries:
             self._total.update(_ENTRY_HEADER.pack(index, term, kind, len(data)))

@@ -158,7 +158,7 @@ class DataDir:
 
     def clear_backup_marker(self, identity: Identity) -> None:
         """
-        Turn a backup into a member's own data directory by removing its backup marker.
+        Remove the identity file's backup marker, so that a member can run on this data.
         """
         self._write_identity_file(identity, None)
 
@@ -178,8 +178,9 @@ class DataDir:
         """
         if not self._disk.exists(self.directory_id_path):
             return None
-        # Fsync the directory, because a killed process may have left the ID file
-        # visible but not durable, and peers are about to rely on the ID.
+        # Fsync the directory first. A killed process may have left the file with the
+        # data directory's ID visible but not durable, and peers are about to rely on
+        # that ID.
         self._disk.sync_directory(self.member_dir)
         try:
             return decode_directory_identity(
@@ -197,7 +198,10 @@ class DataDir:
 
     def write_discovery_registration(self, location: str) -> None:
         """
-        Record that this new member is about to register at a discovery ``location``.
+        Record on disk that this new member is about to register for cluster discovery.
+
+        :param location: identifies the registration, so that a restart can recognize
+            it.
         """
         replace_file(
             self._disk, self.discovery_path, encode_discovery_registration(location)
@@ -205,8 +209,7 @@ class DataDir:
 
     def has_discovery_registration(self, location: str) -> bool:
         """
-        Return whether :meth:`write_discovery_registration` recorded this discovery
-        ``location``.
+        Return whether an earlier start recorded this cluster discovery registration.
         """
         if not self._disk.exists(self.discovery_path):
             return False
@@ -284,9 +287,9 @@ def take_lock(disk: Disk, directory: str) -> Lock:
 
 def encode_discovery_registration(location: str) -> bytes:
     """
-    Encode the file content that records where a new member registered for discovery.
+    Encode the file that records a new member's registration with a discovery service.
 
-    The file is compared but never parsed.
+    The file is only ever compared with this function's output, so there is no decoder.
     """
     return f"kvd {FORMAT_VERSION}\nregistered {location}\n".encode()
 
@@ -305,8 +308,10 @@ def encode_identity(identity: Identity, backup_of: Identity | None = None) -> by
 
 def decode_identity(data: bytes) -> tuple[Identity, Identity | None]:
     """
-    Decode an identity file into the member's identity and its backup source, if any.
+    Decode the identity file, which holds the member ID and the cluster ID.
 
+    :returns: those IDs, and for a backup also the IDs of the member that it was taken
+        from.
     :raises ValueError: the file is corrupt, not kvd's, or of an unsupported version.
     """
     lines = data.split(b"\n")

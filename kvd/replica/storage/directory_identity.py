@@ -30,10 +30,10 @@ DIRECTORY_IDENTITY_BYTES_MAX = 1 << 20
 @attrs.frozen
 class DirectoryIdentity:
     """
-    The random ID of a data directory, and the cluster's initial members.
+    The random ID of a data directory, and the members that bootstrapped the cluster.
 
-    The initial members are known once all of them have been running at the same time. A
-    member that joined later has none.
+    The initial members are recorded once all of them have been running at the same
+    time. For a member that joined later, that list is empty.
 
     :ivar directory_id: a random, nonzero number by which peers recognize the directory.
     """
@@ -58,7 +58,7 @@ def encode_directory_identity(identity: DirectoryIdentity) -> bytes:
 
 def decode_directory_identity(data: bytes) -> DirectoryIdentity:
     """
-    Decode the output of :func:`encode_directory_identity`.
+    Decode the file that holds the data directory's ID and the initial members.
 
     :raises ValueError: the data is corrupt.
     """

@@ -132,9 +132,10 @@ class Disk(ReadableDisk, Protocol):
 
 DISK_FULL: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
 
-_ZEROS_MAX: Final = 1 << 20  # Preallocation writes zeros in chunks of this size.
+# When file space is preallocated by writing zeros, each write has at most this size.
+_ZEROS_MAX: Final = 1 << 20
 
-# Errors of posix_fallocate that mean the disk is full or preallocation is unsupported.
+# The errno values with which posix_fallocate reports a full disk or a lack of support.
 _NOT_ALLOCATED: Final = frozenset(
     {
         errno.ENOSPC,
@@ -189,8 +190,8 @@ class _RealFile:
                     written = os.write(self._descriptor, rest)
                     rest = rest[written:]
         except OSError:
-            # Enter the context manager that adds the file path to errors only after a
-            # failure, so that successful WAL writes do not pay for it.
+            # Add the file's path to the error and re-raise it. Doing this only after a
+            # failure keeps the context manager off the hot path of WAL writes.
             with self._add_path_to_errors:
                 raise
 
@@ -206,8 +207,8 @@ class _RealFile:
             except OSError as error:
                 if error.errno not in _NOT_ALLOCATED:
                     raise
-                # If the disk filled up, part of the space may have been allocated.
-                # Release it for other files.
+                # Preallocation failed, but may have allocated part of the space before
+                # the disk filled up. Truncate the file to release that space.
                 os.ftruncate(self._descriptor, end)
                 return False
         return True
@@ -347,14 +348,16 @@ class RealDisk:
     def lock(self, path: str) -> Lock:
         lock = _RealLock()
         try:
-            # Lock the directory too, in case an operator deletes the lock file as
-            # stale.
+            # Lock the parent directory as well as the lock file, so that the lock still
+            # holds if an operator deletes the file, thinking it is stale.
             try:
                 lock.acquire(os.path.dirname(path), os.O_RDONLY | os.O_DIRECTORY)
             except BlockingIOError:
                 raise
             except OSError:
-                pass  # Network file systems usually cannot lock directories.
+                # Rely on the lock file alone, since network file systems usually cannot
+                # lock directories.
+                pass
             descriptor = lock.acquire(path, os.O_RDWR | os.O_CREAT)
             os.ftruncate(descriptor, 0)
             os.write(descriptor, b"%d\n" % os.getpid())

@@ -32,7 +32,7 @@ def reject_etcd_files(disk: Disk, data_dir: str, wal_dir: str = "") -> None:
     if not disk.exists(f"{member}/identity") and disk.exists(f"{member}/snap/db"):
         raise _etcd_data_error(f"{member}/snap/db")
     for directory in (f"{member}/wal", wal_dir):
-        # A running member may delete old segments concurrently.
+        # Ignore a missing file, since a running member may delete old WAL segments.
         with suppress(FileNotFoundError):
             for name in disk.list(directory) if directory else ():
                 if name.endswith(_WAL_SUFFIX):

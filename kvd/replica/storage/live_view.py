@@ -12,10 +12,11 @@ class LiveDataDirView:
     """
     A point-in-time, read-only view of a member's files, taken without its lock.
 
-    Files are kept open, so the member may rename or delete them, and each is read only
-    up to its size when it was opened. Snapshots are listed before the WAL. The WAL
-    therefore reaches back to the newest listed snapshot, unless the member took two
-    more snapshots between the two listings.
+    Files are kept open, so they stay readable if the member renames or deletes them.
+    Each is read only up to the size it had when it was opened.
+
+    Snapshots are listed before the WAL. The listed WAL segments therefore reach back to
+    the newest listed snapshot, unless the member took two more snapshots in between.
 
     :ivar snapshots: the file names of the durable snapshots, newest first.
     :ivar log: the file names in the WAL directory.
@@ -49,10 +50,10 @@ class LiveDataDirView:
 
     def has_next_segment(self, path: str) -> bool:
         """
-        Return whether the WAL segment promised by the previous one's end marker exists.
+        Return whether the WAL segment that must follow a completed segment exists.
 
-        The directory is listed again, because the member may have started that segment
-        after this view was taken.
+        The directory is listed again, because the running member may have created that
+        segment after this view was taken.
         """
         directory, _, name = path.rpartition("/")
         if name + TEMPORARY in self.log:
@@ -68,7 +69,7 @@ class LiveDataDirView:
         return file.read(offset, min(size, end - offset))
 
     def close(self) -> None:
-        """Close all files that this view has opened."""
+        """Close the snapshot and WAL files that this view has opened."""
         while self._open_files:
             _, (file, _) = self._open_files.popitem()
             file.close()

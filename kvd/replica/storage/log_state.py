@@ -54,7 +54,9 @@ class LogState:
         )
 
     def advance_commit_index(self, index: int) -> None:
-        """Raise the commit index to that of a durable snapshot."""
+        """
+        Advance the commit index to ``index``, the last index of a durable snapshot.
+        """
         if index > self.hard_state.commit:
             self.hard_state = self.hard_state._replace(commit=index)
 

@@ -142,7 +142,7 @@ class Storage:
         return self.run(self._initialize, identity)
 
     def directory_identity(self) -> Deferred[DirectoryIdentity]:
-        """Read the data directory's ID, generating one if it has none."""
+        """Read the data directory's random ID, generating one if it has none."""
         return self.run(self._directory_identity)
 
     def reset_directory_identity(self) -> Deferred[DirectoryIdentity]:
@@ -158,7 +158,7 @@ class Storage:
         """
         Durably record the cluster's initial members during bootstrap.
 
-        This must complete before peers are told that this member knows them.
+        This must complete before the member reports that list to its peers.
         """
         return self.run(self._save_initial_members, initial_members)
 
@@ -173,7 +173,9 @@ class Storage:
         return self.run(self._data.has_discovery_registration, location)
 
     def clear_backup_marker(self) -> Deferred[None]:
-        """Turn a backup into this member's own data by removing its backup marker."""
+        """
+        Remove the identity file's backup marker, so that a member can run on this data.
+        """
         return self.run(
             lambda: self._data.clear_backup_marker(self._require_wal().identity)
         )
@@ -229,8 +231,8 @@ class Storage:
         """Record a durable snapshot in the WAL. Runs on the disk thread."""
         wal = self._require_wal()
         mark = SnapshotReference(meta.index, meta.term, resets=False)
-        # Repeat the hard state and the next log index in the WAL record that refers to
-        # the snapshot, so that recovery from the snapshot needs no earlier WAL records.
+        # Store the hard state and the next log index again, together with the snapshot
+        # reference. Recovery from this snapshot then needs no earlier WAL records.
         wal.save(
             RaftStateRecord(wal.state.hard_state, (), mark, wal.state.last_index + 1)
         )
@@ -340,7 +342,10 @@ class Storage:
         self._require_wal().allow_purge_through(index)
 
     def _free_bytes(self) -> int:
-        """Return the free disk space. If it is low, first delete one unneeded file."""
+        """
+        Return the free disk space. If it is low, first delete an old snapshot or WAL
+        file.
+        """
         free = self._measure_free_space()
         if free < self._settings.reserve_bytes and (
             self._snapshots.purge(is_low=True)
@@ -396,7 +401,7 @@ def _ignore_cleanup_failure(failure: Failure) -> None:
 
 class SnapshotFileWriter:
     """
-    Implements :class:`kvd.replica.node.interfaces.SnapshotWriter`.
+    Writes a snapshot file on the disk thread, as a ``SnapshotWriter`` for the node.
 
     A snapshot that runs out of disk space is deleted before any other job runs, because
     a WAL write on a full disk would stop the member.
@@ -479,7 +484,9 @@ class SnapshotFileWriter:
 
 
 class SnapshotFileReader:
-    """Implements :class:`kvd.replica.node.interfaces.SnapshotReader`."""
+    """
+    Reads a snapshot file on the disk thread, and verifies its checksum at the end.
+    """
 
     def __init__(self, storage: Storage, file: SnapshotFile) -> None:
         self._storage = storage

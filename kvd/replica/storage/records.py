@@ -23,19 +23,19 @@ FORMAT_VERSION: Final = 1  # The format version of all data files except WAL seg
 SEGMENT_VERSION: Final = 2
 SEGMENT_MAGIC: Final = b"\x89kvdlog\n"
 
-# Segment header fields, with sizes in bytes: magic 8, version 4, member 8, cluster 8,
-# sequence 8, first index 8, last term 8, hard state (term, vote, commit) 24, previous
-# CRC 4. These are followed by 4 random bytes (except in version 1) and the header's CRC
-# 4.
+# The WAL segment header. Its fields and their sizes in bytes are magic:8 version:4
+# member_id:8 cluster_id:8 sequence:8 first_index:8 last_term:8 term:8 vote:8 commit:8
+# previous_crc:4. They are followed by 4 random bytes (except in version 1) and the
+# header's own 4-byte CRC.
 _SEGMENT: Final = Struct("<8sIQQQQQQQQI")
 _VERSION: Final = Struct("<8sI")
 _CRC: Final = Struct("<I")
 RANDOM_BYTES: Final = 4
 SEGMENT_HEADER_BYTES: Final = _SEGMENT.size + RANDOM_BYTES + _CRC.size
 
-# Record header fields, with sizes in bytes: salt 4, position 8, body length 4, type 1,
-# zeros 3, previous CRC 4, body CRC 4. These are followed by the header's CRC 4, which
-# the next record stores as its previous CRC.
+# The WAL record header. Its fields and their sizes in bytes are salt:4 position:8
+# body_length:4 type:1 zeros:3 previous_crc:4 body_crc:4. They are followed by the
+# header's own 4-byte CRC, which the next record stores as previous_crc.
 _RECORD: Final = Struct("<IQIB3sII")
 _ZEROS: Final = bytes(3)
 RECORD_HEADER_BYTES: Final = _RECORD.size + _CRC.size
@@ -43,7 +43,7 @@ BODY_BYTES_MAX: Final = (1 << 32) - 1
 
 _HARD_STATE: Final = Struct("<QQQ")
 _MARK: Final = Struct("<QQ")
-# Precedes the entries in a WAL record: the first entry's index, and the entry count.
+# The header of the entry list in a WAL record: the first index and the entry count.
 _ENTRIES: Final = Struct("<QI")
 # The header of one entry in a WAL record: term, kind and data length.
 _ENTRY: Final = Struct("<QBI")
@@ -58,14 +58,19 @@ _KINDS: Final = {int(kind): kind for kind in EntryKind}
 
 
 class CorruptDataError(KvdError):
-    """Stored data cannot be decoded. The caller adds the file name and offset."""
+    """
+    Bytes read from a WAL or snapshot file cannot be decoded.
+
+    The caller converts this to an error that names the file and the offset.
+    """
 
 
 class RecordType(IntEnum):
     """The type of a WAL record."""
 
     SAVE = 1
-    SEAL = 2  # Ends the segment, and guarantees that the next segment exists.
+    # The last record of a WAL segment. It is written only once the next segment exists.
+    SEAL = 2
 
 
 class SnapshotReference(NamedTuple):
@@ -83,10 +88,12 @@ class SnapshotReference(NamedTuple):
 
 class RaftStateRecord(ValueClass):
     """
-    The content of one WAL write: a snapshot mark, entries and hard state, in order.
+    The content of one WAL write: a snapshot reference, entries and hard state.
 
-    :ivar next_index: the index after the last log entry, in a record without entries,
-        or 0 if it is not stated.
+    They take effect in that order, and each is optional.
+
+    :ivar next_index: in a record without entries, the index after the last entry of the
+        Raft log, or 0 if it is not stated.
     """
 
     __slots__ = ("hard_state", "entries", "mark", "next_index")
@@ -132,7 +139,9 @@ class SegmentHeader:
 
     @property
     def size(self) -> int:
-        """The header's encoded size, which is also the offset of the first record."""
+        """
+        The segment header's size in bytes, and so the offset of the first WAL record.
+        """
         return _SEGMENT.size + len(self.random) + _CRC.size
 
 
@@ -151,7 +160,7 @@ def encode_segment_header(header: SegmentHeader) -> tuple[bytes, int]:
     """
     Encode a WAL segment header, and return it with its CRC.
 
-    That CRC is the segment's *salt*, the value with which each of its records starts.
+    Every record in the segment starts with a copy of that CRC, called the *salt*.
     """
     state = header.hard_state
     header_bytes = _SEGMENT.pack(
@@ -261,7 +270,8 @@ def resembles_record_header(data: bytes, *, salt: int, previous: int) -> bool:
     """
     Return whether a corrupt WAL record header was at least partly written.
 
-    That is the case if it has the segment's ``salt`` or the ``previous`` record's CRC.
+    That is the case if either of two fields has its expected value: the segment
+    header's CRC (``salt``), or the previous record's CRC (``previous``).
     """
     fields = _RECORD.unpack_from(data)
     return bool(fields[0] == salt or fields[5] == previous)
@@ -269,9 +279,10 @@ def resembles_record_header(data: bytes, *, salt: int, previous: int) -> bool:
 
 def recover_segment_salt(data: bytes) -> int:
     """
-    Recover a corrupt WAL segment header's CRC from a valid record, or return -1.
+    Recover the CRC of a corrupt WAL segment header, or return -1.
 
-    Each record starts with a copy of that CRC, called the salt.
+    Every record starts with a copy of that CRC (the salt), so this searches ``data``
+    for a valid record.
     """
     for offset in range(len(data) - RECORD_HEADER_BYTES + 1):
         salt, position = _RECORD.unpack_from(data, offset)[:2]
@@ -304,7 +315,8 @@ def encode_record_body(save: RaftStateRecord) -> bytes:
     parts.append(_ENTRIES.pack(expected, len(entries)))
     pack, payloads = _ENTRY.pack, []
     for index, term, kind, data in entries:
-        # Checked inline because calling invariant() is too slow on this hot path.
+        # This check does not use invariant(), whose call is too slow for a per-entry
+        # loop.
         if index != expected:
             raise InvariantViolated(
                 "the Raft entries to save do not have consecutive indexes"

@@ -61,7 +61,9 @@ class RecoveredState:
 
 @attrs.frozen
 class RecoveryResult:
-    """The recovered state, with the open snapshot directory and WAL."""
+    """
+    The Raft state recovered at startup, with the opened snapshot directory and WAL.
+    """
 
     recovered: RecoveredState
     snapshots: SnapshotDirectory
@@ -112,9 +114,9 @@ def recover(
     )
     yield from replay.run()
     mark = reconcile_snapshot_with_wal(newest, replay, data.snap_dir, notes)
-    # Rename corrupt snapshots only now that recovery has succeeded without them. If
-    # recovery fails, they keep their names, because a later attempt to read them may
-    # succeed.
+    # Rename corrupt snapshots out of the way only after recovery has succeeded without
+    # them. If recovery fails they keep their names, because the read error may be
+    # temporary and the next start may need them.
     snapshots.rename_corrupt_files()
     remove_files(disk, data.wal_dir, (TEMPORARY,))
     if replay.torn_at >= 0:
@@ -124,8 +126,9 @@ def recover(
         )
     wal = Wal(disk, data.wal_dir, identity, settings, random_bytes)
     wal.reopen_after_replay(replay)
-    # Append a WAL record even if it is empty. It proves to the next start that all
-    # earlier records were intact and durable.
+    # Append a WAL record, even an empty one. Its presence tells the next start that all
+    # earlier records were durable, so that corruption in them is not mistaken for a
+    # torn write.
     wal.save(EMPTY_SAVE if mark is None else RaftStateRecord(None, (), mark))
     wal.write_sync_marker()
     recovered = RecoveredState(
@@ -198,9 +201,9 @@ def reconcile_snapshot_with_wal(
         for error in replay.skipped
     )
     if replay.term_at_snapshot == UNREADABLE:
-        # The WAL entry at the snapshot's index is unreadable. If the snapshot came from
-        # the leader and is not known to be committed here, the log may conflict with
-        # it, so fail.
+        # The WAL entry at the snapshot's index is unreadable, so its term cannot be
+        # compared with the snapshot's. That is fatal for a snapshot from the leader
+        # beyond the local commit index, because the log may conflict with it.
         if not newest.own and state.hard_state.commit < meta.index:
             raise replay.skipped[-1]
         if state.last_index == meta.index:

@@ -61,9 +61,9 @@ class WalReplay:
         self.segments = list(segments)
         self.entries: list[Entry] = []
         self.skipped: list[CorruptionError] = []
-        # Errors for skipped corrupt WAL records, which may have held a hard state or
-        # entries. Each error is cleared once a later record makes that data obsolete.
-        # Replay fails if either is still set at the end.
+        # A corrupt WAL record may have held a hard state, entries or both. These two
+        # hold the error for such a record until a later record makes that kind of data
+        # obsolete. Replay fails if either is still set at the end.
         self._lost_hard_state: CorruptionError | None = None
         self._lost_entries: CorruptionError | None = None
         self._is_chain_known = False
@@ -161,10 +161,11 @@ class WalReplay:
 
     def _continues_previous_segment(self, header: SegmentHeader) -> bool:
         """
-        Return whether a WAL segment's header continues the log replayed so far.
+        Return whether a WAL segment's header follows on from the segments replayed so
+        far.
 
-        If so, the hard state in the header makes any earlier corrupt records
-        irrelevant.
+        If so, the hard state in the header is adopted, and corrupt records that were
+        skipped in earlier segments no longer matter.
         """
         state = self.state
         if header.first_index != state.last_index + 1 or (
@@ -190,18 +191,19 @@ class WalReplay:
 
     def _supersedes_lost_entries(self, save: RaftStateRecord) -> bool:
         """
-        Return whether a WAL record makes a skipped corrupt record's entries obsolete.
+        Return whether a WAL record makes the entries of an earlier corrupt record
+        obsolete.
 
-        If the record restarts the log at or before the snapshot, the replay state is
-        moved there.
+        If the record overwrites the Raft log from the snapshot's index or earlier, this
+        also discards the entries collected so far.
         """
         state, base = self.state, self._snapshot_index
         if save.mark is not None and save.mark.resets:
             return True
         next_index = save.entries[0].index if save.entries else save.next_index
         if 0 < next_index <= base + 1:
-            # This WAL record overwrites the log from the snapshot's index + 1 or
-            # earlier, so all entries collected after the snapshot are obsolete.
+            # This WAL record overwrites every entry after the snapshot, so the entries
+            # collected so far are obsolete.
             state.last_index, state.last_term = next_index - 1, 0
             self.entries.clear()
             self.term_at_snapshot = UNREADABLE if next_index > base else -1
@@ -242,8 +244,8 @@ class WalReplay:
         """
         Complete an interrupted WAL rotation by renaming the temporary next segment.
 
-        The end marker (seal record) of the last segment guarantees that the next one
-        exists.
+        This is called when the last segment ends with its end-of-segment record, which
+        is written only after the next segment has been created.
         """
         sealed = self.segments[-1]
         sequence, first_index = sealed.sequence + 1, self.state.last_index + 1
@@ -253,8 +255,8 @@ class WalReplay:
             return
         if not disk.exists(path + TEMPORARY):
             raise CorruptionError("this WAL segment is missing", path=path)
-        # Fsync the previous segment first, since its end marker is readable but may not
-        # be durable.
+        # Fsync the previous WAL segment first, because its end-of-segment record may so
+        # far exist only in the page cache.
         file = disk.append_to(sealed.path)
         file.sync()
         file.close()

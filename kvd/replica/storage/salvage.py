@@ -40,9 +40,9 @@ def read_intact_data(
     disk: Disk, settings: StorageSettings, *, skip_lost: bool
 ) -> Generator[str, None, DataDirContents]:
     """
-    Read the newest intact snapshot and the readable WAL; yield progress messages.
+    Salvage the newest intact snapshot and the readable WAL, yielding progress messages.
 
-    The notes of the result list the corruption and the entries that were left out.
+    The result's ``notes`` describe the corruption and the entries that were left out.
 
     :param skip_lost: replace lost entries with no-ops instead of stopping at the first.
     :raises StorageError: nothing can be salvaged, or the directory is quarantined.
@@ -161,7 +161,7 @@ def _newest_intact_snapshot(
 
 
 class _SparseLog:
-    """The entries after a snapshot, with holes where the WAL is unreadable."""
+    """The Raft entries salvaged from the WAL, with gaps where it is unreadable."""
 
     def __init__(self, snapshot: SnapshotMeta, notes: list[str]) -> None:
         self._snapshot = snapshot
@@ -171,8 +171,9 @@ class _SparseLog:
         self._commit = snapshot.index
         self._is_after_gap = False
         self._is_end_known = False
-        # Indexes of entries that a corrupt WAL record may have overwritten. The entries
-        # after such an entry might not be its true successors.
+        # The indexes of salvaged entries that an unreadable WAL record may have
+        # overwritten. Later entries may come from a different leader's log, so salvage
+        # normally stops at such an entry.
         self._doubtful: set[int] = set()
 
     def read(

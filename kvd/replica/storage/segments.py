@@ -51,11 +51,13 @@ SET_ASIDE: Final = "set-aside"
 IGNORED_NAMES = frozenset({"lock", "lost+found", SET_ASIDE})
 _WINDOW_BYTES = 1 << 20
 _SALT_SEARCH_BYTES: Final = 16 << 20
-# The largest record in which salvage tries to correct a flipped bit. This limits false
-# repairs: at this size, 1 in 8,192 random corruptions looks like a single flipped bit.
+# The largest WAL record in which salvage tries to correct a single flipped bit. The
+# limit keeps wrong corrections rare: at this size, 1 in 8,192 random corruptions has
+# the same CRC error as a single flipped bit.
 _REPAIR_BYTES_MAX: Final = 64 << 10
 _CORRUPT_TAIL: Final = "the last record is corrupt; this is not a torn write"
-# The CRC-32 of any data that ends with its own CRC, as a record header does.
+# The CRC-32 of any data followed by its own CRC is this constant. An intact WAL record
+# header therefore always has this CRC.
 _CRC_RESIDUE: Final = 0x2144DF1C
 
 
@@ -141,10 +143,11 @@ class BufferedFile:
 
     def read_buffered(self, offset: int) -> bytes:
         """
-        Return the data from ``offset``, using the buffer if it has any of it.
+        Return file data from ``offset``: the rest of the buffer, or else a new read.
 
-        Unlike :meth:`read_at`, this never rereads buffered bytes. A running member
-        writes into preallocated space, so a second read could return different data.
+        Unlike :meth:`read_at`, this never reads buffered bytes from the disk again. A
+        running member writes into preallocated space, so a second read could return
+        different data.
         """
         at = offset - self._start
         if 0 <= at < len(self._data):
@@ -181,11 +184,12 @@ def has_only_zeros_from(window: BufferedFile, offset: int) -> bool:
 
 def find_record(window: BufferedFile, offset: int, *, salt: int, chain: int) -> int:
     """
-    Return the offset of the next valid record header at or after ``offset``, or -1.
+    Return the offset of the next valid WAL record header from ``offset`` on, or -1.
 
-    A header whose stored position differs from its offset is a copy inside a client's
-    value, and is skipped. The exception is a header that stores the last valid record's
-    CRC, which no client could have copied.
+    A client's value may contain a copy of a record header. Such a copy is recognized
+    and skipped because the position stored in it differs from its actual offset. A
+    header that stores the CRC of the last valid record is accepted at any offset, since
+    no client could have copied it.
 
     :param chain: the CRC of the last valid record.
     """
@@ -328,7 +332,10 @@ class SegmentReader:
         return None
 
     def _skip_corrupt_record(self, offset: int, header: RecordHeader | None) -> bool:
-        """Move to the record after a corrupt one; return whether there is one."""
+        """
+        Seek to the next valid WAL record after a corrupt one; return False if none
+        exists.
+        """
         after = offset + (1 if header is None else RECORD_HEADER_BYTES + header.length)
         found = find_record(self.window, after, salt=self.salt, chain=self.chain)
         if found < 0:
@@ -380,8 +387,9 @@ class SegmentReader:
         if not last:
             raise corruption_error("corrupt record before the end of the WAL", offset)
         if header is not None:
-            # To see whether more records follow this invalid one, search only after its
-            # body. The body holds client data, which could look like a record header.
+            # A torn write can only be the last record, so check that nothing but zeros
+            # follows. Start after the record's body, whose length is known from the
+            # valid header.
             end = offset + RECORD_HEADER_BYTES + header.length
             if not has_only_zeros_from(self.window, end):
                 raise corruption_error(
@@ -425,9 +433,9 @@ def _is_torn_body(window: BufferedFile, offset: int, header: RecordHeader) -> bo
     body = window.read_at(start, header.length)
     if len(body) < header.length or header.length == EMPTY_SAVE_BYTES:
         return True
-    # When looking for zeroed (unwritten) disk sectors in the record's body, skip the
-    # sector that it shares with the header. The header is valid, so that sector did
-    # reach the disk.
+    # Look for disk sectors of the record's body that were never written and so read as
+    # zeros. Skip the sector that the body shares with the header: the header is valid,
+    # so that sector did reach the disk.
     written = -start % SECTOR_BYTES
     zeroed = [part for part in zeroed_sectors(body, start) if part.start >= written]
     return is_torn_by_zeroed_sector(zeroed, body, header.body_crc)
@@ -439,12 +447,13 @@ def _is_torn_header(
     """Return whether the last WAL record's invalid header is due to a torn write."""
     end = offset + RECORD_HEADER_BYTES
     if has_only_zeros_from(window, end):
-        # Only zeros follow the header. Either the body was never written, or the record
-        # was empty and truncating it loses nothing.
+        # Only zeros follow the invalid WAL record header. Either the body was never
+        # written, or the record was empty, so truncating it loses nothing.
         return True
     sectors = window.read_at(offset, RECORD_HEADER_BYTES + -end % SECTOR_BYTES)
     if not resembles_record_header(sectors, salt=salt, previous=chain):
-        # The header's sector never reached the disk, and shows zeros or stale data.
+        # The disk sector of the record header was never written, and still holds zeros
+        # or stale data. That is a torn write.
         return True
     zeroed = zeroed_sectors(sectors, offset)
     return is_torn_by_zeroed_sector(zeroed, sectors[:RECORD_HEADER_BYTES], _CRC_RESIDUE)

@@ -19,16 +19,16 @@ from kvd.replica.storage.segments import SET_ASIDE, WAL_SUFFIX
 
 COPIES_MAX: Final = 3
 """
-The most copies of unusable data in ``set-aside``, so a failing disk does not fill up.
+How many times a member's unusable data may be moved aside and kept.
+
+The limit stops the kept copies from filling a disk that corrupts data repeatedly.
 """
 
 _IDENTITY_BYTES_MAX: Final = 4096
 
 
 def list_unusable_data_copies(disk: Disk, directory: str) -> list[str]:
-    """
-    List the numbered copies of unusable member data under ``directory/set-aside``.
-    """
+    """List the directories in which a member's earlier, unusable data has been kept."""
     path = f"{directory}/{SET_ASIDE}"
     return disk.list(path) if disk.exists(path) else []
 
@@ -44,11 +44,11 @@ def stored_cluster_id(disk: Disk, settings: StorageSettings) -> int | None:
 
 def set_aside_member_data(disk: Disk, settings: StorageSettings, why: str) -> str:
     """
-    Move a member's data to ``set-aside/<number>``, and return that directory.
+    Move a member's unusable data to ``set-aside/<number>``, and return that path.
 
-    The files in a separate WAL directory move to its own ``set-aside/<number>``. After
-    a crash, the data has either been moved completely or is marked as quarantined. This
-    function blocks.
+    If the WAL is in a separate directory, its files move to ``set-aside/<number>``
+    inside that directory. After a crash, the data has either been moved completely or
+    is marked as unusable (quarantined). This function blocks.
 
     :raises StorageError: the disk failed, another process uses the data, or there are
         already ``COPIES_MAX`` copies.
@@ -83,8 +83,8 @@ def _move_member_data(
     disk: Disk, settings: StorageSettings, number: str, why: str
 ) -> str:
     data = DataDir(disk, settings)
-    # Quarantine the data before moving anything. If a crash interrupts the move, a WAL
-    # that has lost its last segments could otherwise look intact.
+    # Mark the data as unusable before moving anything. If a crash interrupts the move,
+    # a WAL that has lost its last segments could otherwise look intact.
     data.quarantine(why)
     if settings.wal_dir:
         target = f"{settings.wal_dir}/{SET_ASIDE}/{number}"

@@ -29,7 +29,8 @@ RECEIVED_SUFFIX = ".received"
 CORRUPT_SUFFIX = ".damaged"
 SNAPSHOT_MAGIC = b"\x89kvdsnp\n"
 READ_BYTES_MAX = 1 << 20
-# Fsync a snapshot after this many bytes, to bound how long a WAL write waits behind it.
+# Fsync a snapshot file after every this many bytes. WAL writes share the disk thread,
+# so this bounds how long one can wait behind a snapshot's fsync.
 SYNC_BYTES = 1 << 20
 # Only the two newest snapshots are kept once all snapshots together exceed this size.
 # Each is a copy of the whole store, and older ones serve only for debugging, because
@@ -37,15 +38,16 @@ SYNC_BYTES = 1 << 20
 KEPT_BYTES_MAX = 64 << 20
 _USEFUL_SNAPSHOTS = 2
 
-# Header fields, with sizes in bytes: magic 8, version 4, header length including its
-# CRC 4, member 8, cluster 8, index 8, term 8, origin 1, zeros 3, voter count 4, learner
-# count 4. These are followed by the member IDs (8 each) and the CRC 4.
+# The snapshot file header. Its fields and their sizes in bytes are magic:8 version:4
+# header_length:4 member_id:8 cluster_id:8 index:8 term:8 origin:1 zeros:3 voter_count:4
+# learner_count:4. They are followed by the member IDs (8 bytes each) and a 4-byte CRC,
+# which header_length includes.
 _HEADER = Struct("<8sIIQQQQB3xII")
 _LENGTH_END = 16
 _LENGTH = Struct("<I")
 _LENGTH_AT = 12
-# Snapshot file trailer, with sizes in bytes: content length 8, content CRC 4, header
-# CRC 4. These are followed by the trailer's own CRC 4.
+# The snapshot file trailer. Its fields and their sizes in bytes are content_length:8
+# content_crc:4 header_crc:4. They are followed by the trailer's own 4-byte CRC.
 _TRAILER = Struct("<QII")
 _CRC = Struct("<I")
 TRAILER_BYTES = _TRAILER.size + _CRC.size
@@ -140,8 +142,8 @@ def load_snapshot_file(
         raise CorruptDataError("the file does not start with a snapshot header")
     content_at = min(_LENGTH.unpack_from(start, _LENGTH_AT)[0], _HEADER_BYTES_MAX)
     header = window.read_at(0, content_at)
-    # Verify the CRC first, so that a corrupt version is not mistaken for a newer
-    # format.
+    # Verify the header's CRC first, so that a corrupt version field is not mistaken for
+    # a newer file format.
     _check_header_crc(header)
     try:
         check_magic(start, SNAPSHOT_MAGIC, "a snapshot")
@@ -326,10 +328,12 @@ class SnapshotDirectory:
 
     def find_newest(self, identity: Identity, notes: list[str]) -> Iterator[str]:
         """
-        Find the newest valid snapshot and list the older ones, yielding progress.
+        Find the newest valid snapshot and list the older ones, yielding progress
+        messages.
 
-        Each corrupt snapshot is reported in ``notes`` and remembered for
-        :meth:`rename_corrupt_files`. Other problems raise ``StorageError``.
+        For each corrupt snapshot, a warning is added to ``notes``, and the file is
+        remembered for :meth:`rename_corrupt_files`. Other problems raise
+        ``StorageError``.
         """
         good: list[SnapshotFile] = []
         for name in self.names():
@@ -435,5 +439,5 @@ class SnapshotDirectory:
 
 
 def durable_snapshot_names(names: list[str]) -> list[str]:
-    """Select the durable snapshots from sorted file names, newest first."""
+    """Filter sorted file names down to the completed snapshots, newest first."""
     return [name for name in reversed(names) if name.endswith(SNAPSHOT_SUFFIX)]

@@ -3,7 +3,7 @@ Distinguishes a torn write at the end of the WAL from corruption.
 
 Two kinds of evidence are used (``docs/design/disk-format.rst``, The tail rule):
 
-* The *tail seal* is an empty file whose name is a position in the WAL. Everything
+* The *sync marker* is an empty file whose name is a position in the WAL. Everything
   before that position was fsynced, so none of it can be torn.
 * After that position, only a record with a missing or zeroed sector can be torn.
 """
@@ -21,9 +21,9 @@ from kvd.replica.storage.data_dir import TEMPORARY
 SECTOR_BYTES: Final = 512
 """The smallest unit that a disk writes atomically."""
 
-# The file that records the fsynced WAL position ends in .tmp so that a downgrade works:
-# kvd 1.0 removes temporary files from the WAL directory, but rejects other unknown
-# names.
+# The name of the file that records the fsynced WAL position ends in .tmp to allow a
+# downgrade. kvd 1.0 deletes .tmp files from the WAL directory, but refuses to start if
+# it finds any other unknown file.
 _MARKER_SUFFIX: Final = ".seal" + TEMPORARY
 _MARKER_NAME: Final = re.compile(
     r"([0-9a-f]{16})-([0-9a-f]{16})" + re.escape(_MARKER_SUFFIX)
@@ -54,7 +54,7 @@ def last_synced_position(names: Iterable[str]) -> WalPosition:
     """
     Return how far the WAL is known to be fsynced, given its directory's file names.
 
-    The result is ``START`` if there is no marker file (tail seal).
+    The position is encoded in the name of a marker file. Without one, it is ``START``.
     """
     matches = filter(None, map(_MARKER_NAME.fullmatch, names))
     positions = [WalPosition(int(match[1], 16), int(match[2], 16)) for match in matches]
@@ -78,12 +78,12 @@ def find_flipped_bit(data: bytes, expected_crc: int) -> int:
     """
     Locate the single flipped bit that explains a CRC mismatch.
 
-    CRC-32 is linear: the mismatch depends only on the flipped bit and its distance
-    from the end. Feeding a zero byte to the mismatch moves that bit one byte toward
-    the start, so the search takes one step per byte.
+    CRC-32 is linear: the mismatch depends only on the flipped bit and its distance from
+    the end. Feeding a zero byte to the mismatch moves that bit one byte toward the
+    start, so the search takes one step per byte.
 
-    :returns: 8 times the index of its byte plus its number in that byte, or -1 if no
-        single bit explains the mismatch.
+    :returns: the bit's position as ``8 * byte_index + bit_number``, or -1 if no single
+        bit explains the mismatch.
     """
     rest = bytes(max(len(data) - 1, 0))
     baseline = crc32(rest, crc32(b"\0"))
@@ -110,10 +110,10 @@ def is_torn_by_zeroed_sector(
     zeroed: list[range], data: bytes, expected_crc: int
 ) -> bool:
     """
-    Return whether zeroed sectors are the likely cause of a CRC mismatch.
+    Return whether unwritten (all-zero) disk sectors likely caused a CRC mismatch.
 
-    Values may contain zeros, so a zeroed sector proves nothing if a flipped bit
-    elsewhere explains the mismatch.
+    Stored values may legitimately contain zeros. A zeroed sector is therefore not taken
+    as a torn write if a single flipped bit elsewhere explains the mismatch.
     """
     if not zeroed:
         return False

@@ -78,8 +78,9 @@ class Wal:
         # Every segment must be able to hold at least one record.
         self._segment_bytes = max(settings.segment_bytes, SEGMENT_HEADER_BYTES + 1)
         self._ahead_bytes = min(settings.ahead_bytes, self._segment_bytes)
-        # The end of the preallocated space, or 0 if there is none. _UNALLOCATED means
-        # that preallocation failed, and is not retried in this segment.
+        # The file offset at which the segment's preallocated space ends, or 0 if there
+        # is none. _UNALLOCATED means that preallocation failed, and is not retried in
+        # this segment.
         self._allocated_end = 0
         self._keep = settings.wals_keep
         self._random_bytes = random_bytes
@@ -139,7 +140,7 @@ class Wal:
     @property
     def is_sync_marker_current(self) -> bool:
         """
-        Whether the marker file already records the WAL's latest fsynced position.
+        Whether the file that records how far the WAL is fsynced is up to date.
 
         Any thread may read this.
         """
@@ -151,9 +152,9 @@ class Wal:
         """
         Record how far the WAL is fsynced, so that recovery never truncates it as torn.
 
-        The position is the name of an empty file, so this is one rename without an
-        fsync. A power failure may bring back an earlier position, which is still true.
-        On a full disk, the earlier position stays.
+        The position is stored in the name of an empty marker file, so updating it takes
+        one rename and no fsync. A power failure or a full disk may leave an earlier
+        position in place. That is safe, because the WAL is durable up to there too.
         """
         if self.is_sync_marker_current:
             return
@@ -176,7 +177,9 @@ class Wal:
         self._saved_offset = self._size
 
     def cut(self) -> None:
-        """Append an end marker to the current WAL segment, and start the next one."""
+        """
+        Rotate the WAL: end the current segment with a seal record, and start the next.
+        """
         old = self._segments[-1]
         seal, chain = self._encode(RecordType.SEAL, b"")
         segment, salt = self._create_segment(sequence=old.sequence + 1, previous=chain)
@@ -188,12 +191,14 @@ class Wal:
         self._activate_segment(segment, salt)
 
     def allow_purge_through(self, index: int) -> None:
-        """Allow :meth:`purge` to delete segments with entries up to ``index``."""
+        """
+        Allow :meth:`purge` to delete WAL segments that have no entries after ``index``.
+        """
         self._released_index = max(self._released_index, index)
 
     def purge(self, *, is_low: bool = False) -> bool:
         """
-        Delete the oldest segment if it is no longer needed, and return whether it was.
+        Delete the oldest WAL segment if it is no longer needed; return True if deleted.
 
         :param is_low: disk space is low, so keep only the segments that are needed.
         """

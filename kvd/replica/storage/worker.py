@@ -21,11 +21,13 @@ T = TypeVar("T")
 
 class Worker(Protocol):
     """
-    Runs blocking jobs one at a time, in order. Simulation tests use a threadless one.
+    Runs blocking jobs, such as disk I/O, one at a time and in order.
+
+    Production uses a thread. The simulator's implementation has none.
     """
 
     def call(self, job: Callable[[], T]) -> Deferred[T]:
-        """Queue a job. Fires with its result in a later reactor iteration."""
+        """Queue a blocking job. Fires with its result in a later reactor iteration."""
 
     def call_with_callback(
         self, callback: Callable[[Any], None], job: Callable[[], object]
@@ -43,8 +45,8 @@ class Worker(Protocol):
 class _Reactor(Protocol):
     """The reactor methods that the worker thread needs."""
 
-    # These signatures copy Twisted's, including the Any types and the parameter named
-    # ``callable``.
+    # These methods copy the signatures of Twisted's reactor, including the Any types
+    # and the parameter named ``callable``.
     def callFromThread(self, callable: Callable[..., Any], *args: object) -> None: ...
 
     def addSystemEventTrigger(
@@ -121,7 +123,8 @@ class ThreadWorker:
         self._jobs: SimpleQueue[
             tuple[Callable[[], Any], Callable[[Any], None]] | None
         ] = SimpleQueue()
-        # The callback and the result (or Failure) of each completed job.
+        # The completed jobs that the reactor thread has yet to handle, as pairs of
+        # callback and result (or Failure).
         self._results: deque[tuple[Callable[[Any], None], Any]] = deque()
         self._waker: _ReactorWaker | None = (
             # The waker stays None if the reactor or operating system lacks eventfd
