@@ -38,9 +38,10 @@ _DATA_LOST_ADVICE: Final = {
 
 class BootstrapTransport:
     """
-    Exchanges bootstrap state with the other initial members over AMP.
+    Lets the initial members of a new cluster query each other's bootstrap progress.
 
-    It serves the peer port until this member is allowed to start.
+    It listens on the peer port in place of the normal transport until bootstrap is
+    done.
 
     :param urls: the peer URLs of all initial members, by member ID.
     :ivar factory: the protocol factory for inbound peer connections.
@@ -89,7 +90,8 @@ class BootstrapTransport:
 
     def announce_initial_members(self, initial_members: InitialMembers) -> None:
         """
-        Set the initial members and their data directory IDs, as reported to peers.
+        Set the initial members and data directory IDs to report when a peer queries
+        them.
         """
         identity = self._listener.identity
         directory_id = initial_members.directory_ids[identity.member_id]

@@ -22,18 +22,25 @@ from kvd.replica.transport.settings import PeerSettings
 
 BOX_KEYS_MAX = 64
 """
-The maximum number of keys in an AMP box. Hello uses twelve, and the rest leaves space
-for later releases to add fields.
+The maximum number of keys in a received AMP box.
+
+The largest command, the Hello handshake, has twelve. The rest of the limit allows later
+releases to add fields.
 """
 
 BOX_BYTES_MAX = 64 << 10
-"""The maximum total size of the values in an AMP box, not counting the last one."""
+"""
+The limit on the total size of the values in a received AMP box.
+
+It is checked before each new key, so the last value may exceed it.
+"""
 
 REQUESTS_PER_READ_MAX = 256
 """
-Maximum number of RPC requests in one socket read, which bounds its CPU time.
+The most RPC requests that one socket read may contain, to bound its CPU time.
 
-A correct peer never has more in flight than one window of snapshot chunks and a ping.
+A well-behaved peer never has more in flight than its limit of unacknowledged snapshot
+chunks, plus a ping.
 """
 
 REASON_CHARACTERS_MAX = 300
@@ -94,7 +101,9 @@ class AmpPeerConnection(amp.BinaryBoxProtocol, amp.BoxDispatcher, amp.CommandLoc
 
     def command_received(self, name: bytes, box: amp.AmpBox) -> None:
         """
-        Handle a one-way message, or pass an RPC to :meth:`dispatch`.
+        Handle an AMP command from the peer. Subclasses must implement this.
+
+        They handle one-way commands directly, and pass RPCs to :meth:`dispatch`.
 
         :raises PeerError: the command is not valid in the connection's state.
         """
@@ -105,7 +114,9 @@ class AmpPeerConnection(amp.BinaryBoxProtocol, amp.BoxDispatcher, amp.CommandLoc
         raise NotImplementedError
 
     def tick(self) -> None:
-        """A periodic hook for subclasses, called while the peer connection is alive."""
+        """
+        A hook for subclasses, called at each interval of the connection's idle timer.
+        """
 
     def set_tcp_options(self) -> None:
         """Disable Nagle's algorithm and enable keepalives, except on a Unix socket."""
@@ -192,7 +203,8 @@ class AmpPeerConnection(amp.BinaryBoxProtocol, amp.BoxDispatcher, amp.CommandLoc
             box[amp.ERROR_CODE], box[amp.ERROR_DESCRIPTION] = DECLINED, why.encode()
         try:
             super().ampBoxReceived(box)
-        # The box has no response tag, or one that matches no pending request.
+        # AMP raises these errors for a box that is not a response to any pending
+        # request.
         except (KeyError, amp.NoEmptyBoxes):
             raise PeerError(
                 "an AMP message from the peer is neither a command nor a response to "
@@ -201,9 +213,10 @@ class AmpPeerConnection(amp.BinaryBoxProtocol, amp.BoxDispatcher, amp.CommandLoc
 
     def dispatch(self, box: amp.AmpBox) -> None:
         """
-        Pass an RPC to its responder, whose result AMP sends as the response.
+        Pass an RPC to its AMP responder, whose result is sent back as the response.
 
-        :raises PeerError: the request has no tag, or too many arrived at once.
+        :raises PeerError: the request has no ``_ask`` key, or too many requests arrived
+            in one socket read.
         """
         if amp.ASK not in box:
             raise PeerError("the peer sent a command without a request tag")
@@ -252,7 +265,9 @@ class AmpPeerConnection(amp.BinaryBoxProtocol, amp.BoxDispatcher, amp.CommandLoc
 
     def start_idle_timer(self, interval_seconds: float, silent_max: int) -> None:
         """
-        Call :meth:`tick` periodically; close after ``silent_max`` ticks without data.
+        Start the idle timer, which calls :meth:`tick` every ``interval_seconds``.
+
+        The connection is dropped after ``silent_max`` intervals without received data.
         """
         self._silent_ticks = 0
 
@@ -297,7 +312,8 @@ class AmpPeerConnection(amp.BinaryBoxProtocol, amp.BoxDispatcher, amp.CommandLoc
         self.close_reason = why
         if self._tick_call is not None and self._tick_call.active():
             self._tick_call.cancel()
-        # A registered producer would keep the transport from ever closing.
+        # Unregister the producer, because Twisted does not close a transport that has
+        # one.
         self.transport.unregisterProducer()
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:

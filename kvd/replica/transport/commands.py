@@ -30,59 +30,58 @@ PAYLOAD_BYTES_MAX: Final = 60_000
 """The maximum payload of one AMP box. AMP limits a value to 65,535 bytes."""
 
 MEMBER_LIST_BYTES_MAX = 1 << 20
-"""
-The largest encoded member list that is accepted in response to ``MemberListRequest``.
-"""
+"""The size limit of the encoded member list that a peer may return."""
 
 CHUNK_BYTES = 48 << 10
 """The size of a snapshot chunk, which is sent in one AMP box."""
 
 CHUNKS_IN_FLIGHT_MAX = 128
 """
-Maximum number of unacknowledged snapshot chunks, which allows 6 MiB per round trip.
+The maximum number of unacknowledged snapshot chunks during a snapshot transfer.
+
+This allows 6 MiB per network round trip.
 """
 
 DEFAULT_WINDOW_CHUNKS = 8
 """
-The default limit on unacknowledged snapshot chunks.
+The limit on unacknowledged snapshot chunks if the receiver does not state its own.
 
-It applies if the receiver does not state its own limit, as kvd 1.0 does not.
+kvd 1.0 receivers do not state one.
 """
 
 RPC_BYTES_MAX = 60_000
-"""
-The maximum request or response size of a general-purpose peer RPC (``GenericRpc``).
-"""
+"""The size limit of the request or response body of a ``GenericRpc`` between peers."""
 
 RPCS_IN_FLIGHT_MAX = 16
-"""
-The most general-purpose RPCs (``GenericRpc``) in flight per connection and direction.
-"""
+"""The most ``GenericRpc`` calls in flight on a peer connection, in each direction."""
 
 DIRECTORY_CHANGED_REASON = (
     "the member's data directory has changed, so its data was lost and it must be "
     "replaced (docs/clusters.rst, Replacing a dead member)"
 )
 """
-The error for a peer whose data directory's random ID differs from the one on record.
+The error message for a peer that presents a different data directory ID than the
+cluster has recorded for it.
 """
 
 URGENT = frozenset({Heartbeat, HeartbeatResponse, RequestVote, VoteResponse})
 """The Raft messages that may bypass the send queue. Raft tolerates their reordering."""
 
 DECLINED: Final = b"declined"
-"""The AMP error code of :class:`RpcDeclined`."""
+"""The AMP error code with which a peer declines an RPC."""
 
 # Typed as Any because each AMP command has its own argument types.
 AmpValues = dict[str, Any]
 
 
 class RpcDeclined(PeerError):
-    """The peer did not carry out an RPC. The connection remains usable."""
+    """The peer responded to an RPC with an error. The connection remains usable."""
 
 
 class ConnectionPurpose(Enum):
-    """What a peer connection is used for. The Hello handshake fixes it permanently."""
+    """
+    What a peer connection carries. It is chosen in the handshake and never changes.
+    """
 
     MESSAGES = b"messages"
     SNAPSHOT = b"snapshot"
@@ -139,7 +138,11 @@ def decode_initial_members(data: bytes) -> dict[int, int]:
 
 
 class Rpc(amp.Command):
-    """An AMP command that has a response. A malformed one raises :class:`PeerError`."""
+    """
+    The base class of the peer protocol's AMP commands that have a response.
+
+    A malformed request or response raises :class:`PeerError`.
+    """
 
     errors = {RpcDeclined: DECLINED}
 
@@ -169,7 +172,11 @@ def _malformed_as_peer_error() -> Iterator[None]:
 
 
 _VERSIONS: Final = ((b"newest", UInt64()), (b"oldest", UInt64()))
-"""The supported range of protocol versions, sent in a connection's first request."""
+"""
+The AMP arguments that give the sender's range of supported protocol versions.
+
+The first request on every peer connection has them.
+"""
 
 
 class Hello(Rpc):
@@ -213,10 +220,11 @@ class Hello(Rpc):
 
 class MemberListRequest(Rpc):
     """
-    Requests the member list. A non-member process sends this instead of Hello.
+    Requests the cluster's member list, without a prior Hello handshake.
 
-    ``start`` is an offset into the JSON document. The response has the document's total
-    ``size``, and the chunk at that offset in ``piece``.
+    This lets a process that is not a member yet fetch the list. ``start`` is an offset
+    into the JSON document. The response has the document's total ``size``, and the
+    chunk at that offset in ``piece``.
     """
 
     commandName = b"Members"
@@ -226,9 +234,10 @@ class MemberListRequest(Rpc):
 
 class AutopilotStatusRequest(Rpc):
     """
-    Asks another kvd process for its status, for autopilot. Sent instead of Hello.
+    Requests the status of another kvd process, for automatic membership management.
 
-    The bodies are encrypted and authenticated (``docs/design/autopilot.rst``).
+    Autopilot sends this without a prior Hello handshake. The bodies are encrypted and
+    authenticated (``docs/design/autopilot.rst``).
     """
 
     commandName = b"Survey"
@@ -255,7 +264,9 @@ class UrgentMessage(amp.Command):
 
 
 class BytesReceived(amp.Command):
-    """A keepalive that tells the sending peer that ``size`` more bytes have arrived."""
+    """
+    A keepalive with which the receiver of bulk data reports ``size`` more bytes read.
+    """
 
     commandName = b"Received"
     arguments = [(b"size", UInt64())]

@@ -19,7 +19,7 @@ from kvd.errors import PeerError
 from kvd.replica.transport.box_connection import AmpPeerConnection
 
 Connect: TypeAlias = Callable[[str], IStreamClientEndpoint]
-"""Returns a client endpoint for a peer URL, or raises ValueError if it is invalid."""
+"""A function that returns a client endpoint for a peer URL, or raises ValueError."""
 
 _Connection = TypeVar("_Connection", bound=AmpPeerConnection)
 _Outcome = TypeVar("_Outcome")

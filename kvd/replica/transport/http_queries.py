@@ -2,8 +2,9 @@
 Serves ``GET /members`` and ``GET /version`` on the peer port, as etcd does.
 
 Clients that know only the peer URLs, such as Patroni with ``_etcd-server`` SRV records,
-find the client URLs this way. A connection gets one response and is then closed. Until
-then, the limits for connections that have not sent a Hello apply to it.
+find the client URLs this way. A connection gets one response and is then closed. It is
+subject to the same timeout and connection limit as a peer that has not completed its
+handshake.
 """
 
 from __future__ import annotations

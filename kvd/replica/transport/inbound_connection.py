@@ -147,9 +147,9 @@ class InboundConnection(MessageConnection):
         )
 
     def receive_boxes(self, data: bytes) -> None:
-        # Nearly all AMP boxes are Batch commands, which carry Raft messages. If no box
-        # is partly parsed, parse those directly, at a fifth of the cost of Twisted's
-        # parser. Twisted handles everything else.
+        # Fast path: nearly all AMP boxes are batches of Raft messages. Unless Twisted's
+        # parser is in the middle of a box, parse those directly, which costs a fifth as
+        # much. Any other data goes to Twisted's parser.
         if self.member_id and self.state == "init" and not self.recvd:
             chunks, data = parse_batch_boxes(data)
             for chunk in chunks:
@@ -290,16 +290,17 @@ class InboundConnection(MessageConnection):
         """
         Build the response to a Hello handshake.
 
-        The data directory's random ID is sent only to an accepted peer, since members
-        recognize each other by it.
+        This member's data directory ID is included only if the peer was accepted,
+        because members use that random ID to verify each other's identity.
         """
         bootstrap_fields: dict[str, object] = {}
         if problem is None and self.purpose is ConnectionPurpose.BOOTSTRAP:
             state = self._listener.bootstrap_state()
             ids = encode_initial_members(state.initial_members.directory_ids)
-            # Put the list of initial members in the "founders" field only once this
-            # member has finished bootstrapping, because older releases infer that from
-            # the field. Until then, use the "known" field.
+            # Send the list of initial members in the "founders" field if this member
+            # has finished bootstrapping, and in the "known" field otherwise. Older
+            # releases take the presence of "founders" to mean that bootstrap is
+            # complete.
             bootstrap_fields["founders" if state.has_started else "known"] = ids
             bootstrap_fields["level"] = state.initial_members.feature_level
         return {
@@ -376,9 +377,9 @@ class InboundConnection(MessageConnection):
     @SnapshotChunk.responder
     def _snapshot_chunk_received(self, content: bytes) -> Deferred[AmpValues]:
         response: Deferred[AmpValues] = Deferred()
-        # Process the chunk only after AMP holds the response Deferred. Otherwise, if
-        # the chunk is rejected and the connection closed at once, the error would never
-        # be sent.
+        # Defer processing the snapshot chunk until AMP has added its callbacks to the
+        # response Deferred. Otherwise, if the chunk is rejected and the connection
+        # closed at once, the error response would never be sent.
         self.call_after_dispatch(
             partial(self._current_snapshot_stream().add_chunk, content, response)
         )

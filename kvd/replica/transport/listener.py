@@ -32,21 +32,25 @@ from kvd.store.membership.cluster_info import ClusterInfo, encode_cluster_info
 from kvd.store.membership.directory_ids import UNKNOWN, BootstrapState, DirectoryIds
 
 REJECTION_LOG_SECONDS = 60.0
-"""The minimum interval between log messages with the same rejection reason."""
+"""
+The minimum interval between log messages about peer connections that were rejected for
+the same reason.
+"""
 
 REJECTIONS_REMEMBERED_MAX = 256
 
 STALE_RECONNECTS_MAX = 2
 """
-How many reconnections by a peer's previous process are tolerated.
+How many connections from a peer's previous process are tolerated after its restart.
 
-More than this means that two processes run as the same member, which is logged. A few
-are normal, because connections that a process opened before it exited can arrive late.
+A few are normal, because connections that a process opened before it exited can arrive
+late. More mean that two processes run as the same member, which is logged.
 """
 
 STALE_RECONNECTS_PER_LOG = 100
 """
-While two processes run as the same member, log an error every this many reconnections.
+If two processes keep connecting as the same member, the error is logged again after
+this many reconnections.
 """
 
 UNLISTED_PEERS_MAX = 16
@@ -113,9 +117,9 @@ class PeerListener:
         self._incoming: dict[int, InboundConnection] = {}
         # IDs of connected members that are not in the local member list yet.
         self._unlisted_peers: set[int] = set()
-        # For detecting duplicate members. Maps a member ID to the random IDs of its
-        # recent processes (current last), and how often an earlier process has
-        # reconnected.
+        # Used to detect two processes that run as the same member. Maps a member ID to
+        # the random process IDs seen in its recent handshakes (newest last), and the
+        # number of times that an earlier process has connected again.
         self._processes: dict[int, tuple[list[int], int]] = {}
         self._rejections_logged: dict[str, float] = {}
         # Bytes received from each member on connections that have since closed.
@@ -127,7 +131,9 @@ class PeerListener:
         self._running = True
 
     def stop(self) -> list[Deferred[None]]:
-        """Stop accepting, and return a Deferred for the closing of each connection."""
+        """
+        Stop accepting peer connections and close the open ones; return their Deferreds.
+        """
         self._running = False
         return [
             connection.finish("this member is stopping")
@@ -215,9 +221,9 @@ class PeerListener:
         ):
             return None
         if peer is not None:
-            # This member cannot verify the peer's data directory ID yet, but the peer
-            # may be able to verify this member's, so open a connection in the other
-            # direction.
+            # This member does not know the peer's data directory ID yet, so it cannot
+            # verify this inbound connection. The peer may already know this member's
+            # ID, so connect to the peer instead.
             peer.dial_now()
         return self._reject_unknown_member(hello)
 
@@ -243,11 +249,12 @@ class PeerListener:
 
     def _is_directory_id_known(self, hello: HelloFields) -> bool:
         """
-        Return whether at least one side of a Hello knows the other's data directory ID.
+        Return whether either side of a handshake knows the other's data directory ID.
 
-        Of any two members, the one that has applied more of the log knows the other's
-        ID. A connection can therefore always be verified in one direction, and both
-        members use it. The check is skipped until this member has published its own ID.
+        Members verify each other's identity by that random ID, which is published
+        through the Raft log. Of any two members, the one that has applied more of the
+        log knows the other's ID, so they can always connect in at least one direction.
+        The result is also True until this member has published its own ID.
         """
         ours = self.identity
         return (
@@ -258,11 +265,12 @@ class PeerListener:
 
     def _may_admit_unlisted_member(self, hello: HelloFields) -> bool:
         """
-        Return whether to admit a sender that is not in the local member list.
+        Return whether to accept a connection from a peer that is not in the member
+        list.
 
-        It may be a recently added member that has become the leader. It is admitted
-        only while this member has no other leader, since a leader would bring the
-        member list up to date.
+        The peer may be a recently added member that has become the leader. It is
+        accepted only while this member has no other leader, since a leader would bring
+        the member list up to date.
         """
         known = hello.member_id in self._unlisted_peers
         return known or (
@@ -308,7 +316,7 @@ class PeerListener:
         return encode_cluster_info(self._cluster_info())
 
     def http_response(self, request: bytes) -> tuple[bytes, bool] | None:
-        """Serve an HTTP request; see :func:`respond_to_get`."""
+        """Serve ``GET /members`` or ``GET /version``; see :func:`respond_to_get`."""
         return respond_to_get(request, self._cluster_info, self._version)
 
     def hello_accepted(self, connection: InboundConnection) -> None:

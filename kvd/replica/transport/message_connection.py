@@ -37,13 +37,14 @@ from kvd.replica.transport.settings import (
 
 RECEIVED_BYTES = 32 << 10
 """
-Send the peer a ``BytesReceived`` keepalive after this many bytes of Raft messages.
+Send the peer a keepalive each time this many bytes of Raft messages have arrived.
 
-On a slow link, the peer's pings are stuck behind that data and get no timely response.
+On a slow link, the peer's pings are queued behind its own messages, so without the
+keepalive it would time out waiting for a response.
 """
 
 UNREAD_MAX = 100
-"""A peer that does not read is disconnected once this many responses pile up."""
+"""Disconnect a peer once this many responses to it are stuck in a full write buffer."""
 
 
 @implementer(IPushProducer)
@@ -243,5 +244,5 @@ class MessageConnection(AmpPeerConnection):
 
     def stopProducing(self) -> None:
         """
-        Ignore the transport's stop request; unsent messages stay in a bounded queue.
+        Do nothing, since the send queue is discarded together with the connection.
         """

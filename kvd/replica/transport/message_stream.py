@@ -39,7 +39,8 @@ class MessageReassembler:
 
     def add(self, chunk: bytes) -> list[Data]:
         """
-        Add a chunk of the stream, and return the messages that it completes.
+        Add received bytes to the buffer, and return the Raft messages that are
+        complete.
 
         :raises PeerError: a message's length is zero or exceeds the limit.
         """

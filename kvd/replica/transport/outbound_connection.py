@@ -154,8 +154,9 @@ class OutboundConnection(MessageConnection):
             ids = decode_initial_members(values["founders"] or values["known"] or b"")
         except PeerError as problem:
             return problem
-        # An older release that is still bootstrapping sends no list of initial members,
-        # so use just its own member ID and data directory ID.
+        # A peer that runs an older release sends no list of initial members while it is
+        # bootstrapping. In that case, record only that peer's member ID and data
+        # directory ID.
         initial_members = InitialMembers(
             ids or {self._expected: values["folder"] or 0}, values["level"] or FIRST
         )
@@ -211,7 +212,8 @@ class OutboundConnection(MessageConnection):
 def _parse_rejection_code(values: AmpValues) -> RejectionCode | None:
     try:
         return RejectionCode(values["refusal"])
-    # The rejection code is unknown here, so it must come from a newer release.
+    # The peer sent a rejection code that this release does not know, so it runs a newer
+    # one.
     except ValueError:
         return None
 

@@ -31,7 +31,7 @@ from kvd.replica.transport.settings import PeerSettings
 
 QUIET_ROUNDS = 5
 """
-How many times all of a peer's URLs must fail to connect before a warning is logged.
+A warning is logged once connecting to each of a peer's URLs has failed this many times.
 """
 
 
@@ -99,7 +99,7 @@ class Peer:
 
     @property
     def unsent_bytes(self) -> int:
-        """The size of the queued messages that have not been written yet."""
+        """The size in bytes of the Raft messages that are queued for this peer."""
         send_queue = self.send_queue
         return send_queue.unsent_bytes if send_queue is not None else 0
 

@@ -54,7 +54,9 @@ class SendQueue:
 
     @property
     def unsent_bytes(self) -> int:
-        """The size of the queued messages that have not been written yet."""
+        """
+        The size in bytes of the queued Raft messages that have not been written yet.
+        """
         return self._queued_bytes + len(self._rest)
 
     def enqueue(self, message: bytes) -> bool:

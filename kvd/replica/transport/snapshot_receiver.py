@@ -70,7 +70,7 @@ class SnapshotStream:
         self._received_bytes = 0
         self._end_response: Deferred[AmpValues] | None = None
         self.idle: Deferred[None] = Deferred()
-        """Fires once this transfer has finished all of its disk I/O."""
+        """Fires once this snapshot transfer has finished all of its disk I/O."""
         self._ready.addCallback(self._open_writer)
 
     def _open_writer(self, _: object) -> None:
@@ -120,7 +120,10 @@ class SnapshotStream:
         self._write_or_commit_snapshot()
 
     def abort(self, why: str) -> None:
-        """Abort the transfer. :attr:`idle` fires once the partial file is deleted."""
+        """
+        Abort the snapshot transfer. :attr:`idle` fires once the partial file is
+        deleted.
+        """
         if not self._finished:
             self._finished = True
             self._cancel_stall_timeout()
@@ -187,8 +190,8 @@ class SnapshotStream:
         self._busy = False
         self._writer = None
         if self._finished:
-            # The transfer was aborted during the commit. Delete the file to free its
-            # space.
+            # The transfer was aborted while the snapshot file was being finalized.
+            # Delete the file to free its disk space.
             forgotten = self._persistence.discard_received_snapshot(self.message.meta)
             forgotten.addCallback(lambda _: self._release_snapshot_writer())
             return
@@ -311,7 +314,8 @@ class SnapshotReceiver:
 
     def _on_no_space(self, stream: SnapshotStream, why: InsufficientDiskSpace) -> None:
         """
-        Log that the leader's snapshot does not fit on the disk, but not on each retry.
+        Log that the leader's snapshot does not fit on the disk, once until one
+        succeeds.
         """
         if not self._logged_no_space:
             self._logged_no_space = True

@@ -117,10 +117,10 @@ class SnapshotSender:
                         connection.callRemote(SnapshotChunk, content=chunk)
                     )
                     if not self.sent_bytes:
-                        # Wait for the first chunk's response before sending more. A
-                        # receiver without free space rejects it and closes the
-                        # connection, and more data in flight could cause a reset that
-                        # hides the error.
+                        # Wait for the response to the first snapshot chunk before
+                        # sending more. A receiver without disk space rejects it and
+                        # closes the connection. With more data in flight, a TCP reset
+                        # could discard that error response.
                         await self._await_response(unacknowledged.popleft())
                     self.sent_bytes += len(chunk)
             while unacknowledged:

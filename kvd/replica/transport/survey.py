@@ -1,8 +1,8 @@
 """
-Autopilot's ``AutopilotStatusRequest`` RPC, with which kvd processes ask each other for
-their status.
+The RPC with which kvd processes query each other's status for autopilot.
 
-This module sends the RPC, and serves it in a process that has not joined a cluster yet.
+Autopilot uses it to bootstrap clusters and manage their membership. This module sends
+the RPC, and serves it in a process that has not joined a cluster yet.
 """
 
 # Relax mypy, because Twisted has no type annotations for amp and Failure.
@@ -36,8 +36,7 @@ def request_autopilot_status(
     connect: Connect, clock: IReactorTime, url: str, body: bytes
 ) -> Deferred[bytes]:
     """
-    Send an autopilot status request (``AutopilotStatusRequest``), and fire with the
-    response body.
+    Send an autopilot status request to a peer URL, and fire with the response body.
 
     Each request uses a new connection. Fails with :class:`PeerError` if the peer
     declines it or does not respond in time.
@@ -101,9 +100,9 @@ class _StatusRequestConnection(AmpPeerConnection):
 
 class StatusRequestFactory(Factory):
     """
-    Serves the peer port of a process that has not joined a cluster yet.
+    Serves status requests on the peer port until this process has joined a cluster.
 
-    :ivar handler: returns the response to a request, or raises ``Declined``.
+    :ivar handler: returns the response to a request, or raises ``RpcDeclined``.
     :ivar connections: the open connections, oldest first.
     """
 
@@ -121,6 +120,6 @@ class StatusRequestFactory(Factory):
         return self.connections[-1]
 
     def close(self) -> None:
-        """Close all open connections."""
+        """Close all open connections on which status requests are being served."""
         for connection in tuple(self.connections):
             connection.drop("this process no longer waits for a cluster")

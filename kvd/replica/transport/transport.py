@@ -92,8 +92,8 @@ class AmpTransport:
         self._unflushed: set[SendQueue] = set()
         self._unreachable: set[int] = set()
         self._is_flush_scheduled = (
-            # Whether a flush of the send queues is scheduled for when socket input
-            # has been read.
+            # Whether the send queues are already scheduled to be flushed once the
+            # pending socket input has been read.
             False
         )
         self._listener = PeerListener(
@@ -123,7 +123,9 @@ class AmpTransport:
         self._events = events
 
     def set_status_request_handler(self, handler: Callable[[bytes], bytes]) -> None:
-        """Set the function that serves autopilot's status requests (``Survey``)."""
+        """
+        Set the function that responds to other processes' autopilot status requests.
+        """
         self._listener.handle_status_request = handler
 
     def start(self) -> None:
@@ -147,7 +149,7 @@ class AmpTransport:
 
     def send(self, messages: Sequence[Message]) -> None:
         """
-        Queue messages for their recipients, dropping those that exceed the queue limit.
+        Queue Raft messages for their peers, dropping any that overflow a send queue.
         """
         for message in messages:
             peer = self._peers.get(message.to)
@@ -171,7 +173,7 @@ class AmpTransport:
 
     def flush(self) -> None:
         """
-        Write the queued messages now instead of at the end of the reactor iteration.
+        Write queued Raft messages to the sockets now, not at the end of the iteration.
         """
         while self._unflushed:
             self._unflushed.pop().flush()
@@ -299,8 +301,8 @@ class AmpTransport:
             clock=self._clock,
             settings=self._settings,
         )
-        # Start in a later reactor iteration, so that the result is never reported
-        # inside send().
+        # Start the snapshot transfer in a later reactor iteration, so that its result
+        # is never reported to Raft from inside send().
         self._clock.callLater(0, self._run_snapshot_sender, member_id, sender)
 
     def _run_snapshot_sender(self, member_id: int, sender: SnapshotSender) -> None:
