@@ -95,7 +95,9 @@ def _require_valid(condition: object, problem: str) -> None:
 
 
 def _check_int63(value: int) -> int:
-    """Return a Raft index or term, raising PeerError if it exceeds 2^63-1."""
+    """
+    Return ``value``, a Raft index or term, or raise PeerError if it exceeds 2^63-1.
+    """
     if value >> 63:
         raise PeerError(f"Raft index or term is out of range: {value}")
     return value
@@ -217,8 +219,8 @@ def _encode_append(message: m.AppendEntries) -> bytes:
     header = _APPEND.pack(prev_index, prev_term, commit, count)
     if not count:
         return header
-    # Fast path for a single entry: the general encoder below, which groups the entries'
-    # fields into columns, is several times slower.
+    # Fast path for a single entry. The general encoder below, which writes all terms,
+    # then all lengths and then all kinds, is several times slower.
     if count == 1:
         _, term, kind, body = entries[0]
         return b"".join(
@@ -283,7 +285,9 @@ def _decode_append(
 def _decode_payloads(
     data: Data, offset: int, lengths: tuple[int, ...]
 ) -> tuple[list[EntryKind], list[bytes], int]:
-    """Decode entry kinds and payloads, and return them with the next offset."""
+    """
+    Decode the kinds and payloads of Raft entries; also return the offset after them.
+    """
     numbers = data[offset : offset + len(lengths)]
     _require_valid(max(numbers) < len(_KINDS), "unknown Raft entry type")
     ends = list(accumulate(lengths, initial=offset + len(lengths)))
@@ -363,7 +367,7 @@ def _make_fixed_size_codec(
     kind: type[Message], *flags: str, limited: bool = True
 ) -> tuple[type[Message], Callable[..., bytes], Callable[..., tuple[Message, int]]]:
     """
-    Build the encoder and decoder for a message of only integers and booleans.
+    Build the encoder and decoder for a message type with only int and bool fields.
 
     :param flags: names of the boolean fields. They are packed into the last byte,
         starting at the lowest bit.

@@ -115,7 +115,7 @@ class Raft(State):
 
     def report_disk_health(self, *, writable: bool) -> None:
         """
-        Set whether the local disk is writable; heartbeat responses tell the leader.
+        Set whether the local disk is writable, which heartbeat responses then report.
         """
         self.writable = writable
 
@@ -123,7 +123,9 @@ class Raft(State):
 
     def propose(self, proposals: Sequence[bytes]) -> bool:
         """
-        Append proposals to the Raft log, or forward them once to the leader.
+        Append proposals to the Raft log, or on a follower forward them to the leader.
+
+        Forwarded proposals are never retransmitted.
 
         :returns: False if the proposals cannot be accepted now.
         """
@@ -187,9 +189,9 @@ class Raft(State):
 
     def report_persisted(self, persist: PersistRequest) -> None:
         """
-        Record that the disk write ``persist`` is durable.
+        Record that the disk write requested in ``Ready.persist`` is durable.
 
-        The driver then sends the messages in ``persist.after_sync``.
+        The driver may now send the messages in ``persist.after_sync``.
         """
         ready.on_persisted(self, persist)
 
@@ -199,7 +201,9 @@ class Raft(State):
 
     def apply_config_change(self, change: ConfigChange) -> Configuration:
         """
-        Apply a committed membership change. Call this before :meth:`report_applied`.
+        Apply a committed membership change to the set of voters and learners.
+
+        Call this before reporting the entry with :meth:`report_applied`.
         """
         return membership.apply(self, change)
 

@@ -46,13 +46,17 @@ from kvd.raft.state import State
 
 TERM_STEP_MAX: Final = 1 << 32
 """
-The most by which a message's term may exceed this member's term.
+A message is dropped if its term exceeds this member's term by more than this.
 
-It allows for one election per second for a century.
+A legitimate gap is smaller, even after one election per second for a century.
 """
 
 TERM_FIRST_MAX: Final = 1 << 62
-"""The highest term that a new member (at term 0) accepts: half of the 63-bit range."""
+"""
+The highest term that a new member, whose term is still 0, adopts from a message.
+
+It is half of the 63-bit range, which leaves enough terms for future elections.
+"""
 
 
 def step(state: State, message: Message) -> None:
@@ -144,11 +148,11 @@ def _is_from_leader(
     state: State, message: AppendEntries | Heartbeat | InstallSnapshot
 ) -> bool:
     """
-    True if the sender leads the current or a later term. If so, follow it.
+    Return whether a message is from the leader of the current or a later term.
 
-    A leader with an older term is sent this member's term, which makes it step down.
-    Otherwise a member whose term is ahead of the leader's could never rejoin the
-    cluster.
+    If so, this member becomes its follower. A leader with an older term is sent this
+    member's term, which makes it step down. Otherwise a member whose term is ahead of
+    the leader's could never rejoin the cluster.
     """
     if message.term < state.term:
         state.after_sync.append(
@@ -169,7 +173,7 @@ def _check_election_message_term(
     state: State, message: RequestVote | VoteResponse | TimeoutNow
 ) -> bool:
     """
-    Apply the term rules to an election message; return whether to process it.
+    Check the term of a vote or TimeoutNow message; return whether to process it.
 
     This member adopts a higher term, unless the term belongs to a pre-vote.
     """

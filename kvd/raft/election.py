@@ -123,7 +123,9 @@ def is_own_vote_durable(state: State) -> bool:
 
 
 def on_own_vote_durable(state: State) -> None:
-    """Count the candidate's own vote, if the completed disk write contained it."""
+    """
+    After a disk write, count the candidate's vote for itself if it is now durable.
+    """
     if is_own_vote_durable(state):
         state.votes[state.me] = True
         _tally_votes(state)
@@ -192,25 +194,27 @@ def may_vote_for(state: State, message: RequestVote) -> bool:
 
 
 def is_log_up_to_date(state: State, message: RequestVote) -> bool:
-    """True if the candidate's log is at least as up to date as ours (paper 5.4.1)."""
+    """
+    True if the candidate's log is at least as up to date as this member's (5.4.1).
+    """
     log = state.log
     return (message.last_term, message.last_index) >= (log.last_term, log.last)
 
 
 def _commit_index_and_term(state: State) -> tuple[int, int]:
-    """Return the commit index and its term, to include in vote messages."""
+    """Return the commit index and its entry's term, which vote messages carry."""
     commit = state.announceable_commit_index
     return commit, max(state.log.term(commit), 0)
 
 
 def adopt_commit_index(state: State, message: RequestVote | VoteResponse) -> None:
     """
-    Adopt the commit index in a vote message, if our log has the same entry.
+    Adopt the commit index in a vote message, if the local log has the same entry.
 
-    A member that missed the commit of a membership change counts votes by the old
-    configuration. It may need a removed member's vote, while denying its own vote to
-    members with shorter logs. A candidate that learns of such a commit abandons its
-    campaign, and later campaigns in the new configuration.
+    Without this, a member that missed the commit of a membership change could block
+    elections. It would wait for the vote of a removed member, while denying its own
+    vote to members with shorter logs. A candidate that learns of such a commit abandons
+    its campaign, and later campaigns in the new configuration.
     """
     commit = message.commit
     if (

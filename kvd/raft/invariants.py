@@ -62,7 +62,7 @@ def check_append_is_contiguous(log: Log, first: Entry) -> None:
 
 def check_entries_are_consecutive(entry: Entry, after: Entry) -> None:
     """
-    Check that entry ``after`` has the next index and no lower term than ``entry``.
+    Check that two adjacent log entries have consecutive indexes and ordered terms.
     """
     if after[0] != entry[0] + 1 or after[1] < entry[1]:
         raise InvariantViolated(
@@ -72,7 +72,9 @@ def check_entries_are_consecutive(entry: Entry, after: Entry) -> None:
 
 
 def check_term_advance(state: State, term: int) -> None:
-    """Check that the term never decreases, which would allow voting twice."""
+    """
+    Check that the term never decreases, since a member could then vote twice in a term.
+    """
     if term < state.term:
         raise InvariantViolated(f"the Raft term decreased from {state.term} to {term}")
 

@@ -24,14 +24,14 @@ from kvd.raft.messages import Entry, EntryKind, new_entry
 # The term reported for a compacted or missing entry. It never equals a real term.
 UNKNOWN_TERM: Final = -1
 ENTRY_OVERHEAD_BYTES: Final = 24
-"""Fixed overhead that is added to a log entry's payload length in all size limits."""
+"""The bytes added to each Raft entry's payload size when checking any size limit."""
 
 
 def make_entries(
     first: int, term: int, kind: EntryKind, payloads: Sequence[bytes]
 ) -> list[Entry]:
     """Build consecutive entries of one kind, starting at index ``first``."""
-    # Fast path for a single entry, which needs a sixth of the CPU instructions of the
+    # Fast path for a single entry. It takes a sixth of the CPU instructions of the
     # general code below.
     if len(payloads) == 1:
         return [new_entry((first, term, kind, payloads[0]))]
@@ -78,8 +78,8 @@ class Log:
         """
         self.entries: list[Entry] = []
         self.changes: list[int] = []
-        # Cumulative log size up to each entry. An array needs 8 bytes per item, and a
-        # list would need 40.
+        # The cumulative size of the log up to each entry, for size queries. It is an
+        # array because that takes 8 bytes per item, where a list would take 40.
         self._ends = array("Q")
         self._base = 0
         self._cached_slice: tuple[int, int, tuple[Entry, ...]] = (0, 0, ())
@@ -107,8 +107,8 @@ class Log:
         """Return the entries from ``first`` to ``last`` inclusive, which must exist."""
         sliced = self._cached_slice
         if sliced[0] == first and sliced[1] == last:
-            # Reuse the last slice, since followers often need the same range of
-            # entries.
+            # Return the cached result of the previous call, since the leader often
+            # sends the same range of entries to several followers.
             return sliced[2]
         start = first - self.offset - 1
         invariant(start >= 0, "requested a Raft entry that has been compacted")
@@ -121,7 +121,11 @@ class Log:
         return self._ends[position] if position >= 0 else self._base
 
     def bytes_between(self, after: int, last: int) -> int:
-        """Return the size of the entries in (``after``, ``last``], with overhead."""
+        """
+        Return the size in bytes of the entries after index ``after``, up to ``last``.
+
+        The size includes a fixed overhead per entry.
+        """
         return self._bytes_up_to_index(last) - self._bytes_up_to_index(after)
 
     def last_index_within_bytes(self, first: int, last: int, bytes_max: int) -> int:
@@ -139,9 +143,12 @@ class Log:
 
     def compaction_index_keeping_bytes(self, last: int, bytes_max: int) -> int:
         """
-        Find the longest run of entries that ends at ``last`` and fits in ``bytes_max``.
+        Return how far the log can be compacted to keep at most ``bytes_max`` of
+        entries.
 
-        :returns: the index just before the first entry of that run.
+        Only entries up to ``last`` are counted.
+
+        :returns: the index just before the first entry that is kept.
         """
         threshold = self._bytes_up_to_index(last) - bytes_max
         if self._base >= threshold:
@@ -150,9 +157,11 @@ class Log:
 
     def find_conflict_by_term(self, index: int, term: int) -> int:
         """
-        Return the highest index up to ``index`` whose term is at most ``term``.
+        Return the highest index, at most ``index``, whose entry's term is at most
+        ``term``.
 
-        If that entry has been compacted, the result is ``offset - 1``.
+        After a rejected append, this is the last point at which two logs may agree. If
+        that entry has been compacted, the result is ``offset - 1``.
         """
         end = min(index, self.last) - self.offset
         if end < 0:

@@ -1,9 +1,10 @@
 """
 Single-member configuration changes, which take effect when they are applied.
 
-In Raft thesis 4.1, a configuration takes effect when it is appended.
-``docs/design/raft.rst`` explains why the later point is safe. This module and
-:class:`kvd.raft.state.State` enforce the rules on which that argument depends.
+This differs from Raft thesis 4.1, where a change takes effect as soon as it is
+appended. ``docs/design/raft.rst`` explains why waiting until it is applied is safe.
+This module and :class:`kvd.raft.state.State` enforce the rules on which that argument
+depends.
 """
 
 from __future__ import annotations
@@ -97,11 +98,11 @@ def handle_forwarded_change(state: State, sender: int, data: bytes) -> None:
 
 def _detect_own_removal(state: State) -> None:
     """
-    Set ``leaving_at`` if the pending membership change removes or demotes this leader.
+    Note whether the pending membership change removes or demotes this leader.
 
-    The leader then stops accepting proposals, so that the others can catch up. Its
-    successor may need its vote, which it grants only to a candidate whose log is as
-    long as its own.
+    If so, the leader stops accepting proposals, so that the followers can catch up. The
+    next leader may need this member's vote, and gets it only if its log is as long as
+    this member's.
     """
     if state.me not in _pending_configuration(state).voters:
         state.leaving_at = state.log.changes[-1]
@@ -120,7 +121,7 @@ def is_leader_being_removed(state: State) -> bool:
     """
     True if the leader is being removed or demoted, and so rejects proposals.
 
-    A follower should keep its proposals for the next leader.
+    A follower then keeps its proposals queued for the next leader.
     """
     return state.leader not in _pending_configuration(state).voters
 
@@ -159,7 +160,7 @@ def validate_change(state: State, change: ConfigChange) -> ConfigChangeRejection
 
 
 def _is_learner_caught_up(state: State, progress: Progress) -> bool:
-    """True if an active learner has 90% of the committed log, as etcd requires."""
+    """True if a learner is responsive and has 90% of the committed log, as in etcd."""
     return progress.recently_active and progress.match * 10 >= state.commit * 9
 
 
@@ -250,22 +251,24 @@ def _update_progress(state: State, member_id: int) -> None:
     if state.transferring_to not in {NOBODY, *state.configuration.voters}:
         transfer.abort(state, "the target is no longer a voting member")
     state.send_wanted = True
-    # The quorum may have shrunk, which can commit entries and confirm reads.
+    # Removing a voter shrinks the quorum, so pending entries and reads may now have
+    # enough acknowledgments.
     replication.maybe_commit(state)
     reads.confirm_reads(state)
 
 
 def advance_established_index(state: State) -> None:
     """
-    Advance ``established``, up to which membership changes are known to be committed.
+    On the leader, advance the index up to which a quorum knows of membership changes.
 
     A membership change is *established* once a majority of the resulting configuration
-    has recorded on disk that it is committed. The leader knows that configuration only
-    after applying the change, so ``established`` never passes the applied index.
+    has recorded on disk that it is committed. Only then may a removed member shut down.
+    The leader knows the resulting configuration only after applying the change, so
+    ``state.established`` never passes the applied index.
 
     The index also advances over ordinary entries. A member that has compacted its log
     no longer knows which entries were membership changes, so it waits until the index
-    passes all of them.
+    passes all compacted entries.
     """
     settled = highest_value_on_quorum(
         [
@@ -278,8 +281,8 @@ def advance_established_index(state: State) -> None:
     before = state.established
     state.established = max(before, min(settled, state.applied_index))
     if state.log.has_config_change_between(before, state.established):
-        # Send heartbeats now, to tell followers that a majority has stored the commit
-        # of the membership change.
+        # A majority has now recorded on disk that a membership change is committed.
+        # Send heartbeats at once to tell the followers.
         reads.start_heartbeat_round(state)
     if not state.is_voter and state.is_config_known_to_quorum:
         _step_down(state)

@@ -2,8 +2,9 @@
 Raft's immutable value types: log entries, peer messages and Ready.
 
 Member IDs are 1..2^64-1, and 0 means none. Indexes and terms are 0..2^63-1. For speed,
-values created per entry or per message are a ``NamedTuple``, and values created per
-commit are a ``ValueClass``. The rest are frozen attrs classes.
+types that are instantiated for every entry or message are ``NamedTuple`` classes, and
+those instantiated for every commit derive from the lightweight ``ValueClass``. The rest
+are frozen attrs classes.
 """
 
 from __future__ import annotations
@@ -43,7 +44,11 @@ class Entry(NamedTuple):
 
 
 new_entry: Final = cast("partial[Entry]", partial(tuple.__new__, Entry))
-"""Builds an Entry from a tuple of fields, at a third of the cost of ``Entry(...)``."""
+"""
+A fast constructor that builds an ``Entry`` from a tuple of its fields.
+
+It costs a third as much as calling ``Entry(...)``.
+"""
 
 
 class HardState(ValueClass):
@@ -103,8 +108,9 @@ class SnapshotMeta:
     configuration: Configuration
 
 
-# Peer messages. Each starts with the receiver, the sender and the sender's term. The
-# term is 0 in forwarded requests and their responses.
+# The messages that members exchange. The first three fields of each are the receiver's
+# ID, the sender's ID and the sender's term. The term is 0 in requests that a follower
+# forwards to the leader, and in their responses.
 
 
 class RequestVote(NamedTuple):
@@ -121,8 +127,8 @@ class RequestVote(NamedTuple):
     term: int
     last_index: int
     last_term: int
-    # True for a pre-vote (thesis 9.6). ``term`` is then the term that the sender would
-    # campaign in.
+    # True if this is a pre-vote request (Raft thesis 9.6). The message's term is then
+    # the one that the sender would campaign in, not its current term.
     pre: bool
     # True if the election is for a leadership transfer. Voters then respond even though
     # they have an active leader.
@@ -271,7 +277,9 @@ class ConfigChangeRejection(Enum):
 
 class ConfigChangeRejected(NamedTuple):
     """
-    Tells a follower that its forwarded membership change was rejected for good.
+    Tells a follower that the leader has rejected the membership change it forwarded.
+
+    The rejection is final: the change cannot take effect later.
 
     :ivar change: the encoded change, exactly as it was forwarded.
     """

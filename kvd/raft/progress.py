@@ -118,7 +118,9 @@ class Progress:
 
     def become_replicate(self) -> None:
         """
-        Start pipelining appends, since the logs are known to agree up to ``match``.
+        Enter the REPLICATE state, in which the leader pipelines appends to the member.
+
+        This requires that the two logs are known to agree up to the match index.
         """
         self._reset_state(ProgressState.REPLICATE)
         self.next = self.match + 1
@@ -130,10 +132,11 @@ class Progress:
 
     def on_heartbeat_tick(self) -> None:
         """
-        Detect whether replication to the member has stalled.
+        Detect whether replication to the member has stalled since the previous
+        heartbeat.
 
-        This runs on heartbeat ticks only, not for the extra heartbeats that reads
-        cause.
+        This runs only for periodic heartbeats, not for the extra ones sent to confirm
+        linearizable reads.
         """
         self.stalled = (
             self.match == self.tick_match or self.state is ProgressState.PROBE
@@ -164,7 +167,7 @@ class Progress:
 
     def record_rejection(self, index: int, hint: int) -> bool:
         """
-        Back off after the member rejected the append at ``index``.
+        Move the next index back after the member rejected the append at ``index``.
 
         :param hint: the highest index at which the logs may agree.
         :returns: False if the rejection is stale and was ignored.

@@ -21,7 +21,7 @@ def majority(count: int) -> int:
 
 def highest_value_on_quorum(values: list[int]) -> int:
     """
-    Return the highest value that a majority has reached, given one per voter.
+    Given one value per voter, return the highest that a majority has reached.
 
     For match indexes, this is the last entry stored on a majority (Raft paper 5.3).
     """

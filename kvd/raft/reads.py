@@ -55,7 +55,7 @@ def handle_read_index_request(state: State, message: ReadIndexRequest) -> None:
 
 def handle_read_index_response(state: State, message: ReadIndexResponse) -> None:
     """
-    Pass a read index from the leader to the driver, unless the read has timed out.
+    On a follower, pass the leader's read index to the driver, unless the read expired.
     """
     reads = state.reads
     context = reads.forwarded.pop(message.context, None)
@@ -91,16 +91,18 @@ def may_start_read_index_round(state: State) -> bool:
 
 
 def start_heartbeat_round(state: State) -> None:
-    """Send a round of heartbeats, which also confirms the waiting reads."""
+    """
+    Send heartbeats to all followers. Their responses also confirm the waiting reads.
+    """
     state.round += 1
     me, term, commit, number = state.me, state.term, state.commit, state.round
     safe_commit = state.announceable_commit_index
     reads, learners = state.reads, state.configuration.learners
     for member_id, progress in state.progress.items():
         if member_id != me:
-            # A learner may have restarted with an empty disk, so its match index cannot
-            # be trusted. It gets the commit index only from AppendEntries, which first
-            # checks that its log matches.
+            # Send no commit index in a heartbeat to a learner. It may have restarted
+            # with an empty disk, so its match index cannot be trusted. It gets the
+            # commit index from AppendEntries, which first checks that its log matches.
             known = 0 if member_id in learners else min(progress.match, safe_commit)
             state.messages.append(
                 Heartbeat(member_id, me, term, known, number, state.established)
@@ -142,7 +144,11 @@ def confirm_reads(state: State) -> None:
 
 
 def tick(state: State) -> None:
-    """Drop forwarded reads that got no response for one to two election timeouts."""
+    """
+    Drop the ReadIndex requests that the leader has not responded to in time.
+
+    A request expires after one to two election timeouts.
+    """
     reads = state.reads
     reads.ticks += 1
     if reads.ticks >= state.config.election_ticks:

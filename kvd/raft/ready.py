@@ -72,7 +72,7 @@ def _must_persist(state: State) -> bool:
 
 def _next_disk_write(state: State) -> PersistRequest | None:
     """
-    Build the next disk write, with the messages that must wait for it.
+    Build the next disk write, with the messages that may be sent only after it.
 
     A new commit index alone causes no write. It is stored with the next entry or vote,
     and a restarted member learns it from the leader. The commit of a membership change
@@ -128,7 +128,9 @@ def _next_committed_entries(state: State) -> tuple[Entry, ...]:
 
 
 def on_persisted(state: State, persist: PersistRequest) -> None:
-    """Record that a Raft disk write is durable, and act on the state that it stored."""
+    """
+    Handle a completed disk write: count newly durable entries and votes toward quorums.
+    """
     invariant(
         persist is state.persisting, "the completed Persist is not the one in progress"
     )
@@ -157,7 +159,8 @@ def on_applied(state: State, index: int) -> None:
     """
     Record that the state machines have applied all entries up to ``index``.
 
-    Any later entries that were already delivered will be delivered again.
+    Later entries that the driver was given but did not apply are returned again in the
+    next Ready.
     """
     invariant(
         state.applied_index <= index <= state.delivered_index,

@@ -73,7 +73,9 @@ def send_to_followers(state: State) -> None:
 
 
 def send(state: State, progress: Progress) -> None:
-    """Send a follower entries, a probe, a snapshot or a new commit index."""
+    """
+    Send a follower whatever it needs next: entries, a snapshot or the commit index.
+    """
     last = state.log.last
     if progress.state is ProgressState.REPLICATE:
         while progress.next <= last and not _is_inflight_window_full(state, progress):
@@ -120,7 +122,7 @@ def _send_entries(state: State, progress: Progress) -> bool:
 
 def send_empty_append(state: State, progress: Progress) -> None:
     """
-    Send an empty append that carries the commit index.
+    Send a follower an AppendEntries without entries, which carries the commit index.
 
     The follower rejects it if an earlier append was lost.
     """
@@ -214,13 +216,14 @@ def handle_heartbeat_response(state: State, message: HeartbeatResponse) -> None:
         if progress.match and not message.settled:
             handle_unreachable(state, message.sender)
         elif progress.stalled and message.settled < state.announceable_commit_index:
-            # Heartbeats to learners carry no commit index, so resend it in an append.
+            # The learner's commit index is behind. Heartbeats to learners do not carry
+            # the commit index, so resend it in an AppendEntries.
             progress.sent_commit = 0
             if progress.state is ProgressState.PROBE:
-                # Reset the learner's match index, so that the leader sends it an
-                # AppendEntries. Learners get the commit index only from AppendEntries,
-                # and a demoted voter that already has every entry would otherwise never
-                # be sent one.
+                # Reset the learner's match index, which forces the leader to send it an
+                # AppendEntries. That is the only way a learner gets the commit index,
+                # and none would be sent to a demoted voter that already has every
+                # entry.
                 progress.match = 0
     if not progress.stalled:
         return
@@ -301,26 +304,27 @@ def handle_append(state: State, message: AppendEntries) -> None:
     if commit > state.commit:
         state.commit_to(commit)
         if not message.entries:
-            # This empty AppendEntries only advanced the commit index, so it needs no
-            # response. If an earlier response was lost, the leader sends another empty
-            # AppendEntries after the next heartbeat. That message does not advance the
-            # commit index, so the follower responds to it.
+            # Send no response to an empty AppendEntries that only advanced the commit
+            # index. This is safe even if an earlier response was lost: the leader then
+            # sends another empty AppendEntries after the next heartbeat, which advances
+            # nothing and so does get a response.
             return
     acknowledge_append(state, message.sender, last_new)
 
 
 def follower_commit_index(message: AppendEntries, last_new: int) -> int:
     """
-    Return the leader's commit index, capped at the last entry known to match its log.
+    Return the index up to which a follower may commit after an AppendEntries.
 
-    See Raft paper figure 2, AppendEntries rule 5.
+    It is the leader's commit index, capped at the last entry known to match the
+    leader's log (Raft paper figure 2, AppendEntries rule 5).
     """
     return min(message.commit, last_new)
 
 
 def _skip_existing_entries(state: State, message: AppendEntries) -> tuple[Entry, ...]:
     """
-    Return the entries that our log lacks, truncating it at the first conflict.
+    Return the appended entries that the local log lacks, truncating any that conflict.
 
     The log is truncated only on a term mismatch, so a delayed append never removes
     newer entries.
@@ -337,7 +341,9 @@ def _skip_existing_entries(state: State, message: AppendEntries) -> tuple[Entry,
 
 
 def acknowledge_append(state: State, leader: int, index: int) -> None:
-    """Acknowledge entries up to ``index``. The response waits for the disk write."""
+    """
+    Queue an acknowledgment of the entries up to ``index``, sent once they are durable.
+    """
     state.after_sync.append(
         AppendResponse(leader, state.me, state.term, index, False, 0, 0)
     )
@@ -378,12 +384,11 @@ def handle_heartbeat(state: State, message: Heartbeat) -> None:
 
 def send_heartbeat_response(state: State, number: int) -> None:
     """
-    Send the leader a heartbeat response with this member's
-    ``announceable_commit_index``.
+    Send the leader a heartbeat response, which reports this member's commit index.
 
-    That is the commit index, held back before any membership change whose commit is not
-    on the local disk yet. The response does not wait for the disk, so a slow disk
-    neither deposes the leader nor delays reads.
+    The reported index stops before any membership change whose commit is not recorded
+    on the local disk yet. The response itself does not wait for the disk, so a slow
+    disk neither deposes the leader nor delays reads.
 
     :param number: the heartbeat round being acknowledged, or 0 if the response is
         unsolicited.

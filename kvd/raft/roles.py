@@ -61,7 +61,7 @@ def become_pre_candidate(state: State) -> None:
 
 
 def become_candidate(state: State) -> None:
-    """Start a new term and vote for ourselves. The vote counts once it is durable."""
+    """Start a new term and vote for this member. The vote counts once it is durable."""
     _change_role(state, Role.CANDIDATE, state.term + 1, NOBODY)
     cast_vote(state, state.me)
     state.randomize_election_timeout()

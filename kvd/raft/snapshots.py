@@ -26,7 +26,9 @@ def handle_install_snapshot(state: State, message: InstallSnapshot) -> None:
     if meta.index <= state.commit:
         acknowledge_append(state, message.sender, state.commit)
     elif log.term(meta.index) == meta.term:
-        # The log already has these entries, and the snapshot proves them committed.
+        # The local log already has the snapshot's entries, so there is nothing to
+        # install. Only advance the commit index, since a snapshot holds only committed
+        # entries.
         state.commit_to(meta.index)
         acknowledge_append(state, message.sender, meta.index)
     elif not state.is_installing_snapshot:
@@ -38,7 +40,7 @@ def handle_install_snapshot(state: State, message: InstallSnapshot) -> None:
 
 
 def on_snapshot_persisted(state: State, meta: SnapshotMeta) -> None:
-    """Schedule a received snapshot for restore, now that it is on disk."""
+    """Ask the driver to restore a snapshot from the leader, now that it is on disk."""
     state.snapshot = meta
     state.restore = meta
 
@@ -55,7 +57,9 @@ def on_snapshot_restored(state: State, meta: SnapshotMeta) -> None:
 
 
 def on_snapshot_created(state: State, meta: SnapshotMeta) -> None:
-    """Record that a locally created snapshot is durable and may be sent."""
+    """
+    Record that a locally created snapshot is durable and may be sent to followers.
+    """
     invariant(
         meta.index <= state.commit,
         f"snapshot index {meta.index} is beyond the commit index {state.commit}",

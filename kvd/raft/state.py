@@ -151,7 +151,7 @@ class State:
 
     def _infer_commit_from_config_changes(self) -> None:
         """
-        Advance the commit index to the second-to-last membership change in the log.
+        At startup, treat every membership change in the log but the last as committed.
 
         A leader accepts a change only after applying the previous one, so the last
         change proves that its predecessor is committed. A torn write can keep an entry
@@ -179,11 +179,11 @@ class State:
     @property
     def announceable_commit_index(self) -> int:
         """
-        The commit index, capped below any membership change not yet committed on disk.
+        The commit index that this member may apply up to and announce to its peers.
 
-        A change is *settled* once the local disk records that it is committed. Until
-        then it is neither applied nor announced, so a power failure cannot undo a
-        change that has already had effects.
+        It stops before the first membership change whose commit is not recorded on the
+        local disk yet. A power failure therefore cannot undo a change that has already
+        had effects. Messages call this the *settled* index.
         """
         changes = self.log.changes
         durable = self.durable_state.commit
@@ -199,7 +199,8 @@ class State:
     @property
     def is_config_known_to_quorum(self) -> bool:
         """
-        True if a majority has recorded each applied membership change as committed.
+        True if a majority has durably recorded the commit of each applied config
+        change.
 
         Until then, the vote of a removed member may still be needed.
         """

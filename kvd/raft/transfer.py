@@ -18,8 +18,8 @@ def start(state: State, target: int) -> bool:
     Start a leadership transfer, or forward the request to the leader.
 
     :returns: False if there is no leader or the target is not another voter. It is also
-        False while this leader is being removed, because it then transfers leadership
-        by itself (:func:`kvd.raft.membership.advance_established_index`).
+        False while this leader is being removed from the cluster, because it then
+        chooses a successor on its own.
     """
     if state.role is not Role.LEADER:
         if state.leader == NOBODY:
