@@ -322,16 +322,7 @@ class Http2Connection:
         layer.close()
         # The streams stay counted against the memory budget until they are dropped.
         self._stream_memory.cancel = None
-        self._for_each_stream(list(layer.streams.values()), self._drop_stream)
-        self._count_stream_memory()
-
-    def _drop_stream(self, stream: Stream) -> None:
-        self._layer.drop_stream(stream)
-        self._count_stream_memory()
-
-    def _count_stream_memory(self) -> None:
-        size = self._layer.stream_bytes // _CHARGE_BYTES * _CHARGE_BYTES
-        self._stream_memory.resize(size)
+        self._for_each_stream(list(layer.streams.values()), layer.drop_stream)
 
     # -- Keepalive ---------------------------------------------------------------------
 
@@ -387,10 +378,11 @@ class Http2Connection:
     def flush(self) -> None:
         """Write as much output as flow control allows, and schedule the rest."""
         layer = self._layer
+        size = layer.stream_bytes // _CHARGE_BYTES * _CHARGE_BYTES
+        if size != self._stream_memory.size:
+            self._stream_memory.resize(size)
         if self._closing:
             return
-        if layer.stream_bytes >= _CHARGE_BYTES or self._stream_memory.size:
-            self._count_stream_memory()
         if layer.is_blocked:
             if layer.unsent_frame_count > WAITING_FRAMES_MAX:
                 # Abort later, because a stream may be in the middle of writing.

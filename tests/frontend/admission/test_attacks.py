@@ -265,3 +265,24 @@ def test_working_memory_of_paused_sorts_counts_against_the_memory_budget(
         tracemalloc.stop()
     assert {call.status for call in calls} == {0}
     assert peak_bytes < 2 * member.peak_bytes
+
+
+def test_streams_of_a_lost_connection_count_against_the_budget_until_they_are_gone(
+    start_member,
+):
+    """Most of them complete by themselves before it is their turn to be dropped."""
+    member = start_member()
+    client = member.connect("client")
+    for _ in range(200):
+        client.start("Put", pb.PutRequest(key=b"a"))
+    client.exchange()
+    scheduler = member.admission.scheduler
+    cleanups = []
+    scheduler.has_time_left = lambda _size=0: False
+    scheduler.queue_cleanup = lambda task, _flow: cleanups.append(task)
+    client.lose()
+    assert member.ledger.used_bytes > 200 * KIB
+    member.settle()
+    while cleanups:
+        cleanups.pop()()
+    assert member.ledger.used_bytes == 0
